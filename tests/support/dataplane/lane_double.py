@@ -219,7 +219,7 @@ class LaneDouble:
     def classify(self, _pool: str, _status: int, _body: bytes) -> Classification:
         return Classification(outcome=CallOutcome.OK)
 
-    def calls_in(self, _referral: Referral, _heights: object = None) -> Sequence[BatchCall]:
+    def calls_in(self, _referral: Referral) -> Sequence[BatchCall]:
         return ()
 
     def policy_of(self, _pool: str) -> str:

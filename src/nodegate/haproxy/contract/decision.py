@@ -618,6 +618,9 @@ class BatchCall:
     text: bytes
     group: int
     serialized: str
+    state_height: int | None = None
+    """The height of the block whose state the call reads; None if it reads the current state, or none. For a block
+    hash, this is the oldest block whose state the pool has."""
 
     @property
     def decision(self) -> Decision:
@@ -645,11 +648,18 @@ class BatchCall:
 
 
 def parse_batch(text: str, body: bytes) -> tuple[BatchCall, ...]:
-    """Parse the guard's output for the calls of `body`: for each one, `GROUP|START|LENGTH` and a decision."""
+    """Parse the guard's output for the calls of `body`. Each call has a line `GROUP|START|LENGTH`, the lines of a
+    decision, and a line with `BatchCall.state_height`."""
     lines = text.split("\n")[:-1]
     calls = []
-    for index in range(0, len(lines), 1 + LINES):
-        group, start, length = map(int, lines[index].split("|"))
-        serialized = "\n".join(lines[index + 1 : index + 1 + LINES])
-        calls.append(BatchCall(text=body[start : start + length], group=group, serialized=serialized))
+    for index in range(0, len(lines), LINES + 2):
+        position, *decision, state_height = lines[index : index + LINES + 2]
+        group, start, length = map(int, position.split("|"))
+        call = BatchCall(
+            text=body[start : start + length],
+            group=group,
+            serialized="\n".join(decision),
+            state_height=int(state_height) if state_height else None,
+        )
+        calls.append(call)
     return tuple(calls)

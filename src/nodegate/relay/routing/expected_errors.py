@@ -6,9 +6,6 @@ call is not retried. The same error for block 999 is unexpected, so another node
 
 from __future__ import annotations
 
-from dataclasses import replace
-
-from nodegate.common.model import Heights, Retention
 from nodegate.haproxy.contract.decision import ANY_BLOCK, Decision
 from nodegate.haproxy.contract.referrals import Referral
 from nodegate.relay.requests.sending.sender import parse_heights
@@ -28,14 +25,7 @@ def is_lack_expected(referral: Referral, decision: Decision, gateway: Gateway) -
         return False
     if heights.head < decision.allowed.newest_block < ANY_BLOCK:
         return True
-
-    def lanes(assumed: Heights) -> list[str]:
-        return [call.decision.call.lane for call in gateway.calls_in(referral, assumed)]
-
-    # Find out whether a call reads old state. Only the guard knows which argument names a call's block, so have it
-    # validate the calls again, pretending that ordinary nodes keep only recent state. If it then assigns a call to
-    # another lane, that call reads old state.
-    only_recent = Retention(
-        old=max(heights.head - RECENT_STATE, heights.state.old), first=heights.state.first
-    )
-    return lanes(replace(heights, state=only_recent)) != lanes(heights)
+    # Reads below `state.old` go to nodes that are confirmed to have that state.
+    may_be_pruned = range(heights.state.old, heights.head - RECENT_STATE)
+    requested = (call.state_height for call in gateway.calls_in(referral))
+    return any(height in may_be_pruned for height in requested if height is not None)

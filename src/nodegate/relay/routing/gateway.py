@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 
-from nodegate.common.model import Heights
 from nodegate.common.model.call_stats import CallOutcome
 from nodegate.common.model.node_errors import Classification
 from nodegate.haproxy.contract.attempts import Advice, parse_responder
@@ -113,9 +112,9 @@ class HaproxyGateway:
         guard = self._guards.for_pool(pool)
         return guard.classify(status, body) if guard else Classification(outcome=CallOutcome.OK)
 
-    def calls_in(self, referral: Referral, heights: Heights | None = None) -> Sequence[BatchCall]:
+    def calls_in(self, referral: Referral) -> Sequence[BatchCall]:
         guard = self._guards.for_pool(referral.pool)
-        heights = heights or parse_heights(referral.heights)
+        heights = parse_heights(referral.heights)
         return guard.validate_calls((), referral.body or b"", heights=heights) if guard else ()
 
     def policy_of(self, pool: str) -> str:

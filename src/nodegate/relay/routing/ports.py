@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from nodegate.common.model import Heights
 from nodegate.common.model.node_errors import Classification
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import BatchCall
@@ -73,9 +72,8 @@ class Gateway(Protocol):
 
     def classify(self, pool: str, status: int, body: bytes) -> Classification: ...
 
-    def calls_in(self, referral: Referral, heights: Heights | None = None) -> Sequence[BatchCall]:
-        """Split the request into its calls, each with the guard's decision on it. If `heights` is given, the guard
-        assumes that head and those pruning heights instead of the pool's real ones."""
+    def calls_in(self, referral: Referral) -> Sequence[BatchCall]:
+        """Split the request into its calls, each with the guard's decision on it."""
 
     def policy_of(self, pool: str) -> str: ...
 

@@ -1,6 +1,7 @@
 //! Validates JSON-RPC batches: either as a whole, or call by call if the batch must be split into sub-batches for
 //! different nodes.
 
+const blocks = @import("blocks.zig");
 const compare = @import("compare.zig");
 const contract = @import("../contract.zig");
 const json = @import("json.zig");
@@ -121,8 +122,11 @@ fn writeSplit(self: *Validator) void {
     self.writeOutcome(if (self.client.hasMethodAllowlist()) .single else .split);
 }
 
-/// Validate each call of a batch separately. For each, write a line `GROUP|START|LENGTH` with its sub-batch number and
-/// its byte range in the body, followed by its validation result. An unparsable body counts as one call.
+/// Validate each call of a batch separately. An unparsable body counts as one call. For each call, write:
+///
+/// - a line `GROUP|START|LENGTH` with its sub-batch number and its byte range in the body;
+/// - its decision;
+/// - a line with the height of the block whose state it reads, which is empty if it names none.
 pub fn calls(self: *Validator, request: Request) void {
     const text = request.body;
     self.headers.parse(request.headers);
@@ -157,6 +161,10 @@ fn writeCall(self: *Validator, text: []const u8, source: []const u8, value: ?*co
         allowed = validateCall(self, found) catch null;
     }
     if (allowed == null) self.writeRefusal();
+    out.put("\n");
+    if (allowed) |call| {
+        if (blocks.stateHeight(self, call.blocks)) |height| out.number(height);
+    }
     out.put("\n");
     var number: Output = .{ .buffer = out.buffer[mark..] };
     const group = if (allowed) |call| self.groups.add(self, call, source.len) else self.groups.addAlone();

@@ -43,7 +43,13 @@ pub const Heights = extern struct {
 /// - `newest`: the height of the newest block that the call needs.
 /// - `may_be_missing`: no node is sure to have the requested block. The call may need a retry, so it is split from its
 ///   batch.
-pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0, may_be_missing: bool = false };
+/// - `state`: the argument that names the block whose state the call reads.
+pub const Blocks = struct {
+    lane: ?[]const u8 = null,
+    newest: i64 = 0,
+    may_be_missing: bool = false,
+    state: ?*const Value = null,
+};
 
 /// A sentinel in place of the height of the newest block that a call needs. It means that the call reads pending state,
 /// which includes a client's transaction for certain only on the node that received it.
@@ -134,7 +140,7 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
     const receipts = by_hash orelse try blockAt(self, method.receipts, root);
     const end = if (method.range) |*range| try self.lookup(root, range.end) else null;
     const lane = try historyLane(self, state, blocks, receipts) orelse try laneFromGenesis(self, method, receipts);
-    var needed: Blocks = .{ .lane = if (lane != null) method.old_lane orelse lane else null };
+    var needed: Blocks = .{ .lane = if (lane != null) method.old_lane orelse lane else null, .state = state };
     if (self.heights.head < 0) return needed;
     const last_block = if (by_hash == null and end != null) heightOf(self, end.?) else null;
     if (last_block) |last| {
@@ -148,6 +154,15 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
     // The needed height must fit into its fixed-width field in the guard's output for HAProxy.
     verify(needed.newest >= 0 and needed.newest <= required + max_block);
     return needed;
+}
+
+/// Return the height of the block whose state a call reads; null if the call reads the current state, or none. A block
+/// hash does not show its age, so it counts as the oldest block whose state the pool has.
+pub fn stateHeight(self: *const Validator, needed: Blocks) ?i64 {
+    const value = needed.state orelse return null;
+    if (isHash(self, value) or value.is("earliest")) return self.heights.state.first;
+    const height = heightOf(self, value) orelse return null;
+    return if (height == 0 and self.policy.decimal) null else height;
 }
 
 /// Return the routing constraints of an event search, such as `tx.height>=5`. A search that reaches old blocks goes to
