@@ -48,9 +48,9 @@ BLOCK_UNAVAILABLE = "block-unavailable"
 """The error name, sent in the header X-Nodegate-Rule, for a request that needs a block which no node is known to
 have."""
 
-GRPC_UNAVAILABLE = words(
-    *("return", "status", 503, "hdr", RULE, BLOCK_UNAVAILABLE, "hdr", "grpc-status", GRPC_CODES[503]),
-    *("hdr", "grpc-message", "no node has caught up with the checkpoint that you have seen"),
+_NOT_CAUGHT_UP = "no node has caught up with the checkpoint that you have seen"
+GRPC_UNAVAILABLE = return_action(
+    503, {RULE: BLOCK_UNAVAILABLE, "grpc-status": GRPC_CODES[503], "grpc-message": _NOT_CAUGHT_UP}
 )
 
 _UNDECIDED = "?"

@@ -36,6 +36,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
+from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.relay.handover import identity_headers, peer_line
 from nodegate.haproxy.contract.decision import Outcome, Part
@@ -334,4 +335,4 @@ def _decline(one: Words, other: Words) -> Iterator[Words]:
 
 def _respond(status: int, *when: str) -> Iterator[Words]:
     yield words("http-request", "set-log-level", "silent", "if", *when)
-    yield words("http-request", "return", "status", status, "if", *when)
+    yield words("http-request", *return_action(status, {}), "if", *when)

@@ -24,6 +24,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var_fmt,
     unless_found,
 )
+from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import SETTLE, Words, words
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Outcome
@@ -166,11 +167,10 @@ def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:
     refused = if_found(Var.RULE)
     reason = "an API key is required, but this pool has no policy that could check one"
     body = errors.body(errors.Style.PLAIN, 401, f"{reason} (rule key-required)")
-    response = ("status", 401, "content-type", "application/json", "string", body)
-    headers = ("hdr", "Cache-Control", "no-store", "hdr", "X-Nodegate-Rule", "key-required")
+    response = return_action(401, UNCACHED | {"X-Nodegate-Rule": "key-required"}, JSON, "string", body)
     yield set_var_fmt(Var.REASON, reason, *refused)
     yield set_var(Var.VERDICT, "str(refused)", *refused)
-    yield words("http-request", "return", *response, *headers, "if", *refused)
+    yield words("http-request", *response, "if", *refused)
 
 
 def unguarded_lines(gateway: GatewaySpec) -> Iterator[Words]:

@@ -14,6 +14,7 @@ from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.firewall.sharing import own_key
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_outcome, unless_found
+from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import Outcome, RefusalField
 from nodegate.haproxy.contract.variables import Var
@@ -49,7 +50,7 @@ def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
     socket = f"unix@{gateway.paths.usage_socket}"
     is_trusted = (*cond("path_end", TRUSTED_PATH), "!", *if_guard("account"))
     return (
-        words("http-request", "return", "status", 204, "if", *is_trusted),
+        words("http-request", *return_action(204, {}), "if", *is_trusted),
         *_pool_lines(gateway),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", policy.refused_units, "if", *here),
         words("http-request", "set-header", KEY_NAME_HEADER, f"%[{from_guard('api_key')}]", "if", *here),

@@ -150,21 +150,12 @@ def _rpc_responses() -> tuple[Words, ...]:
 def _grpc_responses() -> tuple[Words, ...]:
     """Return the rules that send a gRPC refusal: a trailers-only response with a gRPC status."""
     codes = errors.GRPC_CODES
-    response = (
-        "http-request",
-        "return",
-        "status",
-        200,
-        "hdr",
-        "grpc-status",
-        f"%[var({Var.CODE})]",
-        "hdr",
-        "grpc-message",
-        f"%[var({Var.ERROR}),url_enc]",
-        "hdr",
-        "X-Nodegate-Rule",
-        f"%[var({Var.RULE})]",
-    )
+    headers = {
+        "grpc-status": f"%[var({Var.CODE})]",
+        "grpc-message": f"%[var({Var.ERROR}),url_enc]",
+        "X-Nodegate-Rule": f"%[var({Var.RULE})]",
+    }
+    response = ("http-request", *return_action(200, headers))
     pushback = ("hdr", "grpc-retry-pushback-ms", f"%[var({Var.RETRY},1),mul(1000)]")
     return (
         set_var(Var.CODE, f"int({codes[503]})"),

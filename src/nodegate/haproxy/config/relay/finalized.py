@@ -22,6 +22,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_route,
     set_var,
 )
+from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.config.relay.handover import (
     FALLBACK,
@@ -113,13 +114,13 @@ def reports_backend() -> Backend:
     refused = ("if", *if_found(Var.RULE))
     lines = (
         words("http-request", "set-log-level", "silent", *refused),
-        words("http-request", "return", "status", 429, *refused),
+        words("http-request", *return_action(429, {}), *refused),
         set_var(Var.DECISION, f"var({Var.HITS})"),
         set_var(Var.VERDICT, "str(served)"),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", from_guard(Part.COST)),
         words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", from_guard(Part.COST)),
         words("http-request", f"sc-inc-gpc(0,{TRACK_METHOD})"),
-        words("http-request", "return", "status", 200, "hdr", HITS, 1),
+        words("http-request", *return_action(200, {HITS: 1})),
     )
     return Backend(name=REPORTS_BACKEND, lines=lines)
 

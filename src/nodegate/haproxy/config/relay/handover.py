@@ -13,6 +13,7 @@ from pathlib import Path
 from nodegate.haproxy.config.firewall.counters import METHODS, TRACK_LONG, TRACK_METHOD, TRACK_SHORT
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_found, set_var, unless_found
+from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.decision import Part
@@ -190,5 +191,5 @@ def stopping_lines() -> tuple[Words, ...]:
     is_stale = (*cond("stopping"), *_IS_FROM_RELAY, "!", *cond("http_first_req"))
     return (
         words("http-request", "set-log-level", "silent", "if", *is_stale),
-        words("http-request", "return", "status", 503, "hdr", "Connection", "close", "if", *is_stale),
+        words("http-request", *return_action(503, {"Connection": "close"}), "if", *is_stale),
     )

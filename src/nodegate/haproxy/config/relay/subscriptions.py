@@ -24,6 +24,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_outcome,
     set_var,
 )
+from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
 from nodegate.haproxy.config.relay import restarts
 from nodegate.haproxy.config.relay.handover import relay_backend, stopping_lines
@@ -148,7 +149,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
                 if gateway.forwards
                 else ()
             ),
-            words("http-request", "return", "status", 204, "if", *if_found(Var.ANNOUNCED)),
+            words("http-request", *return_action(204, {}), "if", *if_found(Var.ANNOUNCED)),
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.DECISION, f"str({OWN_WRITE})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.NEXT_SERVER, f"req.hdr({SERVER})"),

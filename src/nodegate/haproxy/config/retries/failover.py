@@ -15,6 +15,7 @@ from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
+from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.providers.quotas import REFUSED
 from nodegate.haproxy.config.retries import pruned
@@ -237,15 +238,7 @@ def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("http-request", "lua.nodegate_pick", "if", *picks),
         words("http-request", "set-log-level", "silent", "if", *no_such_node),
         words(
-            "http-request",
-            "return",
-            "status",
-            NO_SUCH_NODE,
-            "hdr",
-            PICK,
-            f"%[var({Var.PICK})]",
-            "if",
-            *no_such_node,
+            "http-request", *return_action(NO_SUCH_NODE, {PICK: f"%[var({Var.PICK})]"}), "if", *no_such_node
         ),
         # A node must not be able to forge this internal header.
         words("http-response", "del-header", QUORUM),

@@ -11,6 +11,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var_fmt,
     unless_found,
 )
+from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.service_routes import access, maps
 from nodegate.haproxy.config.service_routes.maps import Services, treatment_of
@@ -105,7 +106,7 @@ def lookup_lines(services: Services, settings: Settings) -> tuple[Words, ...]:
     if services.redirects:
         lines += _redirected(services, path)
     status = settings.fabio.no_route_status
-    lines.append(words("http-request", "return", "status", status, "if", *unless_found(Var.ROUTE)))
+    lines.append(words("http-request", *return_action(status, {}), "if", *unless_found(Var.ROUTE)))
     return tuple(lines)
 
 
