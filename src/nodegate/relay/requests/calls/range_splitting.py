@@ -6,9 +6,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-import zlib
 from collections.abc import Awaitable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import replace
 from http import HTTPStatus
 from typing import NamedTuple
@@ -29,7 +28,7 @@ from nodegate.relay.jsonrpc import (
     result_start,
 )
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, HttpResponse, failure
+from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, HttpResponse, failure, inflated
 from nodegate.relay.requests.messages.log_range import Range, parse_range, with_range
 from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.messages.responses import MISSING_RESPONSE, as_response_to
@@ -253,8 +252,7 @@ def _error_in(response: HttpResponse) -> object:
     if response.rest is not None or len(text) > CHUNK_BYTES:
         return None
     if response.headers.get("content-encoding", "") == "gzip":
-        with suppress(zlib.error):
-            text = zlib.decompressobj(wbits=31).decompress(text, CHUNK_BYTES)
+        text = inflated(text, CHUNK_BYTES) or text
     error = json_field(text, "error") if b'"error"' in text else None
     return error if isinstance(error, dict) else None
 
