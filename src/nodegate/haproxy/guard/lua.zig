@@ -36,6 +36,11 @@ pub fn toInteger(lua: *Lua, index: c_int) i64 {
     return lua_tointegerx.?(lua, index, null);
 }
 
+/// Read an integer argument, and replace a negative one with 0.
+pub fn toUnsigned(lua: *Lua, index: c_int) u64 {
+    return @intCast(@max(0, toInteger(lua, index)));
+}
+
 pub fn toBoolean(lua: *Lua, index: c_int) bool {
     return lua_toboolean.?(lua, index) != 0;
 }

@@ -50,9 +50,11 @@ threadlocal var per_thread: [max_policies]?*guard.LoadedPolicy = @splat(null);
 
 const no_policy = guard.policyRefusal("the gateway has no valid policy for this kind of node");
 
-/// This thread's active policy for a pool.
-pub fn policyOf(pool: []const u8) ?*const guard.LoadedPolicy {
-    return activePolicy(pools.getPtr(pool) orelse return null);
+/// This thread's active policy for a pool; null if the pool is unknown or has none.
+pub fn policyOf(name: ?[]const u8) ?*const Policy {
+    const pool = pools.getPtr(name orelse return null) orelse return null;
+    const loaded = activePolicy(pool) orelse return null;
+    return &loaded.policy;
 }
 
 /// A pool's newest block; -1 if unknown.
@@ -105,7 +107,7 @@ fn isBatch(body: []const u8) bool {
     return std.mem.startsWith(u8, std.mem.trimStart(u8, body, " \t\r\n"), "[");
 }
 
-/// True if the pool's nodes may disagree about a recent reorg. The result is computed anew at each call, because any
+/// True if the pool's nodes may disagree about a recent reorg. The result is recomputed at each call, because any
 /// node's response can change it, and so can the passing of time.
 fn isContested(name: []const u8) bool {
     defer node_heights.unlock();
@@ -198,8 +200,8 @@ fn luaRestoreHeights(_: *Lua) callconv(.c) c_int {
 
 /// form(POOL): the request format that the pool's policy expects, such as `rest`, or nil if the pool has no policy.
 fn luaForm(lua: *Lua) callconv(.c) c_int {
-    const loaded = policyOf(api.toString(lua, 1)) orelse return 0;
-    const name = @tagName(loaded.policy.form);
+    const policy = policyOf(api.toString(lua, 1)) orelse return 0;
+    const name = @tagName(policy.form);
     return api.pushString(lua, name);
 }
 
@@ -265,7 +267,7 @@ fn luaValidate(lua: *Lua) callconv(.c) c_int {
         .target = api.toString(lua, 3),
         .headers = api.toString(lua, 4),
         .body = api.toString(lua, 5),
-        .size = @intCast(@max(0, api.toInteger(lua, 6))),
+        .size = api.toUnsigned(lua, 6),
         .peer = .parse(api.toString(lua, 7)),
     });
     return api.pushString(lua, result);

@@ -37,11 +37,6 @@ fn executeLookup(policy: *const policies.Policy, kind: @FieldType(dispatch.Opera
     return execute(&writer, kind);
 }
 
-fn policyOf(pool: ?[]const u8) ?*const policies.Policy {
-    const loaded = pools.policyOf(pool orelse return null) orelse return null;
-    return &loaded.policy;
-}
-
 // ---- Native converters
 
 var fetches: struct {
@@ -119,7 +114,7 @@ fn lookupRequest(
     // docs/decisions/caching.md.
     if (decisions.extract(decision, .account).len == 0) return "";
     var digits: [20]u8 = undefined;
-    const policy = policyOf(pool) orelse return "";
+    const policy = pools.policyOf(pool) orelse return "";
     const requester: cache.Requester = .{
         .last_server = std.fmt.bufPrint(&digits, "{d}", .{last_server}) catch return "",
         .client = sessions.of(decision),
@@ -168,7 +163,7 @@ fn storeResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv
 fn storeFrom(route: cache.Route, input: []const u8, server: []const u8, headers: []const u8, body: []const u8) void {
     const separator = std.mem.findScalar(u8, input, '|') orelse return;
     const line = input[separator + 1 ..];
-    const policy = policyOf(poolOf(line)) orelse return;
+    const policy = pools.policyOf(poolOf(line)) orelse return;
     _ = executeShort(.{ .store_response = .{
         .policy = policy,
         .node = .{ .id = input[0..separator], .server = server },
@@ -219,7 +214,7 @@ fn luaStore(lua: *Lua) callconv(.c) c_int {
 
 /// read(ID): return the next chunk of a large or compressed cache hit; an empty string after its end.
 fn luaRead(lua: *Lua) callconv(.c) c_int {
-    return api.pushString(lua, executeShort(.{ .read = toUnsigned(lua, 1) }));
+    return api.pushString(lua, executeShort(.{ .read = api.toUnsigned(lua, 1) }));
 }
 
 /// wait(MISS_LINE, LEADER_GONE): repeat the cache lookup for a request that waits for an identical call in flight, and
@@ -227,7 +222,7 @@ fn luaRead(lua: *Lua) callconv(.c) c_int {
 /// awaited call, and may go to a node in its place.
 fn luaWait(lua: *Lua) callconv(.c) c_int {
     const miss_line = toString(lua, 1);
-    const policy = policyOf(poolOf(miss_line)) orelse return 0;
+    const policy = pools.policyOf(poolOf(miss_line)) orelse return 0;
     const action = executeLookup(policy, .{ .poll = .{
         .policy = policy,
         .miss_line = miss_line,
@@ -244,17 +239,13 @@ fn luaEnded(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
-fn toUnsigned(lua: *Lua, index: c_int) u64 {
-    return @intCast(@max(0, api.toInteger(lua, index)));
-}
-
 /// update_pool(POOL, GENERATION, HEIGHT, MAX_LEAD, BLOCK_MS, IN_SYNC, STICKY, PAID): give the cache a pool's current
 /// height and settings, as sent by the daemon. `PoolState` in `store.zig` explains the arguments.
 fn luaUpdatePool(lua: *Lua) callconv(.c) c_int {
     _ = executeShort(.{ .update_pool = .{ .pool = toString(lua, 1), .state = .{
         .generation = @bitCast(api.toInteger(lua, 2)),
-        .height = toUnsigned(lua, 3),
-        .max_lead = toUnsigned(lua, 4),
+        .height = api.toUnsigned(lua, 3),
+        .max_lead = api.toUnsigned(lua, 4),
         .block_ms = api.toInteger(lua, 5),
         .in_sync = api.toInteger(lua, 6) != 0,
         .sticky = api.toInteger(lua, 7) != 0,
@@ -267,7 +258,7 @@ fn luaUpdatePool(lua: *Lua) callconv(.c) c_int {
 /// responses must not be cached.
 fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
     _ = executeShort(.{
-        .set_trust = .{ .pool = toString(lua, 1), .chain = toUnsigned(lua, 2), .distrusted = toString(lua, 3) },
+        .set_trust = .{ .pool = toString(lua, 1), .chain = api.toUnsigned(lua, 2), .distrusted = toString(lua, 3) },
     });
     return 0;
 }
@@ -277,7 +268,7 @@ fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
 fn luaAnnounce(lua: *Lua) callconv(.c) c_int {
     const addresses = toString(lua, 7);
     _ = executeShort(.{ .announce = .{ .pool = toString(lua, 1), .block = .{
-        .height = toUnsigned(lua, 2),
+        .height = api.toUnsigned(lua, 2),
         .node = .{ .id = toString(lua, 3), .server = toString(lua, 4) },
         .hashes = toString(lua, 5),
         .is_reorg = api.toBoolean(lua, 6),

@@ -140,10 +140,6 @@ pub fn poolOf(backend: []const u8) []const u8 {
     return std.mem.sliceTo(backend["pool_".len..], ':');
 }
 
-fn policyOf(pool: []const u8) ?*const Policy {
-    return &(pools.policyOf(pool) orelse return null).policy;
-}
-
 /// The HTTP status with which the gateway itself refuses a request that would exceed a provider's limits. It must match
 /// `REFUSED` in providers/quotas.py.
 const held_back = 425;
@@ -347,7 +343,7 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     const has_body = (is_rpc or status == internal_error) and fetches.body.of(sample);
     if (is_rpc and !has_body) return 0;
     var response: Response = .{
-        .policy = policyOf(poolOf(backend)),
+        .policy = pools.policyOf(poolOf(backend)),
         .decision = decision,
         .backend = backend,
         .method = method,
@@ -384,7 +380,7 @@ fn luaClassify(lua: *Lua) callconv(.c) c_int {
     const method = methodOf(decision, status);
     if (method.len == 0) return 0;
     var response: Response = .{
-        .policy = policyOf(poolOf(backend)),
+        .policy = pools.policyOf(poolOf(backend)),
         .decision = decision,
         .backend = backend,
         .method = method,
@@ -423,7 +419,7 @@ fn luaHasResult(lua: *Lua) callconv(.c) c_int {
 /// the gateway.
 fn luaErrorClass(lua: *Lua) callconv(.c) c_int {
     var response: Response = .{
-        .policy = policyOf(toString(lua, 1)),
+        .policy = pools.policyOf(toString(lua, 1)),
         .method = "",
         .status = api.toInteger(lua, 2),
         .body = toString(lua, 3),

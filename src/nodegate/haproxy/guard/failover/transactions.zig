@@ -65,7 +65,7 @@ export fn guard_transaction(
 /// Prepare to compute the hash of a request's signed transaction, by finding its method in the pool's policy. Null for
 /// a batch or an unknown method. The caller must still set the result's `body` to the request's body.
 fn readerOf(pool: []const u8, decision: []const u8) ?Reader {
-    const policy = &(pools.policyOf(pool) orelse return null).policy;
+    const policy = pools.policyOf(pool) orelse return null;
     const context: lookups.Context = .{ .pool = pool, .policy = policy, .decision = decision };
     if (context.isBatch()) return null;
     return .{ .policy = policy, .method = context.method() orelse return null, .body = "" };

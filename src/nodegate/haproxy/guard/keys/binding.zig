@@ -37,8 +37,7 @@ const Conversion = struct {
     fn withPolicy(self: *const Conversion) ?[]const u8 {
         const bar = std.mem.lastIndexOfScalar(u8, self.input, '|') orelse return null;
         const text = self.input[0..bar];
-        const loaded = pools.policyOf(self.input[bar + 1 ..]) orelse return null;
-        const policy = &loaded.policy;
+        const policy = pools.policyOf(self.input[bar + 1 ..]) orelse return null;
         if (self.converter == .url_without_key) return credentials.splitTarget(policy, text).target;
         if (self.converter == .url_key) return credentials.splitTarget(policy, text).secret;
         var headers: Headers = .{};

@@ -78,8 +78,8 @@ const Request = struct {
     }
 
     fn className(self: Request) ?[]const u8 {
-        const loaded = pools.policyOf(self.kind.pool) orelse return null;
-        const method = loaded.policy.by_name.get(self.kind.method) orelse return null;
+        const policy = pools.policyOf(self.kind.pool) orelse return null;
+        const method = policy.by_name.get(self.kind.method) orelse return null;
         return method.class;
     }
 
@@ -92,8 +92,8 @@ const Request = struct {
     /// `eth_blockNumber`. Such requests are not hedged while the nodes differ in height.
     fn showsHead(self: Request) bool {
         if (self.kind.calls > 1 or decisions.newestOf(self.decision) > 0) return true;
-        const loaded = pools.policyOf(self.kind.pool) orelse return true;
-        const method = loaded.policy.by_name.get(self.kind.method) orelse return true;
+        const policy = pools.policyOf(self.kind.pool) orelse return true;
+        const method = policy.by_name.get(self.kind.method) orelse return true;
         return method.height != null;
     }
 };

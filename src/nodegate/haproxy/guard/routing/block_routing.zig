@@ -257,10 +257,6 @@ fn luaHomeOf(lua: *Lua) callconv(.c) c_int {
     return api.pushInteger(lua, @intCast(home));
 }
 
-fn toUnsigned(lua: *Lua, index: c_int) u64 {
-    return @intCast(@max(0, api.toInteger(lua, index)));
-}
-
 /// The criteria for listing nodes for a request that needs a given block: whether a node is in service, and whether it
 /// has reached the block.
 const ByBlock = struct {
@@ -285,7 +281,7 @@ const ByBlock = struct {
 /// nodes, and without them the result is nil.
 fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
-    const block = toUnsigned(lua, 2);
+    const block = api.toUnsigned(lua, 2);
     const query = shortlist.Query.read(lua, 3);
     const now = clock.monotonic();
     var lines: std.Io.Writer = .fixed(&output);
@@ -320,7 +316,7 @@ fn hasBlock(name: []const u8, block: u64, server: []const u8, now: i64) bool {
 
 /// has_block(POOL, BLOCK, SERVER): true if the server is known to have the block, or any server if SERVER is empty.
 fn luaHasBlock(lua: *Lua) callconv(.c) c_int {
-    const is_known = hasBlock(api.toString(lua, 1), toUnsigned(lua, 2), api.toString(lua, 3), clock.monotonic());
+    const is_known = hasBlock(api.toString(lua, 1), api.toUnsigned(lua, 2), api.toString(lua, 3), clock.monotonic());
     return api.pushBoolean(lua, is_known);
 }
 
@@ -340,7 +336,7 @@ fn luaSetTrusted(lua: *Lua) callconv(.c) c_int {
 
 /// is_trusted(POOL, SERVER_ID): true if the server is a trusted node. With the id 0, true if all nodes are.
 fn luaIsTrusted(lua: *Lua) callconv(.c) c_int {
-    return api.pushBoolean(lua, node_heights.isTrusted(api.toString(lua, 1), toUnsigned(lua, 2)));
+    return api.pushBoolean(lua, node_heights.isTrusted(api.toString(lua, 1), api.toUnsigned(lua, 2)));
 }
 
 pub const functions = .{

@@ -218,7 +218,7 @@ const Ticket = struct {
     fn provesBlock(self: *const Ticket, block: history.Block, node: *const node_heights.Node) bool {
         if (!self.options().reads_named_only or !self.options().null_lacks_block) return false;
         if (block.height != self.named or block.height <= node.history.top().height) return false;
-        const call = (pools.policyOf(self.pool) orelse return false).policy.block_call orelse return false;
+        const call = (pools.policyOf(self.pool) orelse return false).block_call orelse return false;
         return eql(u8, self.fields, call.height);
     }
 
@@ -440,7 +440,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     const decision = request.decision;
     const session = sessions.of(decision);
     if (session.len == 0) return;
-    const policy = &(pools.policyOf(request.pool) orelse return).policy;
+    const policy = pools.policyOf(request.pool) orelse return;
     const method = policy.by_name.get(decisions.extract(decision, .method)) orelse &(policy.unlisted orelse return);
     const is_pinned = request.pinned.len > 0;
     if (is_pinned and policy.monotonic != null) return;
@@ -811,8 +811,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
 fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, response: Response) bool {
     if (response.attempts.older_count >= max_unsure_repeats) return false;
     if (in_batch) |found| return found.has_null and found.height < ticket.named;
-    const loaded = pools.policyOf(ticket.pool) orelse return false;
-    return classify.read(loaded.policy.errors, ok_status, response.body).class == .missing;
+    const policy = pools.policyOf(ticket.pool) orelse return false;
+    return classify.read(policy.errors, ok_status, response.body).class == .missing;
 }
 
 /// Mark the hashes of the head block in `body`, and of its transactions, as new. Calls for an unknown hash may be sent
@@ -1106,8 +1106,8 @@ fn luaLearnBlock(lua: *Lua) callconv(.c) c_int {
 /// head_requests(POOL): return how the pool's policy asks a node for its head: the response's field with the height,
 /// and the methods or paths, separated by spaces. Nil if the policy has no table `monotonic`.
 fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
-    const loaded = pools.policyOf(api.toString(lua, 1)) orelse return 0;
-    const table = loaded.policy.monotonic orelse return 0;
+    const policy = pools.policyOf(api.toString(lua, 1)) orelse return 0;
+    const table = policy.monotonic orelse return 0;
     var out: Writer = .fixed(&output);
     for (table.ask) |request| out.print("{s} ", .{request}) catch return 0;
     return api.pushString(lua, table.height) + api.pushString(lua, out.buffered());
@@ -1116,15 +1116,15 @@ fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
 /// block_call(POOL): return how the pool's policy asks a node for a block: the response's field with the height, and
 /// the call's template. Nil if the policy has no such call.
 fn luaBlockCall(lua: *Lua) callconv(.c) c_int {
-    const loaded = pools.policyOf(api.toString(lua, 1)) orelse return 0;
-    const call = loaded.policy.block_call orelse return 0;
+    const policy = pools.policyOf(api.toString(lua, 1)) orelse return 0;
+    const call = policy.block_call orelse return 0;
     return api.pushString(lua, call.height) + api.pushString(lua, call.template);
 }
 
 /// logs_method(POOL): the policy's method for EVM logs; nil if it has none.
 fn luaLogsMethod(lua: *Lua) callconv(.c) c_int {
-    const loaded = pools.policyOf(api.toString(lua, 1)) orelse return 0;
-    return pushFound(lua, loaded.policy.logs_method orelse "");
+    const policy = pools.policyOf(api.toString(lua, 1)) orelse return 0;
+    return pushFound(lua, policy.logs_method orelse "");
 }
 
 fn setUnreachable(name: []const u8, server: []const u8, now: i64, _: *Writer) error{}!void {
@@ -1145,8 +1145,8 @@ fn luaReportUnreachable(lua: *Lua) callconv(.c) c_int {
 /// from the daemon's probes too. Once it knows one hash from a node, it accepts only heads with hashes, so requests
 /// that need the node's head would wait for the next probe.
 fn tracksHashes(pool: []const u8) bool {
-    const loaded = pools.policyOf(pool) orelse return true;
-    const table = loaded.policy.monotonic orelse return true;
+    const policy = pools.policyOf(pool) orelse return true;
+    const table = policy.monotonic orelse return true;
     return !std.mem.endsWith(u8, table.height, ";");
 }
 
