@@ -282,17 +282,20 @@ the head, for example, to measure a block range that ends at `latest`."""
 
 def _is_urgent(before: Heights | None, after: Heights) -> bool:
     """Whether the guard must get a pool's new head and pruning boundaries at once, instead of at the next routine
-    update.
+    update. It must in these cases:
 
-    It must if the persistent cache has become usable. It also must if a pruning boundary for blocks or receipts has
-    advanced further than the head. A node has then suddenly lost data, and would return wrong results until the guard
-    routes these calls elsewhere."""
+    - The persistent cache has become usable.
+    - A pruning boundary for blocks or receipts has advanced further than the head. A node has then suddenly lost data,
+      and would return wrong results until the guard routes these calls elsewhere.
+    - A boundary has moved back, as it does while probes search for a new node's oldest block. Until the guard knows,
+      calls for recent blocks depend on an archive node, and fail if that is behind or down."""
     if before is None:
         return False
     if before.cacheable is None and after.cacheable is not None:
         return True
     new_blocks = max(0, (after.head or 0) - (before.head or 0))
-    return max(after.blocks.old - before.blocks.old, after.receipts.old - before.receipts.old) > new_blocks
+    moves = (after.blocks.old - before.blocks.old, after.receipts.old - before.receipts.old)
+    return max(moves) > new_blocks or min(moves) < 0
 
 
 class MapChanges:
@@ -333,7 +336,7 @@ class MapChanges:
         Raises Refused with HAProxy's message, or Unavailable.
 
         Updates are normally a few seconds apart. They are sent at once if `pid` is a new worker, if the persistent
-        cache has become usable, or if a node has suddenly lost old data."""
+        cache has become usable, or if a pruning boundary has jumped."""
         now = asyncio.get_running_loop().time()
         if pid != self._pid:
             self._heights = {}

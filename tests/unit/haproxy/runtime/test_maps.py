@@ -94,3 +94,13 @@ async def test_a_new_gap_in_the_history_is_sent_at_once_but_continuous_pruning_i
     without_receipts = Heights(head=501, blocks=Retention(old=400), receipts=Retention(old=450))
     await changes.set_heights({"main": without_receipts}, 7)
     assert haproxy.heard("nodegate") == ["nodegate heights main 501|0|0|400|0|450|0|-1|-1"]
+
+
+@pytest.mark.parametrize(("data", "boundaries"), [("blocks", "300|0|0|0"), ("receipts", "0|0|300|0")])
+async def test_newly_found_history_is_sent_at_once(
+    haproxy: HaproxyDouble, changes: MapChanges, data: str, boundaries: str
+) -> None:
+    await changes.set_heights({"main": Heights(head=500, **{data: Retention(old=500)})}, 7)
+    haproxy.said.clear()
+    await changes.set_heights({"main": Heights(head=500, **{data: Retention(old=300)})}, 7)
+    assert haproxy.heard("nodegate") == [f"nodegate heights main 500|0|0|{boundaries}|-1|-1"]
