@@ -1330,8 +1330,21 @@ async def test_pending_nonces_stay_in_batches_and_each_is_the_greater_one(size: 
         assert {each.headers.get("authorization") for each in repeats} == {"Bearer for-nodes"}
 
 
-@pytest.mark.parametrize("read", [LATEST, NONCE], ids=["floor", "open read"])
-@pytest.mark.parametrize(
+def looking_up(chain: Chain, method: str, *responses: dict[str, Any]) -> Answer:
+    """A node that returns these responses to `method` in turn, and then repeats the last one."""
+    remaining = itertools.chain(responses, itertools.repeat(responses[-1]))
+
+    def respond(request: Request) -> bytes:
+        if method.encode() not in request.body:
+            return chain.respond(request)
+        return responding(next(remaining))(request)
+
+    return respond
+
+
+INTERNAL_ERROR = {"error": {"code": -32603, "message": "internal error"}}
+
+unconfirmed_results = pytest.mark.parametrize(
     ("method", "unconfirmed"),
     [
         ("eth_getTransactionByHash", {"blockHash": None, "blockNumber": None}),
@@ -1339,26 +1352,37 @@ async def test_pending_nonces_stay_in_batches_and_each_is_the_greater_one(size: 
     ],
     ids=["pending", "preconfirmed"],
 )
+
+
+@pytest.mark.parametrize("read", [LATEST, NONCE], ids=["floor", "open read"])
+@unconfirmed_results
 async def test_a_sender_gets_no_unconfirmed_result_from_a_stalled_node_if_the_one_with_its_block_fails_once(
     read: tuple[Any, ...], method: str, unconfirmed: object
 ) -> None:
-    def looking_up(chain: Chain, *responses: dict[str, Any]) -> Answer:
-        remaining = itertools.chain(responses, itertools.repeat(responses[-1]))
-
-        def respond(request: Request) -> bytes:
-            if method.encode() not in request.body:
-                return chain.respond(request)
-            return responding(next(remaining))(request)
-
-        return respond
-
     async with two_nodes() as pool:
         await pool.rig.driver.set_heights({"main": Heights(head=5)})
         await pool.read("eth_sendRawTransaction", "0x02f8")
         pool.own.height = 9
         await pool.read(*read)
         mined = {"blockHash": pool.own.hash(9), "blockNumber": "0x9"}
-        failure = {"error": {"code": -32603, "message": "internal error"}}
-        pool.own_node.answer = looking_up(pool.own, failure, {"result": mined})
-        pool.other_node.answer = looking_up(pool.other, {"result": unconfirmed})
+        pool.own_node.answer = looking_up(pool.own, method, INTERNAL_ERROR, {"result": mined})
+        pool.other_node.answer = looking_up(pool.other, method, {"result": unconfirmed})
         assert await pool.read(method, TRANSACTION) == mined
+
+
+@pytest.mark.parametrize("padding", [0, 40_000], ids=["small", "large"])
+@unconfirmed_results
+async def test_a_stalled_nodes_own_miss_does_not_excuse_its_later_unconfirmed_result(
+    padding: int, method: str, unconfirmed: object
+) -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await pool.read("eth_sendRawTransaction", "0x02f8")
+        pool.other.height = 9
+        await pool.probe()
+        await pool.read("eth_getBlockByNumber", "0x9", False)
+        mined = {"blockHash": pool.other.hash(9), "blockNumber": "0x9"}
+        pool.own_node.answer = looking_up(pool.own, method, {"result": None}, {"result": unconfirmed})
+        pool.other_node.answer = looking_up(pool.other, method, INTERNAL_ERROR, {"result": mined})
+        response = await pool.rig.ask(encoded(rpc(method, TRANSACTION)) + b" " * padding)
+        assert response.json["result"] == mined

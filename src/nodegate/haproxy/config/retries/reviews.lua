@@ -313,7 +313,7 @@ do
     -- For monotonic reads, report the block in this replacement response to the guard as seen by the client. The usual
     -- rule for that has not run if the relay fetched the response from a pinned node or the least-pruned nodes' lane.
     local ticket = id and txn:get_var(Var.HISTORIC) and referrals.waived_ticket(txn)
-    if ticket then guard.floor_check(id .. "|=behind|" .. ticket, server, text) end
+    if ticket then guard.floor_check(id .. "||=behind|" .. ticket, server, text) end
     if instruction.resent_to then txn:set_var(Var.RESENT_TO, instruction.resent_to) end
     if not reply.headers[Header.RULE] then txn:set_var(Var.VERDICT, "served") end
     attempts.log(txn)

@@ -12,7 +12,7 @@
 -- Return "older" if the response may be older than what its client has seen. Otherwise record the response as seen.
 local function is_older(txn)
   local f, ticket = txn.f, txn:get_var(Var.FLOOR)
-  local detour = (txn:get_var(Var.NEXT_SERVER) or "") .. (txn:get_var(Var.TRIED) or "")
+  local detour = (txn:get_var(Var.NEXT_SERVER) or "") .. "|" .. (txn:get_var(Var.TRIED) or "")
   -- The policy may say that a method's block height is in a response header, written `@NAME`. That name is part of
   -- `ticket`, and the guard then needs the response's headers instead of its body.
   local names_header = string.find(ticket, "@", 1, true)
@@ -21,7 +21,7 @@ end
 
 if native then
   guard.setenv("NODEGATE_BLOCK_SERVER", "var(" .. Var.POOL .. "),concat(|," .. Var.HASH_KEY .. "),concat(|," .. Var.DECISION .. "),nodegate_block_server")
-  guard.setenv("NODEGATE_FLOOR_CHECK", "srv_id,concat(|," .. Var.NEXT_SERVER .. "),concat(," .. Var.TRIED .. "),concat(|," .. Var.FLOOR .. "),nodegate_floor_check")
+  guard.setenv("NODEGATE_FLOOR_CHECK", "srv_id,concat(|," .. Var.NEXT_SERVER .. "),concat(|," .. Var.TRIED .. "),concat(|," .. Var.FLOOR .. "),nodegate_floor_check")
 else
   guard.setenv("NODEGATE_BLOCK_SERVER", "lua.nodegate_block_server")
   guard.setenv("NODEGATE_FLOOR_CHECK", "lua.nodegate_floor_check")

@@ -870,20 +870,20 @@ fn protect(comptime work: anytype, arguments: anytype) []const u8 {
 }
 
 /// Write `older` if the response may be older than what its client has seen, and otherwise record it as seen. `input`
-/// is SERVER_ID|DETOUR|TICKET:
+/// is SERVER_ID|NEXT_SERVER|TRIED|TICKET:
 ///
-/// - DETOUR: the server to which the request was steered, and its discarded attempts; empty if load balancing has
-///   chosen the node.
+/// - NEXT_SERVER: the server to which the request was steered; empty if load balancing has chosen the node.
+/// - TRIED: the request's discarded attempts.
 /// - TICKET: the request's state for monotonic reads, as `route` has written it.
 fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64, out: *Writer) !void {
-    const Input = struct { node: []const u8, detour: []const u8, ticket: []const u8 };
+    const Input = struct { node: []const u8, next_server: []const u8, tried: []const u8, ticket: []const u8 };
     const fields = lines.parseFields(Input, input) orelse return;
     const ticket = lines.parseFields(Ticket, fields.ticket) orelse return;
     const response: Response = .{
         .node = fields.node,
         .server = server,
-        .is_home = fields.detour.len == 0,
-        .attempts = .parse(fields.detour, server),
+        .is_home = fields.next_server.len == 0 and fields.tried.len == 0,
+        .attempts = .parse(fields.tried, server),
         .body = body,
     };
     if (!check(&ticket, response, now)) try out.writeAll("older");
