@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from nodegate.common.memo import CallMemo, Memo
+from nodegate.common.memo import CallMemo
 from nodegate.common.model import Node, Routing, Traffic
 from nodegate.common.settings import Settings
 from nodegate.core.planner.providers import custom_header_names
@@ -25,11 +25,11 @@ from nodegate.nodes.registry.records.pools import upstream_paths
 class DesiredConfigBuilder:
     """Keeps each pool's part of the static config stable for as long as possible."""
 
-    def __init__(self, settings: Settings, driver: HaproxyDriver, policies: Policies) -> None:
+    def __init__(self, settings: Settings, driver: HaproxyDriver, policies: Policies, memo: CallMemo) -> None:
         self._settings = settings
         self._driver = driver
         self._policies = policies
-        self._memo: CallMemo = Memo()
+        self._memo = memo
         self._paths: dict[str, str] = {}
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()

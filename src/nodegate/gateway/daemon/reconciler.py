@@ -135,11 +135,11 @@ class Reconciler:
         self._restored_statuses: dict[str, tuple[Status, Instant]] = {}
         self._kinds: dict[str, str] = {}
         self._pool_kinds: dict[str, str] = {}
-        self._config_builder = DesiredConfigBuilder(self._settings, self.driver, self.policies)
+        self._memo: CallMemo = Memo()
+        self._config_builder = DesiredConfigBuilder(self._settings, self.driver, self.policies, self._memo)
         self._crowding: dict[str, Overflow] = {}
         self._slowness: dict[str, Slowness] = {}
         self._nearness: NearnessByTier = {}
-        self._memo: CallMemo = Memo()
         self._settled: Settled = {}
         self._activity = Activity()
         self.heartbeats = 0  # grows while the loop is working, also if it finds nothing to reconcile
