@@ -75,7 +75,7 @@ class ClientTables:
     """Reads clients' counters from HAProxy's stick tables.
 
     From large tables, only the busiest clients are read. Finding them takes a full scan, whose result is reused for up
-    to `MAX_REUSE` seconds. Their counters are read anew each time."""
+    to `MAX_REUSE` seconds. Their counters are read again each time."""
 
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime

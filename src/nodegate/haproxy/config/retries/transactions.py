@@ -22,7 +22,7 @@ def attempt_lines() -> tuple[Words, ...]:
     """Rules that note when a node may have accepted a transaction although its attempt failed. They must precede the
     rules that accept a response.
 
-    HAProxy runs these rules anew for each attempt that connects to a node. An attempt counts as failed if the node
+    HAProxy runs these rules again for each attempt that connects to a node. An attempt counts as failed if the node
     returns 502 or 503, or if no status arrives before the connection closes or the `inspect-delay` expires."""
     on_response = ("tcp-response", "content")
     is_repeated = (*if_found(Var.DOUBTFUL), *unless_found(Var.RESENT))

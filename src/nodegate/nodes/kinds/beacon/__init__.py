@@ -17,8 +17,7 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Seconds, Traffic
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
-from nodegate.nodes.kinds.beacon import checks
-from nodegate.nodes.kinds.beacon import history as beacon_history
+from nodegate.nodes.kinds.beacon import checks, history
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse_object, part, quantity
 from nodegate.nodes.kinds.responses import responses_of
 
@@ -57,7 +56,7 @@ class Beacon(KindAdapter):
 
     _options: Mapping[str, OptionValidator] = {
         "max_unfinalized": whole_number,
-        beacon_history.FIRST_BLOCK: whole_number,
+        history.FIRST_BLOCK: whole_number,
     }
 
     blocks = staticmethod(checks.blocks)
@@ -87,7 +86,7 @@ class Beacon(KindAdapter):
             limit = MAX_UNFINALIZED_EPOCHS
         forked = behind > limit
         warning = f"its last finalized epoch is {behind} behind its head: it may be on a fork"
-        first_block, learned = yield from beacon_history.probe_history(node, head)
+        first_block, learned = yield from history.probe_history(node, head)
         reading = Reading(
             height=head,
             claimed_tip=head + (optional_quantity(state.get("sync_distance")) or 0),

@@ -30,7 +30,7 @@ from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, describe_value, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
-from nodegate.nodes.kinds.rebased import history as rebased_history
+from nodegate.nodes.kinds.rebased import history
 from nodegate.nodes.kinds.rebased.history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
 from nodegate.nodes.kinds.responses import responses_of
 
@@ -121,7 +121,7 @@ class Rebased(KindAdapter):
         results = {call: parse_single(call, each).result for call, each in zip(calls, responses, strict=True)}
         chain = _text(results.get(_CHAIN)) or options.get(_KNOWN_CHAIN)
         time = _number(checkpoint, "timestampMs") / 1000
-        learned = yield from rebased_history.probe(
+        learned = yield from history.probe(
             options,
             height,
             int(time),
@@ -138,7 +138,7 @@ class Rebased(KindAdapter):
             head_time=Instant(time),
             epoch=optional_quantity(checkpoint.get("epoch")),
         )
-        reading = rebased_history.with_history(reading, learned)
+        reading = history.with_history(reading, learned)
         if newest.method != _NEWEST.method:
             learned[_KNOWN_METHOD] = newest.method
         if reading.chain is not None:

@@ -17,7 +17,7 @@ from nodegate.nodes.kinds.adapter import MAX_REPEATS, Conversation, noting_timeo
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call
-from nodegate.nodes.kinds.rebased import state_index as rebased_state_index
+from nodegate.nodes.kinds.rebased import state_index
 from nodegate.nodes.kinds.rebased.calls import Outcome, ask
 
 INDEXER_FEATURE: Final = "indexer"
@@ -54,7 +54,7 @@ LEARNED: Final = (
     _FIRST_INDEXED,
     *_CHECKPOINTS,
     *_OBJECTS,
-    *rebased_state_index.LEARNED,
+    *state_index.LEARNED,
 )
 """Learned options; never part of a node's record."""
 
@@ -172,7 +172,7 @@ def with_history(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
     }
     is_known = any(each is not None for each in offers.values())
     first_indexed = int(known.get(_FIRST_INDEXED, -1)) if known.get(_HAS_INDEXES) else -1
-    has_state_index = known.get(rebased_state_index.IS_COMPLETE)
+    has_state_index = known.get(state_index.IS_COMPLETE)
     return replace(
         reading,
         features=tuple(name for name, is_offered in offers.items() if is_offered) if is_known else None,
@@ -280,10 +280,10 @@ def _state_index(known: Options, time: int) -> Conversation[Options]:
     """Whether the indexes of current state are complete. Only executed transactions are indexed, and a restored node
     never executes the genesis transaction. So a node whose index begins there needs no test."""
     if known.get(_HAS_INDEXES) is False:
-        return {rebased_state_index.IS_COMPLETE: False}
+        return {state_index.IS_COMPLETE: False}
     if known.get(_FIRST_INDEXED) == 0:
-        return {rebased_state_index.IS_COMPLETE: True}
-    return (yield from rebased_state_index.probe(known, time))
+        return {state_index.IS_COMPLETE: True}
+    return (yield from state_index.probe(known, time))
 
 
 def _checkpoint(number: int) -> Conversation[Outcome]:

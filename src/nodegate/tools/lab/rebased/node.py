@@ -15,11 +15,7 @@ from nodegate.tools.lab.chain import ChainNode
 from nodegate.tools.lab.faults import FaultName
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.outcomes import Rejected, Reply, non_post_reply, rpc_error_response, rpc_response
-from nodegate.tools.lab.rebased import checkpoints as rebased_checkpoints
-from nodegate.tools.lab.rebased import fields as rebased_fields
-from nodegate.tools.lab.rebased import history as rebased_history
-from nodegate.tools.lab.rebased import objects as rebased_objects
-from nodegate.tools.lab.rebased import writes as rebased_writes
+from nodegate.tools.lab.rebased import checkpoints, fields, history, objects, writes
 from nodegate.tools.lab.rebased.calls import INVALID_REQUEST, Method, Params, State
 from nodegate.tools.lab.rebased.ledger import Ledger
 from nodegate.tools.lab.rebased.releases import DEFAULT_RELEASE, RELEASES
@@ -142,10 +138,10 @@ def _discover(state: State, _params: Params) -> Document:
 
 
 METHODS: Final[Mapping[str, Method]] = {
-    **rebased_checkpoints.METHODS,
-    **rebased_objects.METHODS,
-    **rebased_fields.METHODS,
-    **rebased_history.METHODS,
-    **rebased_writes.METHODS,
+    **checkpoints.METHODS,
+    **objects.METHODS,
+    **fields.METHODS,
+    **history.METHODS,
+    **writes.METHODS,
     "rpc.discover": Method(_discover),
 }
