@@ -4,6 +4,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from nodegate.common.model import Server, ServerState, Traffic
 from nodegate.common.routes import PlacedRoute, Variant
 from nodegate.common.settings import Settings
@@ -103,3 +105,19 @@ def test_a_policy_may_have_more_historic_methods_than_a_line_has_words() -> None
     text = builder.get(["main"], {"main": Traffic(method_key="method")}, guarded).text()
     listed = {word for line in text.splitlines() if "acl historic" in line for word in line.split()}
     assert listed >= added.keys()
+
+
+@pytest.mark.parametrize("kind", ["evm", "rebased", "rebased-grpc", "beacon", "hornet", "iri"])
+@pytest.mark.parametrize("is_crowded", [False, True])
+def test_a_gateway_may_have_more_special_pools_than_a_line_has_words(kind: str, is_crowded: bool) -> None:
+    names = [f"p{number}" for number in range(MAX_WORDS)]
+    settings = Settings.model_validate({"pools": {name: {"websocket": False} for name in names}})
+    guarded = GuardedPools(
+        names=dict.fromkeys(names, kind),
+        policies={kind: compile_policy(load_policy(kind).policy)},
+        crowded=frozenset(names if is_crowded else ()),
+    )
+    traffic = replace(adapter_of(kind).traffic, third_parties=True, metered=True)
+    text = build_static_config(settings, names, dict.fromkeys(names, traffic), PATHS, guarded).text()
+    listed = {word for line in text.splitlines() if "acl no_websocket" in line for word in line.split()}
+    assert listed >= set(names)

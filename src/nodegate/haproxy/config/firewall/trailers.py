@@ -8,7 +8,7 @@ trailers. They show as bytes in its buffer that belong to neither the request li
 from __future__ import annotations
 
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, if_outcome, set_var
+from nodegate.haproxy.config.language.conditions import IS_GRPC_POOL, cond, if_found, if_outcome, set_var
 from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.contract.variables import Var
@@ -31,7 +31,7 @@ def refusal_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         *cond("req.hdr(upgrade)", "-m", "found"),
     )
     if gateway.grpc:
-        unsized += ("!", *if_equals(Var.POOL, *gateway.grpc))
+        unsized += ("!", IS_GRPC_POOL)
     parts = ("internal.htx_blk.size(first)", "req.hdrs,length", "req.body_len")
     surplus = cond(f"internal.htx.data,sub({Var.SIZE})", "gt", 0)
     return (

@@ -24,6 +24,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_lane,
     if_outcome,
     if_pools,
+    pools_acl_lines,
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
@@ -87,7 +88,8 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     for policy, here in under:
         yield from _to_relay(policy, here, returned=returned)
     closed = sorted(name for name in gateway.pools if not gateway.settings.pool(name).websocket)
-    opened = ("!", *if_equals(Var.POOL, *closed)) if closed else ()
+    yield from pools_acl_lines("no_websocket", closed)
+    opened = ("!", "no_websocket") if closed else ()
     for policy, here in under:
         if policy.subscriptions:
             own = subscriptions.BACKEND + policy.name

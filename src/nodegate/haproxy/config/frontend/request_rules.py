@@ -14,7 +14,13 @@ from nodegate.haproxy.config.firewall import api_keys, rules
 from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
+from nodegate.haproxy.config.language.conditions import (
+    IS_GRPC_POOL,
+    cond,
+    if_equals,
+    pools_acl_lines,
+    set_var,
+)
 from nodegate.haproxy.config.language.syntax import Words, milliseconds, words
 from nodegate.haproxy.config.relay import events, grpc
 from nodegate.haproxy.config.retries import failover
@@ -58,6 +64,7 @@ def request_rules(
     # The pool lookup precedes validation: it selects the policy, and strips the pool's prefix from the path, so that
     # the guard checks the path that nodes will get.
     yield from pool_lookup.lookup_lines(gateway, returned=is_routed)
+    yield from pools_acl_lines(IS_GRPC_POOL, gateway.grpc)
     yield from api_keys.closed_pool_lines(gateway)
     if returned and gateway.policies:
         yield from failover.pick_lines(gateway)
@@ -65,13 +72,13 @@ def request_rules(
     if gateway.policies:
         yield from api_keys.settling_lines(returned=returned)
     if speaks_grpc:
-        yield from grpc.call_lines(gateway)
+        yield from grpc.call_lines()
     if gateway.policies:
         # The CORS rules come before validation, so that a web page from an allowed origin can also read why its request
         # was refused.
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
-        yield grpc.exposed_headers_line(gateway)
+        yield grpc.exposed_headers_line()
     yield from credentials.cache_lines(gateway)
     yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned, forwarded=forwarded)
     # These rules replace the forwarding headers, so they must follow the last rule that reads the originals.
@@ -112,7 +119,7 @@ def _admission_lines(
     """Wait for the body, validate the request, and apply the client's limits."""
     late = bool(gateway.policies) and not _buffers_first(gateway, speaks_grpc=speaks_grpc)
     if late:
-        yield from _body_lines(gateway, "unless", *grpc.if_grpc_pool(gateway))
+        yield from _body_lines(gateway, "unless", IS_GRPC_POOL)
     if gateway.policies:
         yield from rules.validation_lines(gateway, returned=returned)
         yield from events.handover_lines(gateway, returned=returned)
@@ -131,7 +138,7 @@ def _admission_lines(
         yield from rules.limit_lines(gateway)
         yield from credentials.trust_lines(gateway)
     if late:
-        yield from _body_lines(gateway, "if", *grpc.if_grpc_pool(gateway), *grpc.if_admitted())
+        yield from _body_lines(gateway, "if", IS_GRPC_POOL, *grpc.if_admitted())
 
 
 def _method_lines(gateway: GatewaySpec) -> Iterator[Words]:

@@ -11,6 +11,9 @@ from nodegate.haproxy.contract.variables import Var
 VALUES_PER_LINE = 40
 """The most values that one condition lists, because HAProxy limits the words in a line (`syntax.MAX_WORDS`)."""
 
+IS_GRPC_POOL = "grpc_pool"
+"""The ACL that matches the requests for gRPC pools. `frontend/request_rules.py` declares it if there are any."""
+
 
 def cond(sample: str, *match: object) -> Words:
     """An anonymous ACL. Variables are untyped, so numeric comparisons get an explicit `-m int`."""
@@ -24,6 +27,11 @@ def acl_lines(name: str, sample: str, match: str, values: Sequence[str]) -> Iter
     lines of the same name with `or`."""
     for start in range(0, len(values), VALUES_PER_LINE):
         yield words("acl", name, sample, "-m", match, *values[start : start + VALUES_PER_LINE])
+
+
+def pools_acl_lines(name: str, pools: Iterable[str]) -> Iterator[Words]:
+    """Declare a named ACL that matches the requests for any number of pools. Without pools, it is not declared."""
+    return acl_lines(name, f"var({Var.POOL})", "str", sorted(pools))
 
 
 def any_of(conditions: Iterable[Words]) -> Words:

@@ -18,6 +18,7 @@ from nodegate.haproxy.config.firewall.policies import limit
 from nodegate.haproxy.config.frontend.client_address import UNMAPPED
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
+    IS_GRPC_POOL,
     cond,
     from_guard,
     if_equals,
@@ -60,32 +61,27 @@ EXPOSED_HEADERS = "grpc-status, grpc-message, grpc-status-details-bin, *"
 """Response headers that cross-origin pages may read, including all that nodes send."""
 
 
-def if_grpc_pool(gateway: GatewaySpec) -> Words:
-    return if_equals(Var.POOL, *gateway.grpc)
-
-
 def if_admitted() -> Words:
     """The condition that a call goes to a node: the guard has allowed it, and no rate limit, ban or other check in
     HAProxy has refused it."""
     return (*if_outcome(Outcome.ALLOWED, Outcome.OTHER_LANE, Outcome.EXTRA_RULES), *unless_found(Var.RULE))
 
 
-def call_lines(gateway: GatewaySpec) -> Iterator[Words]:
+def call_lines() -> Iterator[Words]:
     """Yield the rules that make HAProxy's own errors valid gRPC responses (trailers-only): they get HTTP status 200,
     and the content type of gRPC or gRPC-Web, whichever the client uses."""
     rule = "http-after-response"
-    here = if_grpc_pool(gateway)
     web = cond("req.hdr(content-type)", "-i", "-m", "beg", "application/grpc-web")
-    yield set_var(Var.GRPC_WEB, "req.hdr(content-type)", *here, *web)
+    yield set_var(Var.GRPC_WEB, "req.hdr(content-type)", IS_GRPC_POOL, *web)
     own = (*cond("res.hdr(grpc-status)", "-m", "found"), "!", *cond("res.hdr(content-type)", "-m", "found"))
     yield words(rule, "set-status", 200, "if", *own)
     yield words(rule, "set-header", "content-type", f"%[var({Var.GRPC_WEB},application/grpc)]", "if", *own)
 
 
-def exposed_headers_line(gateway: GatewaySpec) -> Words:
+def exposed_headers_line() -> Words:
     """Return the rule that lets cross-origin pages read the gRPC status headers. It must follow `rules.cors_lines`."""
     expose = ("set-header", "Access-Control-Expose-Headers", EXPOSED_HEADERS)
-    return words("http-after-response", *expose, "if", *if_found(Var.CORS), *if_grpc_pool(gateway))
+    return words("http-after-response", *expose, "if", *if_found(Var.CORS), IS_GRPC_POOL)
 
 
 def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -98,7 +94,7 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
     traffic = [gateway.traffic_of(pool) for pool in gateway.grpc]
     lasting = sorted({path for each in traffic for path in each.lasting})
     historic = sorted({path for each in traffic for path in each.historic})
-    posted = (*if_grpc_pool(gateway), *cond("method", "POST"))
+    posted = (IS_GRPC_POOL, *cond("method", "POST"))
     handed = if_found(Var.GRPC)
     yield set_var(Var.GRPC, f"str({CALL})", *posted, *if_found(Var.GRPC_WEB))
     for pool in gateway.grpc:

@@ -18,10 +18,10 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
     from_guard,
-    if_equals,
     if_found,
     if_lane,
     if_outcome,
+    pools_acl_lines,
     set_var,
 )
 from nodegate.haproxy.config.language.responses import return_action
@@ -127,7 +127,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
     client = f"req.hdr({CLIENT})"
     upgrade = cond("req.hdr(upgrade)", "-m", "found")
     is_urgent = cond(f"req.hdr({URGENT})", "-m", "found")
-    crowded = ("!", *if_equals(Var.POOL, *sorted(gateway.guarded.crowded))) if gateway.guarded.crowded else ()
+    has_lanes = ("!", "crowded") if gateway.guarded.crowded else ()
     yield Frontend(
         name=FRONTEND,
         lines=(
@@ -162,7 +162,8 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
             words("http-after-response", "set-header", NODE, f"%[{gateway.node}]"),
             words("http-after-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]"),
-            words("use_backend", f"{pool}:{UPGRADE_LANE}", "if", *upgrade, *crowded),
+            *pools_acl_lines("crowded", gateway.guarded.crowded),
+            words("use_backend", f"{pool}:{UPGRADE_LANE}", "if", *upgrade, *has_lanes),
             words("use_backend", pool + TRUSTED_SUFFIX, "if", *if_found(Var.TRUST)),
             words("use_backend", pool),
         ),

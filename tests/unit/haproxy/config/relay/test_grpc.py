@@ -53,10 +53,8 @@ def test_bodies_of_other_pools_are_still_buffered_before_validation() -> None:
     guard_line = next(place for place, line in enumerate(clients.lines) if "NODEGATE_GUARD" in " ".join(line))
     assert waits[1] < guard_line < waits[2]
     lines = [clients.lines[place] for place in waits]
-    assert [line[line.index("{") - 1 :][:7] for line in lines] == [
-        (word, "{", "var(txn.pool)", "-m", "str", "rebased-grpc", "}")
-        for word in ("unless", "unless", "if", "if")
-    ]
+    assert [line[line.index("grpc_pool") - 1] for line in lines] == ["unless", "unless", "if", "if"]
+    assert ("acl", "grpc_pool", "var(txn.pool)", "-m", "str", "rebased-grpc") in clients.lines[: waits[0]]
 
 
 def test_no_stream_is_held_back_to_see_whether_it_has_something() -> None:
