@@ -38,6 +38,22 @@ class Difference:
 
 Entry = tuple[Effect, str]
 
+_UNLABELLED_KEYS = (
+    "encoded_slash",
+    "epoch_length",
+    "hash",
+    "once",
+    "params",
+    "persist_depth",
+    "persist_if",
+    "search_height",
+    "sticky",
+    "subscription",
+    "unsubscribe",
+    "variant",
+)
+"""The method settings that a difference names by their key in the policy file."""
+
 
 def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
     """Return the differences between two policies: methods first, by name, then the rest in document order."""
@@ -49,7 +65,7 @@ def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
     found += _at("default", _compare("unlisted methods", before.default, after.default))
     for name in sorted({*before.classes, *after.classes}):
         found += _at(f"classes.{name}", _fields(before.classes.get(name), after.classes.get(name)))
-    for table in ("head", "body", "client", "cors", "cache", "monotonic"):
+    for table in ("head", "body", "client", "cors", "cache", "monotonic", "chain"):
         found += _at(table, _fields(getattr(before, table), getattr(after, table)))
     old = before.budget
     new = after.budget
@@ -145,6 +161,10 @@ def _open_method(before: Policy, after: Policy, old: Method, new: Method) -> Ite
     yield from _compare(
         "concurrency per node", _format_concurrency(before, old), _format_concurrency(after, new)
     )
+    for key in _UNLABELLED_KEYS:
+        yield from _compare(key, _format_value(getattr(old, key)), _format_value(getattr(new, key)))
+    if old.range and new.range:
+        yield from _fields(old.range, new.range, leave_out=("max",))
     yield from _arguments(old, new)
 
 
@@ -237,7 +257,7 @@ def _format_table(table: Partial | Fill | None) -> str:
 def _format_value(value: Any) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
-    if isinstance(value, list):
+    if isinstance(value, list | tuple):
         return ", ".join(map(str, value)) or "none"
     if value is None:
         return "none"

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
 from nodegate.core.policy.difference import differences, format_price, is_open
-from nodegate.core.policy.values import Policy, Price
+from nodegate.core.policy.values import Method, Policy, Price
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 
@@ -196,3 +196,22 @@ def test_changes_for_unlisted_methods_are_listed_only_if_those_are_allowed():
     allowed = "default = 'allow'\n"
     changes = found_in(f"{allowed}[unlisted]\ncost = 9", allowed)
     assert changes == [("unlisted", "tightens", "cost: 9 units, was 1 unit")]
+
+
+def test_no_setting_of_a_method_changes_unreported():
+    """Gives a plain method, for each key in turn, another value from a shipped policy."""
+    shipped = [method for kind in adapters() for method in load_policy(kind).policy.methods.values()]
+    plain = Method(idempotent=True)
+    before = policy("", "evm").model_copy(update={"methods": {"m": plain}})
+    changes = {key: value for method in shipped for key, value in method if value != getattr(plain, key)}
+    for key, value in changes.items():
+        after = before.model_copy(update={"methods": {"m": plain.model_copy(update={key: value})}})
+        assert differences(before, after), key
+
+
+def test_changes_to_the_chain_and_to_a_range_are_reported():
+    before = policy("", "evm")
+    split = policy("[methods.eth_getLogs.range]\nsplit = 100", "evm")
+    assert [each.text.partition(",")[0] for each in differences(before, split)] == ["split: 100"]
+    other_chain = before.model_copy(update={"chain": policy("", "rebased").chain})
+    assert {each.place for each in differences(before, other_chain)} == {"chain"}
