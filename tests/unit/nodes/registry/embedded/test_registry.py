@@ -289,6 +289,21 @@ async def test_only_the_first_read_waits_for_a_lasting_lock(registry: SqliteRegi
     assert [await registry.transact(timeout, write=False) for _ in range(2)] == [0, usual]
 
 
+async def test_a_file_that_becomes_unreadable_while_locked_is_unavailable(
+    registry: SqliteRegistry, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def denied(_: Path) -> None:
+        raise PermissionError(13, "Permission denied")
+
+    await registry.put(a_node())
+    with closing(sqlite3.connect(path, isolation_level=None)) as holder, monkeypatch.context() as patch:
+        holder.execute("BEGIN EXCLUSIVE")
+        await registry.read()
+        patch.setattr("nodegate.nodes.registry.embedded.registry.fingerprint", denied)
+        with pytest.raises(Unavailable, match="Permission denied"):
+            await registry.read()
+
+
 async def test_a_write_waits_for_a_reader_in_another_program(registry: SqliteRegistry, path: Path) -> None:
     node = await registry.put(a_node())
     with closing(sqlite3.connect(path, isolation_level=None)) as reader:
