@@ -15,23 +15,23 @@ class NodeIndex:
     """Groupings and subsets of the declared nodes, computed on first use. Each keeps the nodes' order."""
 
     def __init__(self, nodes: Sequence[Node]) -> None:
-        self._nodes = nodes
+        self.nodes = nodes
 
     @cached_property
     def pools(self) -> Mapping[str, Sequence[Node]]:
-        return by_pool(self._nodes)
+        return by_pool(self.nodes)
 
     @cached_property
     def by_server(self) -> Mapping[tuple[str, str], Node]:
         """The nodes, by (backend name, server name) in HAProxy. Only each pool's backend for ordinary reads is covered,
         not those of its other lanes."""
-        return {(backend_name(node.pool), node.id): node for node in self._nodes}
+        return {(backend_name(node.pool), node.id): node for node in self.nodes}
 
     @cached_property
     def tiers(self) -> Mapping[tuple[str, int], Sequence[Node]]:
         """The nodes whose intent is to serve, by pool and tier."""
         tiers: dict[tuple[str, int], list[Node]] = {}
-        for node in self._nodes:
+        for node in self.nodes:
             if node.intent is Intent.SERVE:
                 tiers.setdefault((node.pool, node.tier), []).append(node)
         return tiers
@@ -53,31 +53,31 @@ class NodeIndex:
     @cached_property
     def trusted_nodes(self) -> Mapping[str, Sequence[Node]]:
         """By pool, the nodes that no third party runs, whatever their intent."""
-        return by_pool(node for node in self._nodes if not node.is_third_party)
+        return by_pool(node for node in self.nodes if not node.is_third_party)
 
     @cached_property
     def providers(self) -> Sequence[Node]:
         """The nodes that belong to a provider, or have provider limits configured."""
-        return [node for node in self._nodes if node.provider is not None or node.is_provider]
+        return [node for node in self.nodes if node.provider is not None or node.is_provider]
 
     @cached_property
     def backups(self) -> Sequence[Node]:
         """The nodes of tier 2 and higher."""
-        return [node for node in self._nodes if node.tier > 1]
+        return [node for node in self.nodes if node.tier > 1]
 
     @cached_property
     def failing(self) -> Sequence[Node]:
         """The nodes that Consul's own health checks report as failing, if Consul is the registry."""
-        return [node for node in self._nodes if node.failing]
+        return [node for node in self.nodes if node.failing]
 
     @cached_property
     def with_key_faults(self) -> Sequence[Node]:
-        return [node for node in self._nodes if node.secret.fault]
+        return [node for node in self.nodes if node.secret.fault]
 
     @cached_property
     def with_final_slash(self) -> Sequence[Node]:
-        return [node for node in self._nodes if has_final_slash(node.url)]
+        return [node for node in self.nodes if has_final_slash(node.url)]
 
     @cached_property
     def leaving(self) -> Sequence[Node]:
-        return [node for node in self._nodes if node.intent is Intent.REMOVE]
+        return [node for node in self.nodes if node.intent is Intent.REMOVE]

@@ -18,7 +18,6 @@ from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.model import (
     CallCounts,
     Instant,
-    Inventory,
     Node,
     Observation,
     ProviderState,
@@ -29,6 +28,7 @@ from nodegate.common.model import (
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.model.usage import DAY, own_calls_key
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
+from nodegate.core.node_index import NodeIndex
 from nodegate.core.planner.quotas import granted
 from nodegate.core.planner.usage_trend import UsageTrend
 from nodegate.haproxy.config.providers.quotas import calls_of
@@ -81,9 +81,9 @@ class Quotas:
         """Count a call of the daemon that is not part of a probe."""
         self._probes[node_id] += 1
 
-    async def update(self, inventory: Inventory, running: Running, now: Instant) -> ProviderState:
+    async def update(self, index: NodeIndex, running: Running, now: Instant) -> ProviderState:
         """Update the usage and return the nodes' current allowances. Raises Unavailable if HAProxy does not respond."""
-        nodes = [node for node in inventory.nodes if node.provider is not None]
+        nodes = [node for node in index.providers if node.provider is not None]
         if not nodes and not running.routing.maps.get(SECRETS):
             self._probes.clear()
             return ProviderState()
@@ -102,7 +102,7 @@ class Quotas:
         counted = {
             key.removesuffix(suffix): count.taken for key, count in counters.items() if key.endswith(suffix)
         }
-        found = granted(inventory.nodes, self.own, self.shared(), counted, cooldowns, now)
+        found = granted(index.nodes, self.own, self.shared(), counted, cooldowns, now)
         unsent = {
             node.id: found.limits[node.id] - counted.get(node.id, 0)
             for node in nodes

@@ -368,7 +368,7 @@ class Reconciler:
             if server.marked_down:
                 self.prober.probe_soon(server.name)
         trim_fleet_caches(max(len(running.routing.servers), len(facts.inventory.nodes)))
-        granted = await self.quotas.update(facts.inventory, running, Instant(facts.now - facts.clock_error))
+        granted = await self.quotas.update(facts.index, running, Instant(facts.now - facts.clock_error))
         self.prober.set_throttled(granted.cooldowns.keys())
         main = main_lane(running.routing, self._memo)
         facts = replace(facts, running=running.routing, main=main, granted=granted)

@@ -16,7 +16,6 @@ from nodegate.common.model import (
     Failure,
     FailureKind,
     Instant,
-    Inventory,
     Node,
     Observation,
     Provider,
@@ -28,6 +27,7 @@ from nodegate.common.model import (
     SharedUsage,
     Usage,
 )
+from nodegate.core.node_index import NodeIndex
 from nodegate.gateway.daemon.quotas import HANDOVER_TIMEOUT, Quotas, UsageLedger, read_usage, write_usage
 from support import TEST_TIMEOUT, until
 
@@ -81,7 +81,7 @@ class Haproxy:
 
 async def look(quotas: Quotas, pid: int, after: float = 0.0, node: Node = NODE) -> ProviderState:
     running = Running(routing=Routing(config_hash=""), pid=pid, uptime=1.0)
-    return await quotas.update(Inventory(nodes=(node,), index=1, read_at=NOW), running, Instant(NOW + after))
+    return await quotas.update(NodeIndex([node]), running, Instant(NOW + after))
 
 
 async def test_the_count_outlives_both_programs(tmp_path: Path) -> None:
