@@ -21,7 +21,7 @@ MAX_NAME_CHARS = 63
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedRoutes:
-    """The result of assigning a pool to each of the registry's routes."""
+    """The HTTP routes from service discovery, each with the pool that serves it, and the nodes of all pools."""
 
     inventory: Inventory
     """The inventory, plus the copies of nodes for routes that need a pool of their own."""

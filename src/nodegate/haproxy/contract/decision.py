@@ -260,7 +260,8 @@ class Part(StrEnum):
     """Present if HAProxy can forward the request as it is, without the rules for API keys, per-method rate limits, the
     head cache or Accept-Encoding."""
     ONLY_KEYED = auto()
-    """Present if the request needs only the rules for its API key. The value is `POLICY/METHOD`."""
+    """Present if the request has an API key, but needs no other special handling, such as a per-method rate limit.
+    HAProxy then charges the key, and skips most of its other rules. The value is `POLICY/METHOD`."""
     KEY_CLIENT_ID = auto()
     """The client id, if the client has a valid API key and is not exempt from limits."""
     KEY_SESSION = auto()

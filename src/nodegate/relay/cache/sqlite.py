@@ -66,9 +66,9 @@ SLOW_DISK_MEMORY = 30.0
 _PROGRESS_INSTRUCTIONS = 200
 """A read on the event loop checks its deadline after this many of SQLite's instructions: every few keys."""
 
-# Values have their own table, so that marking an entry as used, or searching entries, does not touch them. The column
-# `identity` holds the chain's identity, a space, and `HEIGHT:HASH` of a finalized block on that chain. They share a
-# column so that release 0.4.0 can still write to the file.
+# The cached results have their own table, so that searching entries, or marking one as used, reads no large rows.
+# The column `identity` holds the chain's identity, a space, and `HEIGHT:HASH` of a finalized block on that chain. The
+# block has no column of its own, so that release 0.4.0 can still write to the file.
 _SCHEMA = """
 PRAGMA auto_vacuum = INCREMENTAL;
 BEGIN IMMEDIATE;

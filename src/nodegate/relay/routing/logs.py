@@ -218,9 +218,9 @@ async def _has_logs(ctx: RoutingContext, server: str, block: str, end: str) -> b
 
 
 def _is_uncheckable(ctx: RoutingContext, server: str, states: States) -> bool:
-    """True if the server may take a call for logs although the check of whether it has indexed them was inconclusive.
-    It must have the requested block, and no trusted node of the pool may be known to index logs later than their
-    block."""
+    """True if the server may take a call for logs unchecked, because no check could show whether a node has indexed
+    them. The server must have the requested block. Also, no trusted node of the pool may be known to index a block's
+    logs only some time after importing the block."""
     has_no_evidence = all(index.state is IndexState.UNKNOWN for index in states.values())
     return has_no_evidence and ctx.has_block(server) and not _has_late_nodes(ctx)
 

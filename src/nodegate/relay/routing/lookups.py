@@ -89,8 +89,8 @@ def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
         or not ctx.can_serve(node.server)
     ):
         return False
-    # A node counts as untried if its responses were discarded only as stale, because they may well have contained the
-    # item.
+    # A node that has already responded to this request is asked again only in the batch's case above. Responses that
+    # were discarded as stale do not count here, because they may well have contained the requested item.
     reasons = [each.reason for each in ctx.attempts if each.server == node.server]
     if set(reasons) - {RetryReason.OLDER}:
         return reasons == [RetryReason.BEHIND] and ctx.decision.is_batch

@@ -41,7 +41,7 @@ class Response(NamedTuple):
 
     @property
     def body(self) -> bytes | None:
-        """The whole body, or None if it is too large for HAProxy to return in place of another response."""
+        """The response's whole body, or None if it is too large for the relay to hand to HAProxy for the client."""
         return self.start if self.is_whole else None
 
 

@@ -164,8 +164,8 @@ class Sources(NodeClient):
         """Ask several third parties for their heads, and return the highest block that other owners confirm, as JSON,
         or None.
 
-        This waits for all responses, up to a timeout. If the first agreement counted, a malicious node could hold
-        subscribers back by echoing a lagging node's head."""
+        This waits for all responses, up to a timeout. If it took the first head on which enough owners agree, a
+        malicious node could hold subscribers back by echoing a lagging node's head."""
         by_height: dict[int, dict[str, Ballot]] = {}
         async for node, ballot in self._ballots(
             encode_call(_BY_NUMBER, ["latest", False]), turn, HEADER_TIMEOUT

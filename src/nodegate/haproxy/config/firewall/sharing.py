@@ -39,8 +39,8 @@ STANDINGS = f"{SECTION}/standings"
 (`cluster.standings`)."""
 
 STANDINGS_EXPIRY = 86_400
-"""Seconds after which an entry in the table of heartbeats expires. A heartbeat's age is computed as this value minus
-the entry's remaining lifetime, so the value must be the same in all releases."""
+"""Seconds after which an entry of the stick table `STANDINGS`, such as a daemon's heartbeat, expires. A heartbeat's age
+is computed as this value minus the entry's remaining lifetime, so the value must be the same in all releases."""
 
 SUFFIX_SEPARATOR = "@"
 """The separator in a stick table key of the form `CLIENT@GATEWAY`, where GATEWAY identifies the gateway that wrote the

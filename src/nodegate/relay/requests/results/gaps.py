@@ -66,8 +66,8 @@ class Gaps(NamedTuple):
     """Whether the result may be incomplete without any sign of it, like a list that is cut off where
     the node's history begins."""
     need: Need = Need()
-    """The kinds of old data, such as blocks or indexes, whose pruning could explain what the response lacks.
-    Empty if pruning cannot."""
+    """The kinds of old data, such as blocks or indexes, that a node must keep in order to return what this response
+    lacks. Empty if the gap cannot be due to pruning."""
     node_has_data: bool = True
     """Whether the responding node keeps the old data on which this response depends. If not, a node with more history
     should be asked."""
