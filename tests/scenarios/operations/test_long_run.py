@@ -14,6 +14,8 @@ from statistics import median_low
 import aiohttp
 import pytest
 
+from nodegate.relay.http.client import IDLE_CHECK_INTERVAL
+from nodegate.relay.subscriptions.admission import CHECK_INTERVAL
 from nodegate.tools.lab.remote import LabProcess
 from support import running, until
 from support.clients.browser import chromium, is_live, tab
@@ -26,8 +28,12 @@ pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(3600
 MB = 10**6
 ROUNDS = 200
 WARM_UP_ROUNDS = 20
-COMPARED_ROUNDS = 15
-"""At each end. Their median ignores connections that happen to be open."""
+EARLY_ROUNDS = range(WARM_UP_ROUNDS, WARM_UP_ROUNDS + 15)
+LATE_ROUNDS = range(WARM_UP_ROUNDS + ROUNDS)[-len(EARLY_ROUNDS) :]
+"""The medians of the early and the late rounds are compared, which ignores connections that happen to be open."""
+RECHECK_SECONDS = 2 * CHECK_INTERVAL + 2 * IDLE_CHECK_INTERVAL
+"""After a reload, the relay rechecks each subscriber over a new connection, which stays open until it has been idle.
+A compared round waits this long before it is measured. Otherwise, only a fast round would count those connections."""
 ROUND_SECONDS = 2.5
 """At least. All clients return within the ten minutes for which HAProxy remembers them."""
 SUBSCRIBERS = 50
@@ -71,8 +77,8 @@ async def one_round(activity: Activity) -> None:
     await activity.replace_subscriber()
 
 
-def typical(samples: Sequence[Sample], role: str) -> Usage:
-    usages = [each.get(role, Usage()) for each in samples]
+def typical(samples: Sequence[Sample], rounds: range, role: str) -> Usage:
+    usages = [samples[number].get(role, Usage()) for number in rounds]
     return Usage(*map(median_low, zip(*map(astuple, usages), strict=True)))
 
 
@@ -122,8 +128,10 @@ async def test_memory_descriptors_and_files_stay_level() -> None:
         await stack.enter_async_context(running(*(activity.subscribe("first") for _ in range(SUBSCRIBERS))))
         await stack.enter_async_context(open_dashboard(gateway))
         await activity.visit(CLIENTS)
-        for _ in range(WARM_UP_ROUNDS + ROUNDS):
+        for number in range(WARM_UP_ROUNDS + ROUNDS):
             await asyncio.gather(one_round(activity), asyncio.sleep(ROUND_SECONDS))
+            if number in EARLY_ROUNDS or number in LATE_ROUNDS:
+                await asyncio.sleep(RECHECK_SECONDS)
             samples.append({})
             await until(has_settled, what="the gateway needs less than 400 MB", within=60, every=0.5)
             files.append(file_sizes(gateway.state))
@@ -134,8 +142,8 @@ async def test_memory_descriptors_and_files_stay_level() -> None:
     print(f"{len(unlimited(last))} of {sum(unlimited(last)):,} bytes")
     grown = []
     for role in ROLES:
-        start = typical(samples[WARM_UP_ROUNDS:][:COMPARED_ROUNDS], role)
-        end = typical(samples[-COMPARED_ROUNDS:], role)
+        start = typical(samples, EARLY_ROUNDS, role)
+        end = typical(samples, LATE_ROUNDS, role)
         print(f"{role:12} {start} -> {end}")
         if (
             not 0 < end.allocated <= MAX_GROWTH * start.allocated
