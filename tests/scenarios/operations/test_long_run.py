@@ -28,14 +28,17 @@ pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(3600
 MB = 10**6
 ROUNDS = 200
 WARM_UP_ROUNDS = 20
-EARLY_ROUNDS = range(WARM_UP_ROUNDS, WARM_UP_ROUNDS + 15)
-LATE_ROUNDS = range(WARM_UP_ROUNDS + ROUNDS)[-len(EARLY_ROUNDS) :]
-"""The medians of the early and the late rounds are compared, which ignores connections that happen to be open."""
+ALL_ROUNDS = range(WARM_UP_ROUNDS + ROUNDS)
+COMPARED_ROUNDS = 15
+"""How many rounds are compared at each end. Their median ignores connections that happen to be open."""
+EARLY_ROUNDS = range(WARM_UP_ROUNDS, WARM_UP_ROUNDS + COMPARED_ROUNDS)
+LATE_ROUNDS = ALL_ROUNDS[-COMPARED_ROUNDS:]
 RECHECK_SECONDS = 2 * CHECK_INTERVAL + 2 * IDLE_CHECK_INTERVAL
-"""After a reload, the relay rechecks each subscriber over a new connection, which stays open until it has been idle.
-A compared round waits this long before it is measured. Otherwise, only a fast round would count those connections."""
+"""How long a compared round waits before it is measured. After a reload, the relay rechecks each subscriber over a new
+connection, which stays open until it has been idle. Without the wait, only a fast round would count those connections."""
 ROUND_SECONDS = 2.5
-"""At least. All clients return within the ten minutes for which HAProxy remembers them."""
+"""The least duration of a round. Each client returns after `ROUNDS` rounds, which take about as long as HAProxy
+remembers it: ten minutes."""
 SUBSCRIBERS = 50
 MAX_MEMORY = 400 * MB
 """After each reload. While a worker passes its clients to its successor, both have them."""
@@ -128,7 +131,7 @@ async def test_memory_descriptors_and_files_stay_level() -> None:
         await stack.enter_async_context(running(*(activity.subscribe("first") for _ in range(SUBSCRIBERS))))
         await stack.enter_async_context(open_dashboard(gateway))
         await activity.visit(CLIENTS)
-        for number in range(WARM_UP_ROUNDS + ROUNDS):
+        for number in ALL_ROUNDS:
             await asyncio.gather(one_round(activity), asyncio.sleep(ROUND_SECONDS))
             if number in EARLY_ROUNDS or number in LATE_ROUNDS:
                 await asyncio.sleep(RECHECK_SECONDS)
