@@ -25,6 +25,7 @@ OWN_PORT, LIAR_PORT, MEMBER_PORT, PORTAL_PORT = range(BASE_PORT + 10, BASE_PORT 
 
 KIND = "rebased"
 MEMBER = "member@example.org"
+DOUBTFUL = "doubtful"
 STATED = {
     "stated-own": {"ownership": "own", "address": "127.40.0.1"},
     "stated-provider": {"ownership": "provider", "tier": 2},
@@ -60,6 +61,14 @@ class Community:
         for number, (name, fields) in enumerate(STATED.items()):
             node = {"id": name, "kind": KIND, "url": f"http://{NOBODY}{number}", **fields}
             await self.pool.api("POST", "/api/v1/nodes", node)
+        await self._import_doubtful_row()
+
+    async def _import_doubtful_row(self) -> None:
+        """Its cell may mean a third party, so the node gets the label `ownership`."""
+        file = self.pool.home / "nodes.csv"
+        file.write_text(f"id,kind,url,ownership\n{DOUBTFUL},{KIND},http://{NOBODY}9,partner\n")
+        said = await self.pool.cli("nodes", "import", str(file))
+        assert said.code == 0, said
 
     async def _suspend(self, liar: Volunteer) -> None:
         labels = {"volunteer": "eve", "probation": "passed"}

@@ -7,6 +7,7 @@ from typing import Any
 
 import aiohttp
 
+from nodegate.core.policy.values import key_hash
 from nodegate.nodes.registry.kubernetes.layout import CLUSTER_LABEL
 from released.life import NOBODY
 from support import until
@@ -22,7 +23,22 @@ keep_days = 3650
 [pools.main]
 kind = "evm"
 """
-POLICY = 'kind = "evm"\n[client]\nkey_required = true\n[methods.eth_gasPrice]\ncost = {cost}\n'
+POLICY = """
+kind = "evm"
+[client]
+key_required = true
+[methods.eth_gasPrice]
+cost = {cost}
+[methods.eth_getCode]
+trusted_only = true
+[methods.eth_getBalance]
+prefer_trusted = true
+[keys.in-policy]
+hash = "{hash}"
+trusted_only = true
+"""
+POLICY_SECRET = "ngk_" + "P" * 32
+"""Of the key that the policy defines. Only a secret of this form is recognised in a URL."""
 KEYS: dict[str, dict[str, Any]] = {
     "acme": {"note": "Müller & Söhne", "calls_per_month": 100_000, "per_10s": 500, "pools": ["main"]},
     "limited": {"methods": ["eth_chainId", "net_*"], "origins": ["https://*.example"], "quorum": 2},
@@ -30,9 +46,14 @@ KEYS: dict[str, dict[str, Any]] = {
     "revoked": {},
     "on-plan": {"plan": "starter", "units_per_month": 70_000},
     "public": {"address_per_10s": 50, "address_per_1m": 200, "units_per_day": 9000},
+    "exchange": {"trusted_only": True},
+    "inheriting": {"plan": "custody"},
+    "overriding": {"plan": "custody", "trusted_only": False},
+    "tightened": {},
 }
 PLANS: dict[str, dict[str, Any]] = {
     "starter": {"per_10s": 2000, "units_per_month": 50_000, "methods": ["eth_*"], "note": "5 € monthly"},
+    "custody": {"trusted_only": True},
     "retired": {"calls_per_day": 5},
 }
 CALLS = 7
@@ -54,13 +75,13 @@ async def fill(gateway: Gateway) -> dict[str, str]:
     for name, limits in PLANS.items():
         await gateway.api("POST", "/api/v1/plans", {"name": name, **limits})
     await gateway.api("DELETE", "/api/v1/plans/retired")
-    secrets = {}
+    secrets = {"in-policy": POLICY_SECRET}
     for name, settings in KEYS.items():
         secrets[name] = (await gateway.api("POST", "/api/v1/keys", {"name": name, **settings}))["secret"]
+    await gateway.api("PATCH", "/api/v1/keys/tightened", {"trusted_only": True})
     for cost in (7, 9):
-        await gateway.api(
-            "PUT", "/api/v1/policies/evm", {"toml": POLICY.format(cost=cost), "file": "evm.toml"}
-        )
+        policy = POLICY.format(cost=cost, hash=key_hash(POLICY_SECRET.encode()))
+        await gateway.api("PUT", "/api/v1/policies/evm", {"toml": policy, "file": "evm.toml"})
     await _use(gateway, secrets["acme"])
     secrets["before rotation"] = secrets["rotated"]
     secrets["rotated"] = (await gateway.api("POST", "/api/v1/keys/rotated/rotate", {"grace_seconds": 0}))[

@@ -25,6 +25,7 @@ COMMANDS = (
     "keys add acme --per-month 9", "keys list", "keys show acme", "keys usage", "keys rotate acme", "keys revoke acme",
     "plans add pro --per-month 9", "plans set pro --per-month 8", "plans list", "plans show pro", "plans remove pro",
     "keys usage --month last",
+    "plans add custody --trusted-only", "keys add exchange --plan custody", "keys set exchange --no-trusted-only",
     "nodes list", "nodes show n", "nodes costs", "nodes set n --weight 7", "nodes drain n", "nodes serve n",
     "status", "plan", "gateways", "routes", "cache", "cache purge", "alerts list", "events", "why REQUEST", "scale status",
     "reload", "policy reset evm", "nodes remove n",
