@@ -9,13 +9,14 @@ import lzma
 import subprocess
 import sys
 import tarfile
+import tempfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 from nodegate import __version__
 from nodegate.gateway.api_keys.shared_usage import SYNC_INTERVAL
-from released import customers, filters, life, transient, verdicts
+from released import customers, filters, handovers, host, life, pools, transient, verdicts
 from released.community import community
 from released.json_types import json_types
 from released.surface import surface
@@ -79,6 +80,9 @@ async def renew(folder: Path) -> None:
     await record_customers(folder)
     await record_community(folder)
     await record_transient(folder)
+    await record_pools(folder)
+    record_host(folder)
+    (folder / "handovers.json").write_text(life.as_text(handovers.samples()), "utf-8")
     await record_behaviour(folder)
 
 
@@ -112,6 +116,23 @@ async def record_transient(folder: Path) -> None:
             await rig.until_stored(call)
         await rig.stop_relay()
         (folder / "cache.tar.xz").write_bytes(packed(rig.state / "cache"))
+
+
+async def record_pools(folder: Path) -> None:
+    """Write the files that `test_pools.py` reads."""
+    async with pools.nodes_on_fixed_ports(), Gateway(toml=pools.SETTINGS) as gateway:
+        await pools.fill(gateway)
+        recorded = {"settings": pools.SETTINGS, "events": await pools.events(gateway)}
+        await gateway.interrupt()
+        (folder / "pools.tar.xz").write_bytes(packed(gateway.state))
+    (folder / "pools.json").write_text(life.as_text(recorded), "utf-8")
+
+
+def record_host(folder: Path) -> None:
+    """Write the file that `test_host.py` reads."""
+    with tempfile.TemporaryDirectory() as root:
+        host.fill(Path(root))
+        (folder / "host.tar.xz").write_bytes(packed(Path(root)))
 
 
 async def record_behaviour(folder: Path) -> None:

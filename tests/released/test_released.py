@@ -12,7 +12,8 @@ the `.json` files beside them say what it knew when it was started again on them
 change to a stored format comes with a migration, and these tests show that it works.
 
 Later releases also have the files of `test_community.py`, `test_customers.py`, `test_transient.py`, `test_verdicts.py`,
-`test_node_lists.py` and `test_json_types.py`, and their `commit`, from which `test_upgrade.py` and `scenarios.py` take their code.
+`test_node_lists.py`, `test_pools.py`, `test_handovers.py`, `test_host.py` and `test_json_types.py`, and their `commit`, from
+which `test_upgrade.py` and `scenarios.py` take their code.
 
 At a release, run this in the commit that is released, and commit
 what it writes:
