@@ -19,6 +19,7 @@ from nodegate import __version__
 from nodegate.tools.lab.lab import Lab
 from released.sources import last_release, sources_of
 from support import until
+from support.clients.keys import outcome
 from support.dataplane.cache_rig import TOKEN, get_logs, rpc
 from support.gateway import Gateway, ids
 
@@ -32,6 +33,8 @@ trusted_proxies = ["127.0.0.0/8"]
 nodes = 2
 [methods.eth_getTransactionCount]
 quorum = 2
+[methods.eth_gasPrice]
+rate = "1/1m"
 """
 
 IDLE_SECONDS = 5.0
@@ -142,6 +145,12 @@ async def _finalized_block(url: str) -> int:
         return int((await response.json())["result"]["number"], 16)
 
 
+async def _limited_call(url: str, address: str) -> str:
+    """Call the method that the policy limits. Returns the rule that refuses the call; empty if it is served."""
+    async with aiohttp.ClientSession(headers={"X-Forwarded-For": address}) as session:
+        return await outcome(session, url, rpc("eth_gasPrice"))
+
+
 async def test_no_request_fails_during_an_upgrade_and_a_rollback() -> None:
     release = last_release()
     released = ("env", f"PYTHONPATH={sources_of(release)}")
@@ -154,11 +163,17 @@ async def test_no_request_fails_during_an_upgrade_and_a_rollback() -> None:
             master = gateway.haproxy_pids[0]
             async with Clients(gateway.url, await _finalized_block(nodes[0].url) - 20) as clients:
                 await clients.until_all_are_served()
-                for prefix, version in ((("env",), __version__), (released, release.name)):
+                for prefix, version, address in (
+                    (("env",), __version__, "198.51.100.1"),
+                    (released, release.name, "198.51.100.2"),
+                ):
+                    assert await _limited_call(gateway.url, address) == ""
                     gateway.prefix = prefix
                     await gateway.restart()
                     assert (await gateway.status())["version"] == version
                     await clients.until_all_are_served()
+                    # The first call is still counted only if HAProxy's stick tables were handed over.
+                    assert await _limited_call(gateway.url, address) == "rate"
                     await gateway.until_serving(*ids(nodes))
                     await gateway.until_status(lambda status: status["state"] == "ok", "is ok")
             assert gateway.haproxy_pids[0] == master
