@@ -33,6 +33,15 @@ while True:
     except OSError:
         time.sleep(0.0005)
 """
+_READER = """
+import sqlite3, sys
+connections = [sqlite3.connect(f"file:{path}?mode=ro", uri=True, isolation_level=None) for path in sys.argv[1:]]
+for db in connections:
+    db.execute("BEGIN")
+    db.execute("SELECT * FROM sqlite_schema").fetchall()
+print("reading", flush=True)
+sys.stdin.read()
+"""
 
 
 @contextmanager
@@ -76,6 +85,15 @@ def kept_full(file: Path) -> Iterator[None]:
             node.kill()
 
 
+@contextmanager
+def reading(*databases: Path) -> Iterator[None]:
+    """Hold a read transaction on each database in another process, as a slow export does."""
+    command = [sys.executable, "-c", _READER, *databases]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as reader:
+        assert reader.stdout.readline() == "reading\n"
+        yield
+
+
 class Furnished:
     """A gateway with TLS, a stored policy, the persistent cache, registry nodes, API keys and a ban. `as_service` runs
     HAProxy as its own unit does."""
@@ -107,12 +125,14 @@ class Furnished:
         await self.gateway.start()
 
     async def crash(self) -> None:
-        """Kill all processes, as a power cut does."""
+        """Kill all of the gateway's processes, as a power cut does."""
         if self.gateway.alive:
             await self.gateway.kill()
         for process in psutil.process_iter():
             with suppress(psutil.Error):
-                if any(word.startswith(f"{self.gateway.state}/") for word in process.cmdline()):
+                words = process.cmdline()
+                is_other_program = _GROWING_FILE in words or _READER in words
+                if any(word.startswith(f"{self.gateway.state}/") for word in words) and not is_other_program:
                     process.kill()
         self.gateway.kill_haproxy()
         if self._service is not None:

@@ -14,7 +14,16 @@ import pytest
 
 from nodegate.common.systemfile import reserve
 from support import until
-from support.disks import Furnished, fill, furnished, kept_full, needs_root, small_disk, use_up_inodes
+from support.disks import (
+    Furnished,
+    fill,
+    furnished,
+    kept_full,
+    needs_root,
+    reading,
+    small_disk,
+    use_up_inodes,
+)
 from support.gateway import QUICK, TRUSTING, Gateway, flowing, quick_lab, unharmed
 
 pytestmark = [pytest.mark.scenario, needs_root]
@@ -127,6 +136,27 @@ async def test_on_a_full_disk_a_gateway_restarts_and_keeps_revocations_drains_an
         spares = gateway.state / reserve.FOLDER / "inodes"
         await until(lambda: len(os.listdir(spares)) == reserve.SPARE_INODES, what="the reserve is restored")
         await gateway.until_status(lambda status: "is full" not in str(status["faults"]), "has room again")
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_key_is_revoked_and_a_node_drained_while_another_program_reads_all_databases(
+    *, is_full: bool
+) -> None:
+    async with furnished(disk="tmpfs") as rig:
+        gateway = rig.gateway
+        with (
+            kept_full(gateway.state / "chain") if is_full else nullcontext(),
+            reading(*gateway.state.glob("*.db")),
+        ):
+            await gateway.api("DELETE", "/api/v1/keys/key-2")
+            await gateway.intend("evm-2", "drain")
+            await rig.crash()
+            await rig.start()
+            await rig.until_served("key-1")
+            assert await rig.outcome(rig.urls["key-2"]) == "key-revoked"
+            assert (await gateway.nodes())["evm-2"]["intent"] == "drain"
+            await gateway.api("DELETE", "/api/v1/keys/key-1")
+            assert await rig.outcome(rig.urls["key-1"]) == "key-revoked"
 
 
 @pytest.mark.parametrize("end", [Furnished.crash, Furnished.stop])

@@ -25,6 +25,7 @@ HEIGHT = b'{"jsonrpc":"2.0","id":1,"method":"eth_blockNumber","params":[]}'
 MAY_HAVE_KEYS = {
     "registry.db",
     "registry.db-journal",
+    "registry.db-wal",
     "backup-registry.db",
     "haproxy/maps/provider_secrets.map",
     "keys/typed",

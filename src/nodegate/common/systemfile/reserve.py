@@ -1,7 +1,7 @@
 """Disk space and inodes that are set apart in a state directory, for use when its disk is full. All functions block.
 
 Space is never freed for a write, because a node on the same disk would take it first. Instead, a spare file is overwritten
-and renamed, and the file that it replaces becomes a spare. Databases have a reserve of their own (`sqlite`)."""
+and renamed, and the file that it replaces becomes a spare. Databases have a reserve of their own (`sqlite_journal`)."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ MIN_FREE_BYTES = 2**20
 MIN_FREE_INODES = 64
 """With less than either of these, a disk counts as full."""
 
-START_INODES = 32
-"""Inodes for the sockets, pipes and logs that a start of the gateway creates."""
+START_INODES = 48
+"""Inodes for the sockets, pipes, logs and WALs that a start of the gateway creates."""
 SPARE_INODES = 6 * START_INODES
 
 _INODES = "inodes"
@@ -69,11 +69,12 @@ def refill(state: Path, sizes: Mapping[Purpose, Mapping[str, int]]) -> None:
         (inodes / name).touch(mode=0o600)
 
 
-def release_inodes(path: Path) -> None:
-    """Free enough inodes for a start, if the disk lacks them. `path` is in the state directory. A socket cannot reuse one."""
+def release_inodes(path: Path, count: int = START_INODES) -> None:
+    """Free inodes until the disk has `count`, for files that cannot reuse one, such as sockets. `path` is in the state
+    directory."""
     with suppress(OSError):
         if (folder := _folder_for(path)) is not None and (disk := os.statvfs(folder)).f_files:
-            missing = max(0, START_INODES - disk.f_favail)
+            missing = max(0, count - disk.f_favail)
             for name in os.listdir(folder / _INODES)[:missing]:
                 (folder / _INODES / name).unlink()
 

@@ -9,17 +9,17 @@ from __future__ import annotations
 import asyncio
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Literal, TypeVar
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.pace import until_tick
-from nodegate.common.systemfile import reserve
-from nodegate.common.systemfile.private import locked, owner_for, set_aside
+from nodegate.common.systemfile import reserve, sqlite_journal
+from nodegate.common.systemfile.private import locked, set_aside
 
 T = TypeVar("T")
 
@@ -28,23 +28,16 @@ _HARMLESS = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL}
 _DISK_FULL = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN}
 """Errors that SQLite reports when it cannot create its files."""
 
-MAX_WAL_BYTES = 4 * 2**20
-"""The size to which a WAL is cut back after a large transaction. SQLite checkpoints it at about this size."""
-RESERVED_JOURNAL_BYTES = 2**19
-"""The size of a journal that persists: enough for a transaction that changes 120 pages."""
-RESERVED_PAGES = 32
-"""The free pages that a database with such a journal has at least, and into which it grows on a full disk."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseSpec:
     """A database's identity and schema. `application` is the header's application id; `tables` are SQL statements.
 
-    `synchronous`: with FULL, commits survive a power cut; NORMAL may lose the last ones, but with a WAL is as safe against
+    `synchronous`: with FULL, commits survive a power cut; NORMAL may lose the last ones, but is as safe against
     corruption. `busy` is the timeout in seconds for another process's lock.
 
-    `journal`: WAL is the fastest, but SQLite before 3.51.3 can corrupt it if several connections write. With PERSIST, a
-    database in a gateway's state directory keeps a reserve, so that it can be changed on a full disk.
+    `has_reserve`: the database holds what an operator or a client has changed, so it must also work on a full disk.
+    `sqlite_journal.Journal` has the details.
     """
 
     name: str
@@ -52,7 +45,7 @@ class DatabaseSpec:
     schema: int
     tables: str
     synchronous: Literal["FULL", "NORMAL"] = "FULL"
-    journal: Literal["WAL", "DELETE", "PERSIST"] = "WAL"
+    has_reserve: bool = False
     busy: float = 2.0
 
 
@@ -66,30 +59,39 @@ class SqliteFile:
     def __init__(self, path: Path, form: DatabaseSpec) -> None:
         self._path = path
         self._form = form
+        self._journal = sqlite_journal.Journal(path, has_reserve=form.has_reserve)
         self._db: sqlite3.Connection | None = None
 
     def __str__(self) -> str:
         return f"{self._form.name} {self._path}"
 
     def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
-        """Run `work` in one transaction; an exception rolls back and propagates. Without `write` it also works on a
-        full disk, where SQLite cannot create the auxiliary files of a WAL."""
+        """Run `work` in one transaction; an exception rolls back and propagates. On a full disk, reads work, and so do
+        writes to a database with a reserve. `work` may then run a second time."""
         try:
             return self._transact(work, write=write)
         except Unavailable as error:
-            if write or code_of(error.__cause__) not in _DISK_FULL:
+            if code_of(error.__cause__) not in _DISK_FULL:
                 raise
-            options = "mode=rw" if self._has_wal() else "immutable=1"
+            if self._form.has_reserve and self._leave_wal():
+                return self._transact(work, write=write, may_enter_wal=False)
+            if write:
+                raise
             try:
-                with closing(sqlite3.connect(f"{self._path.absolute().as_uri()}?{options}", uri=True)) as db:
-                    db.execute("PRAGMA locking_mode = EXCLUSIVE")  # keeps the WAL's index in memory
+                with self._alone("mode=rw" if self._journal.has_commits() else "immutable=1") as db:
                     return work(db)
             except sqlite3.Error:
                 raise error from None
 
-    def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool) -> T:
+    def _transact(
+        self, work: Callable[[sqlite3.Connection], T], *, write: bool, may_enter_wal: bool = True
+    ) -> T:
         try:
             db = self._ready()
+            if may_enter_wal and self._journal.enter_wal(db):
+                self._committed()
+            if write:
+                self._journal.limit_growth(db)
             db.execute("BEGIN IMMEDIATE" if write else "BEGIN")
             try:
                 result = work(db)
@@ -98,45 +100,39 @@ class SqliteFile:
                 with suppress(sqlite3.Error):
                     db.execute("ROLLBACK")
                 raise
-            if self._keep_reserve(db) or write:
+            if self._journal.maintain(db, has_written=write) or write:
                 self._committed()
-            if self._form.journal != "WAL" and _pragma(db, "journal_mode") == "wal":
-                self.close()  # the file is converted when only one process has it open
         except (sqlite3.Error, UnicodeDecodeError, OSError) as error:
             if code_of(error) not in _HARMLESS:
                 self.close()
             raise Unavailable(self._error_message(error)) from error
         return result
 
+    def _leave_wal(self) -> bool:
+        """Convert the file to a rollback journal, for lack of space for its WAL. Returns False if that failed."""
+        self.close()
+        reserve.release_inodes(self._path, 1)  # SQLite creates the WAL's file even to leave it
+        try:
+            with self._alone("mode=rw") as db:
+                _verify(db, self._form)
+                sqlite_journal.use_rollback_journal(db)
+        except (sqlite3.Error, UnicodeDecodeError):
+            return False
+        return True
+
+    @contextmanager
+    def _alone(self, options: str) -> Iterator[sqlite3.Connection]:
+        """Connect with an exclusive lock, with which SQLite keeps the WAL's index in memory."""
+        uri = f"{self._path.absolute().as_uri()}?{options}"
+        with closing(sqlite3.connect(uri, uri=True, timeout=self._form.busy)) as db:
+            db.execute("PRAGMA locking_mode = EXCLUSIVE")
+            yield db
+
     def close(self) -> None:
         if self._db is not None:
             with suppress(sqlite3.Error):
                 self._db.close()
         self._db = None
-
-    def _keep_reserve(self, db: sqlite3.Connection) -> bool:
-        """Restore the reserve if the disk has free space. Returns True if that may have written to the database."""
-        folder = self._path.parent
-        if self._form.journal != "PERSIST" or not (folder / reserve.FOLDER).exists():
-            return False
-        journal = self._path.with_name(f"{self._path.name}-journal")
-        has_journal = journal.exists() and journal.stat().st_size >= RESERVED_JOURNAL_BYTES
-        has_pages = _pragma(db, "freelist_count") >= RESERVED_PAGES
-        if (has_journal and has_pages) or reserve.shortage(folder, 2 * RESERVED_JOURNAL_BYTES):
-            return False
-        with suppress(OSError, sqlite3.OperationalError):  # the next transaction tries again
-            _extend(journal, RESERVED_JOURNAL_BYTES)
-            if not has_pages:
-                # Pages that are freed in the transaction that has added them might never be allocated.
-                size = 2 * RESERVED_PAGES * _pragma(db, "page_size")
-                db.execute(f"CREATE TABLE IF NOT EXISTS reserve AS SELECT zeroblob({size})")
-                db.execute("DROP TABLE IF EXISTS reserve")
-        return True
-
-    def _has_wal(self) -> bool:
-        """True if the WAL may hold commits that are not in the main file yet."""
-        log = self._path.with_name(f"{self._path.name}-wal")
-        return log.exists() and log.stat().st_size > 0
 
     # Hooks for subclasses
 
@@ -227,7 +223,7 @@ def open_database(
             create_schema(db, form)
         else:
             _verify(db, form)
-            _set_journal(db, form)
+        sqlite_journal.configure(db, has_reserve=form.has_reserve)
         db.execute(f"PRAGMA synchronous = {form.synchronous}")
     except BaseException:
         db.close()
@@ -237,35 +233,9 @@ def open_database(
 
 def create_schema(db: sqlite3.Connection, form: DatabaseSpec) -> None:
     """Create the tables in an empty file, atomically."""
-    _set_journal(db, form)
+    db.execute("PRAGMA journal_mode = WAL")
     marks = f"PRAGMA application_id = {form.application}; PRAGMA user_version = {form.schema};"
     db.executescript(f"BEGIN; {marks} {form.tables} COMMIT;")
-
-
-def _set_journal(db: sqlite3.Connection, form: DatabaseSpec) -> None:
-    """An earlier release's file keeps its WAL while another process has it open."""
-    try:
-        db.execute(f"PRAGMA journal_mode = {form.journal}")
-    except sqlite3.OperationalError as error:
-        if form.journal == "WAL" or code_of(error) != sqlite3.SQLITE_BUSY:
-            raise
-    limit = MAX_WAL_BYTES if form.journal == "WAL" else RESERVED_JOURNAL_BYTES
-    db.execute(f"PRAGMA journal_size_limit = {limit}")
-
-
-def _extend(path: Path, size: int) -> None:
-    """Allocate the first `size` bytes of a file without changing them, so that another process may be using it."""
-    handle = os.open(path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
-    try:
-        if (owner := owner_for(path)) is not None:
-            os.fchown(handle, *owner)
-        os.posix_fallocate(handle, 0, size)
-    finally:
-        os.close(handle)
-
-
-def _pragma(db: sqlite3.Connection, name: str) -> Any:
-    return db.execute(f"PRAGMA {name}").fetchall()[0][0]
 
 
 def code_of(error: BaseException | None) -> int:

@@ -29,7 +29,7 @@ _SPEC = DatabaseSpec(
             PRIMARY KEY (pool, topic)
         ) WITHOUT ROWID;
     """,
-    journal="DELETE",
+    has_reserve=True,
 )
 
 _IN_SCOPE = "pool = :pool AND topic = :topic"

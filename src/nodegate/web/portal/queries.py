@@ -410,7 +410,7 @@ _FORM = DatabaseSpec(
     schema=1,
     tables=_TABLES,
     synchronous="FULL",
-    journal="PERSIST",
+    has_reserve=True,
     busy=5.0,
 )
 

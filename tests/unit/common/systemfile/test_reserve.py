@@ -5,19 +5,21 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile import reserve
 from nodegate.common.systemfile.private import DiskFull, write_private
 from nodegate.common.systemfile.reserve import Purpose
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile
-from support.disks import fill, needs_root, small_disk, use_up_inodes
+from support.disks import fill, needs_root, reading, small_disk, use_up_inodes
 
 SIZES = {Purpose.SERVING: {"large": 50_000}, Purpose.CHANGES: {"small": 3000, "large": 50_000}}
 SPEC = DatabaseSpec(
-    name="notes", application=1, schema=1, tables="CREATE TABLE notes (text);", journal="PERSIST"
+    name="notes", application=1, schema=1, tables="CREATE TABLE notes (text);", has_reserve=True
 )
 
 
@@ -75,14 +77,70 @@ def test_inodes_are_released_only_when_a_start_lacks_them(disk: Path) -> None:
 def test_a_database_grows_into_its_reserve_also_after_it_was_closed(disk: Path) -> None:
     file = SqliteFile(disk / "notes.db", SPEC)
     file.transact(lambda db: None, write=False)
+    (disk / "node").mkdir()
     for _ in range(100):
         file.close()
         fill(disk / "stuffing")
-        use_up_inodes(disk)
+        use_up_inodes(disk / "node")
         file.transact(lambda db: db.execute("INSERT INTO notes VALUES (zeroblob(1000))"))
     file.close()
     with sqlite3.connect(disk / "notes.db") as db:
         assert db.execute("SELECT count(*) FROM notes").fetchone() == (100,)
+
+
+def add_note(file: SqliteFile, size: int = 100) -> None:
+    file.transact(lambda db: db.execute("INSERT INTO notes VALUES (zeroblob(?))", (size,)))
+
+
+def count_notes(file: SqliteFile) -> int:
+    return file.transact(lambda db: db.execute("SELECT count(*) FROM notes").fetchone()[0], write=False)
+
+
+@needs_root
+@pytest.mark.extended
+def test_an_open_database_is_changed_on_a_full_disk_while_another_program_reads_it(disk: Path) -> None:
+    with closing(SqliteFile(disk / "notes.db", SPEC)) as file:
+        add_note(file)
+        for _ in range(30):
+            fill(disk / "stuffing")
+            use_up_inodes(disk)
+            with reading(disk / "notes.db"):
+                for _ in range(20):
+                    add_note(file)
+            add_note(file)
+        assert count_notes(file) == 1 + 30 * 21
+
+
+@needs_root
+@pytest.mark.extended
+def test_a_change_that_exceeds_the_reserve_does_not_prevent_smaller_ones(disk: Path) -> None:
+    with closing(SqliteFile(disk / "notes.db", SPEC)) as file:
+        add_note(file)
+        fill(disk / "stuffing")
+        with reading(disk / "notes.db"), pytest.raises(Unavailable, match="full"):
+            add_note(file, 400_000)
+        for _ in range(200):
+            fill(disk / "stuffing")
+            add_note(file)
+        assert count_notes(file) == 201
+
+
+@needs_root
+@pytest.mark.extended
+def test_a_database_that_was_opened_on_a_full_disk_admits_readers_again_once_there_is_room(
+    disk: Path,
+) -> None:
+    with closing(SqliteFile(disk / "notes.db", SPEC)) as file:
+        add_note(file)
+        file.close()
+        fill(disk / "stuffing")
+        add_note(file)
+        (disk / "stuffing").unlink()
+        assert count_notes(file) == 2
+        fill(disk / "stuffing")
+        with reading(disk / "notes.db"):
+            add_note(file)
+        assert count_notes(file) == 3
 
 
 def test_a_spare_that_a_crash_has_left_linked_to_a_live_file_is_not_overwritten(tmp_path: Path) -> None:

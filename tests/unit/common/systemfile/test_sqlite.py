@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,6 +20,7 @@ from nodegate.common.systemfile.sqlite import (
     SqliteStore,
     open_database,
 )
+from support.disks import reading
 
 FORM = DatabaseSpec(
     name="notes", application=0x74657374, schema=2, tables="CREATE TABLE notes (text TEXT);", busy=0.05
@@ -181,16 +184,45 @@ def test_on_a_full_disk_the_commits_that_a_crash_has_left_in_the_wal_are_read(
     assert notes(OnFullDisk(tmp_path / "crashed.db", FORM)) == ["a"]
 
 
-def test_a_file_leaves_its_wal_once_no_earlier_release_has_it_open(file: SqliteFile, tmp_path: Path) -> None:
-    note(file, "a")
-    later = SqliteFile(tmp_path / "notes.db", replace(FORM, journal="DELETE"))
-    note(later, "b")
-    assert (tmp_path / "notes.db-wal").exists()
+@pytest.fixture
+def reserved(tmp_path: Path) -> Iterator[SqliteFile]:
+    file = SqliteFile(tmp_path / "notes.db", replace(FORM, has_reserve=True))
+    yield file
     file.close()
-    note(later, "c")
-    assert not (tmp_path / "notes.db-wal").exists()
-    assert notes(later) == ["a", "b", "c"]
-    later.close()
+
+
+def notes_in_main_file(folder: Path) -> list[str]:
+    # Another process copies it, because closing the file here would drop SQLite's locks on it.
+    subprocess.run(["cp", folder / "notes.db", folder / "copy.db"], check=True)
+    with closing(SqliteFile(folder / "copy.db", FORM)) as copy:
+        return notes(copy)
+
+
+def test_the_main_file_has_each_commit_unless_a_reader_delays_that(
+    reserved: SqliteFile, tmp_path: Path
+) -> None:
+    note(reserved, "a")
+    assert notes_in_main_file(tmp_path) == ["a"]
+    with reading(tmp_path / "notes.db"):
+        note(reserved, "b")
+        assert notes(reserved) == ["a", "b"]
+    assert notes(reserved) == ["a", "b"]
+    assert notes_in_main_file(tmp_path) == ["a", "b"]
+
+
+def test_a_file_with_a_rollback_journal_gets_a_wal_once_its_reader_has_ended(
+    reserved: SqliteFile, tmp_path: Path
+) -> None:
+    note(reserved, "a")
+    reserved.close()
+    with closing(sqlite3.connect(tmp_path / "notes.db")) as earlier_release:
+        earlier_release.execute("PRAGMA journal_mode = PERSIST")
+    with reading(tmp_path / "notes.db"):
+        assert notes(reserved) == ["a"]
+    assert notes(reserved) == ["a"]
+    with reading(tmp_path / "notes.db"):
+        note(reserved, "b")
+    assert notes(reserved) == ["a", "b"]
 
 
 async def test_a_waiter_sees_a_change_from_any_connection(file: SqliteFile, tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -13,6 +12,7 @@ import pytest
 from nodegate.relay.validators.formats import COMMITTEE_SUBSCRIPTIONS, FEE_RECIPIENTS, HOUR
 from nodegate.relay.validators.store import RegistrationStore, Scope
 from support.clients.validator_registrations import ALICE, BOB, committee_subscription, fee_recipient, parsed
+from support.disks import reading
 
 NOW = 1_800_000_000.0
 SCOPE = Scope("main", FEE_RECIPIENTS, NOW, 100)
@@ -84,8 +84,10 @@ async def test_a_full_pool_accepts_known_validators_and_new_ones_after_expiry(
     assert await store.has_room(scope._replace(now=NOW + HOUR), newcomer)
 
 
-async def test_the_file_has_no_wal_because_several_processes_write_it(
+async def test_a_registration_is_stored_while_another_program_reads_the_file(
     store: RegistrationStore, tmp_path: Path
 ) -> None:
     await store.put(SCOPE, parsed(FEE_RECIPIENTS, [fee_recipient(1)], NOW))
-    assert os.listdir(tmp_path) == ["validators.db"]
+    with reading(tmp_path / "validators.db"):
+        await store.put(SCOPE, parsed(FEE_RECIPIENTS, [fee_recipient(2)], NOW))
+    assert len(await recipients(store)) == 2

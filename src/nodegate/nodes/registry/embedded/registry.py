@@ -1,7 +1,7 @@
 """The embedded registry's SQLite file, used on one thread. A damaged file is never mistaken for an empty registry.
 
 The file is created atomically, and only if it is missing on first use: an empty file, or one that disappears, counts
-as damage. It has no WAL, so that a copy of this one file is a backup, and external damage shows
+as damage. Every commit is checkpointed at once, so that a copy of this one file is a backup, and external damage shows
 on the next use instead of being hidden by a cache. If something else has changed, replaced or removed the file, it is
 reopened and rechecked, so that a repaired file works without a restart. nodegate never deletes or recreates it."""
 
@@ -10,11 +10,10 @@ from __future__ import annotations
 import os
 import sqlite3
 import tempfile
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from nodegate.common.errors import Conflict, NotFound, Unavailable
 from nodegate.common.memo import Memo
@@ -31,8 +30,6 @@ from nodegate.common.systemfile.sqlite import (
     open_database,
 )
 from nodegate.nodes.registry.records.node import conflict_message, read_records, write_record
-
-T = TypeVar("T")
 
 SCHEMA = 1
 
@@ -55,9 +52,9 @@ _FORM = DatabaseSpec(
     schema=SCHEMA,
     tables=_TABLES,
     synchronous="FULL",
-    journal="PERSIST",
+    has_reserve=True,
 )
-_COPY_FORM = replace(_FORM, journal="DELETE")
+_COPY_FORM = replace(_FORM, has_reserve=False)
 
 _Contents = tuple[int, tuple[Node, ...], tuple[str, ...]]
 """The index, the nodes and the faults."""
@@ -72,38 +69,9 @@ class DatabaseFile(SqliteFile):
         self._last_fingerprint: Fingerprint | None = None  # the file as we left it
         self._commits = 0  # SQLite increments this when another connection commits
         self._seen = False
-        self._is_locked = False  # whether another program's lock has outlasted the last transaction
         has_backup = self._form.application == _FORM.application
         self._cost_of_new_file = (
             "its nodes are kept until you confirm" if has_backup else "what only it holds is then lost"
-        )
-
-    def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
-        """As `SqliteFile.transact`. A read also works while another program has locked the file without changing it."""
-        if self._db is not None:
-            # If every read waited for the same lock again, commands would time out in the queue behind them.
-            with suppress(sqlite3.Error, OSError):  # the transaction reports these, with advice
-                may_bypass = self._is_locked and not write and self._is_unchanged()
-                timeout_ms = 0 if may_bypass else round(self._form.busy * 1000)
-                self._db.execute(f"PRAGMA busy_timeout = {timeout_ms}")
-        self._is_locked = False
-        try:
-            return super().transact(work, write=write)
-        except Unavailable as error:
-            self._is_locked = code_of(error.__cause__) == sqlite3.SQLITE_BUSY
-            if write or not self._is_locked or not self._is_unchanged():
-                raise
-            unlocked = f"{self._path.as_uri()}?immutable=1"
-            with suppress(sqlite3.Error), closing(sqlite3.connect(unlocked, uri=True)) as db:
-                result = work(db)
-                if self._is_unchanged():  # otherwise the read may have seen half of a commit
-                    return result
-            raise
-
-    def _is_unchanged(self) -> bool:
-        """Whether the file alone holds all data, and is as this connection has last seen it."""
-        return (
-            self._db is not None and fingerprint(self._path) == self._last_fingerprint and not self._has_wal()
         )
 
     def copy(self, target: Path) -> None:
@@ -212,9 +180,10 @@ def _damage_message(path: Path, problem: str, cost_of_new_file: str) -> str:
     )
 
 
+_LOCKED = "is locked by another program (`fuser FILE` names it); once that has ended, repeat any change that has failed"
 _ADVICE = {
-    sqlite3.SQLITE_BUSY: "is locked by another program (`fuser FILE` names it); nodegate resumes once the lock is released",
-    sqlite3.SQLITE_LOCKED: "is locked by another program (`fuser FILE` names it); nodegate resumes once the lock is released",
+    sqlite3.SQLITE_BUSY: _LOCKED,
+    sqlite3.SQLITE_LOCKED: _LOCKED,
     sqlite3.SQLITE_READONLY: "cannot be written; check owner and mode of the file and its directory, and the mount",
     sqlite3.SQLITE_PERM: "cannot be opened; check owner and mode of the file and its directory",
     sqlite3.SQLITE_CANTOPEN: "cannot be opened; check owner and mode of the file and its directory, and the mount",

@@ -68,7 +68,7 @@ _LATER_TABLES = (
 OUTDATED_FOR = Seconds(7 * 86_400.0)
 """Seconds after which an outdated copy counts as current, if it has met no newer one."""
 # "nodk"
-_FORM = DatabaseSpec(name="registry", application=0x6E6F646B, schema=1, tables=_TABLES, journal="PERSIST")
+_FORM = DatabaseSpec(name="registry", application=0x6E6F646B, schema=1, tables=_TABLES, has_reserve=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from nodegate.common.model import Node
 from nodegate.nodes.registry.embedded import registry as embedded
 from nodegate.nodes.registry.embedded.registry import SCHEMA, SqliteRegistry
 from support import TEST_TIMEOUT, until
+from support.disks import reading
 
 Opener = Callable[[], SqliteRegistry]
 
@@ -103,7 +104,7 @@ async def test_the_file_and_its_companions_are_for_the_owner_alone(
 ) -> None:
     await registry.put(a_node())
     modes = {file.name: stat.S_IMODE(file.stat().st_mode) for file in path.parent.iterdir()}
-    assert modes == dict.fromkeys(("registry.db", "registry.db-journal"), 0o600)
+    assert modes == dict.fromkeys(("registry.db", "registry.db-shm", "registry.db-wal"), 0o600)
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
 
 
@@ -112,7 +113,7 @@ async def test_committed_writes_survive_a_restart(opener: Opener, path: Path) ->
     put = await first.put(a_node(weight=3))
     before = await first.read()
     await first.close()
-    assert sorted(file.name for file in path.parent.iterdir()) == ["registry.db", "registry.db-journal"]
+    assert sorted(file.name for file in path.parent.iterdir()) == ["registry.db"]
     second = opener()
     assert (await second.read()) == before
     assert (await second.put(replace(put, weight=4))).version > put.version
@@ -241,6 +242,7 @@ async def test_a_locked_file_can_be_read_and_refuses_writes_until_it_is_unlocked
         await registry.put(replace(node, weight=1))
     heart.cancel()
     assert str(path) in str(raised.value)
+    assert "repeat any change that has failed" in str(raised.value)
     assert beats > 20  # waiting for the lock did not hold up the event loop
     assert (await registry.read()).nodes == (node,)
     other.child.communicate(timeout=TEST_TIMEOUT)
@@ -262,9 +264,7 @@ async def test_a_file_that_another_holds_for_itself_is_unavailable_until_it_is_f
     assert [node.id for node in (await registry.read()).nodes] == ["n1"]
 
 
-async def test_a_locked_file_is_read_unless_it_has_changed_since(
-    registry: SqliteRegistry, path: Path
-) -> None:
+async def test_a_file_is_read_while_another_program_changes_it(registry: SqliteRegistry, path: Path) -> None:
     node = await registry.put(a_node())
     with closing(sqlite3.connect(path, isolation_level=None)) as holder:
         holder.execute("BEGIN EXCLUSIVE")
@@ -272,46 +272,16 @@ async def test_a_locked_file_is_read_unless_it_has_changed_since(
         assert (await registry.read()).nodes == (node,)
         holder.execute("COMMIT")
         holder.execute("BEGIN EXCLUSIVE")
-        with pytest.raises(Unavailable, match="locked by another program"):
-            await registry.read()
+        assert (await registry.read()).nodes == ()
 
 
-async def test_only_the_first_read_waits_for_a_lasting_lock(registry: SqliteRegistry, path: Path) -> None:
-    def timeout(db: sqlite3.Connection) -> int:
-        return db.execute("PRAGMA busy_timeout").fetchone()[0]
-
-    node = await registry.put(a_node())
-    usual = await registry.transact(timeout)
-    with closing(sqlite3.connect(path, isolation_level=None)) as holder:
-        holder.execute("BEGIN EXCLUSIVE")
-        for _ in range(3):
-            assert (await registry.read()).nodes == (node,)
-    assert [await registry.transact(timeout, write=False) for _ in range(2)] == [0, usual]
-
-
-async def test_a_file_that_becomes_unreadable_while_locked_is_unavailable(
-    registry: SqliteRegistry, path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_a_reader_in_another_program_does_not_stop_a_write(
+    registry: SqliteRegistry, path: Path
 ) -> None:
-    def denied(_: Path) -> None:
-        raise PermissionError(13, "Permission denied")
-
-    await registry.put(a_node())
-    with closing(sqlite3.connect(path, isolation_level=None)) as holder, monkeypatch.context() as patch:
-        holder.execute("BEGIN EXCLUSIVE")
-        await registry.read()
-        patch.setattr("nodegate.nodes.registry.embedded.registry.fingerprint", denied)
-        with pytest.raises(Unavailable, match="Permission denied"):
-            await registry.read()
-
-
-async def test_a_write_waits_for_a_reader_in_another_program(registry: SqliteRegistry, path: Path) -> None:
     node = await registry.put(a_node())
-    with closing(sqlite3.connect(path, isolation_level=None)) as reader:
-        reader.execute("BEGIN")
-        reader.execute("SELECT * FROM nodes").fetchall()
-        asyncio.get_running_loop().call_later(0.1, reader.rollback)
+    with reading(path):
         node = await registry.put(replace(node, weight=5))
-    assert (await registry.read()).nodes == (node,)
+        assert (await registry.read()).nodes == (node,)
 
 
 # Damage

@@ -1,0 +1,164 @@
+"""A database's journal: its mode, its checkpoints, and the space that it keeps for a full disk.
+
+A database has a WAL, so that another program's reader never blocks a write. An open WAL works on a full disk, because
+its space is allocated in advance. But SQLite needs new space for the WAL's index whenever it opens the file anew. If
+there is none, the database falls back to a rollback journal, also allocated in advance, until the disk has room again."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from nodegate.common.systemfile import reserve
+from nodegate.common.systemfile.private import owner_for
+
+MAX_WAL_BYTES = 4 * 2**20
+"""The size to which a journal is cut back after a large transaction. SQLite checkpoints a WAL at about this size."""
+RESERVED_JOURNAL_BYTES = 2**19
+"""The space that is allocated for the WAL, and for the rollback journal: enough for 120 changed pages."""
+RESERVED_PAGES = 32
+"""The free pages that a database with a reserve has at least, and into which it grows on a full disk."""
+CHECKPOINT_TIMEOUT_MS = 50
+"""How long the checkpoint after a commit waits for other connections. It should get the write lock, because SQLite
+before 3.51.3 can corrupt a database if a checkpoint coincides with another connection's commit."""
+
+_MAX_PAGES = 2**30 - 1
+_FALLOC_FL_KEEP_SIZE = 1
+
+
+class Journal:
+    """The journal of the database at `path`. Its methods take a connection that is outside a transaction.
+
+    With `has_reserve`, each commit is checkpointed at once, so that the main file alone is a complete copy. In a
+    gateway's state directory, such a database also keeps space for changes on a full disk."""
+
+    def __init__(self, path: Path, *, has_reserve: bool) -> None:
+        self._path = path
+        self._has_reserve = has_reserve
+        self._wal = path.with_name(f"{path.name}-wal")
+        self._rollback_journal = path.with_name(f"{path.name}-journal")
+
+    def has_commits(self) -> bool:
+        """Whether the WAL may hold commits that are not in the main file yet."""
+        return self._wal.exists() and self._wal.stat().st_size > 0
+
+    def enter_wal(self, db: sqlite3.Connection) -> bool:
+        """Convert a file that has a rollback journal, if the disk has room. Returns True if it tried."""
+        if _is_wal(db) or not self._has_room():
+            return False
+        # Another program's reader prevents the conversion. The next transaction tries again.
+        with _busy_timeout(db, 0), suppress(sqlite3.OperationalError):
+            db.execute("PRAGMA journal_mode = WAL")
+        return True
+
+    def limit_growth(self, db: sqlite3.Connection) -> None:
+        """On a full disk, refuse commits that the WAL could take but the main file could not. They would prevent every
+        later checkpoint, and thereby also the changes that need no space."""
+        if self._has_reserve:
+            is_full = _is_wal(db) and reserve.shortage(self._path.parent) == "space"
+            db.execute(f"PRAGMA max_page_count = {_pragma(db, 'page_count') if is_full else _MAX_PAGES}")
+
+    def maintain(self, db: sqlite3.Connection, *, has_written: bool) -> bool:
+        """Checkpoint the WAL and restore the reserve, as far as possible. Returns True if that may have written to the
+        main file. Raises nothing, because the transaction before it has succeeded, and the next one tries again."""
+        if not self._has_reserve:
+            return False
+        is_changed = False
+        with suppress(OSError, sqlite3.Error), _busy_timeout(db, CHECKPOINT_TIMEOUT_MS if has_written else 0):
+            if self._lacks_pages(db) and self._has_room():
+                is_changed = True
+                _add_free_pages(db)
+            if self.has_commits():
+                is_changed = True
+                # Truncation frees the WAL's space, which a node on a full disk would take at once.
+                mode = "TRUNCATE" if self._has_room() else "RESTART"
+                db.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
+            if self._is_in_state_directory():
+                self._allocate_journals()
+        return is_changed
+
+    def _allocate_journals(self) -> None:
+        if _is_short(self._rollback_journal) and self._has_room():
+            with _opened(self._rollback_journal, os.O_CREAT) as handle:
+                os.posix_fallocate(handle, 0, RESERVED_JOURNAL_BYTES)
+        if self._wal.exists() and _is_short(self._wal) and self._has_room():
+            with _opened(self._wal, 0) as handle:
+                _allocate_beyond_end(handle, RESERVED_JOURNAL_BYTES)
+
+    def _lacks_pages(self, db: sqlite3.Connection) -> bool:
+        return self._is_in_state_directory() and _pragma(db, "freelist_count") < RESERVED_PAGES
+
+    def _is_in_state_directory(self) -> bool:
+        return self._path.with_name(reserve.FOLDER).exists()
+
+    def _has_room(self) -> bool:
+        return reserve.shortage(self._path.parent, 2 * RESERVED_JOURNAL_BYTES) is None
+
+
+def configure(db: sqlite3.Connection, *, has_reserve: bool) -> None:
+    """Set the journal's options that apply to one connection. This does not change the file."""
+    db.execute(f"PRAGMA journal_size_limit = {MAX_WAL_BYTES}")
+    if has_reserve:
+        # SQLite's own checkpoints do not take the write lock (see `CHECKPOINT_TIMEOUT_MS`).
+        db.execute("PRAGMA wal_autocheckpoint = 0")
+        if not _is_wal(db):
+            use_rollback_journal(db)
+
+
+def use_rollback_journal(db: sqlite3.Connection) -> None:
+    """Use a rollback journal that keeps its space. A file with a WAL is converted, if no other connection has it open."""
+    db.execute("PRAGMA journal_mode = PERSIST")
+
+
+def _is_wal(db: sqlite3.Connection) -> bool:
+    return bool(_pragma(db, "journal_mode") == "wal")
+
+
+def _add_free_pages(db: sqlite3.Connection) -> None:
+    # Pages that are freed in the transaction that has added them might never be allocated.
+    size = 2 * RESERVED_PAGES * _pragma(db, "page_size")
+    db.execute(f"PRAGMA max_page_count = {_MAX_PAGES}")
+    db.execute(f"CREATE TABLE IF NOT EXISTS reserve AS SELECT zeroblob({size})")
+    db.execute("DROP TABLE IF EXISTS reserve")
+
+
+def _is_short(journal: Path) -> bool:
+    return not journal.exists() or journal.stat().st_blocks * 512 < RESERVED_JOURNAL_BYTES
+
+
+def _allocate_beyond_end(handle: int, size: int) -> None:
+    """Allocate the first `size` bytes of a file, but keep its length, because tools that replicate a WAL would take
+    appended zeros for damage. Does nothing on a file system that lacks this."""
+    fallocate = ctypes.CDLL(None).fallocate
+    fallocate(handle, _FALLOC_FL_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(size))
+
+
+@contextmanager
+def _opened(journal: Path, flags: int) -> Iterator[int]:
+    """Open a journal for allocating space. SQLite holds no lock on it that closing it would drop."""
+    handle = os.open(journal, flags | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    try:
+        if (owner := owner_for(journal)) is not None:
+            os.fchown(handle, *owner)
+        yield handle
+    finally:
+        os.close(handle)
+
+
+@contextmanager
+def _busy_timeout(db: sqlite3.Connection, milliseconds: int) -> Iterator[None]:
+    usual = _pragma(db, "busy_timeout")
+    db.execute(f"PRAGMA busy_timeout = {milliseconds}")
+    try:
+        yield
+    finally:
+        db.execute(f"PRAGMA busy_timeout = {usual}")
+
+
+def _pragma(db: sqlite3.Connection, name: str) -> Any:
+    return db.execute(f"PRAGMA {name}").fetchall()[0][0]
