@@ -5,10 +5,11 @@ The results are committed, so that the guard builds without importing nodegate. 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
 from pathlib import Path
 
-from nodegate.common.model import clients
+from nodegate.common.model import api_keys, clients
 from nodegate.core.policy.reasons import REFUSED_UNITS
 from nodegate.haproxy.contract import decision, headers, limits
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Part, Route, Rules
@@ -51,6 +52,7 @@ def zig() -> str:
         f'pub const all_policies = "{clients.ALL_POLICIES}";',
         f"pub const max_client_id_bytes = {clients.MAX_CLIENT_ID_BYTES};",
         f"pub const max_session_addresses = {clients.MAX_SESSION_ADDRESSES};",
+        f"pub const last_key_columns = .{{ {', '.join(map(json.dumps, api_keys.LAST_COLUMNS))} }};",
     ]
     sections = [
         f"//! {NOTICE}",

@@ -126,6 +126,9 @@ class ApiKeys(Protocol):
     def memberships(self) -> tuple[MembershipRow, ...]:
         """The valid keys that `nodegate join` has made. Never raises."""
 
+    def notes(self) -> tuple[str, ...]:
+        """Notes about keys that this release cannot enforce in full. Never raises."""
+
     def pool_keys(self) -> PoolKeys:
         """All keys that `nodegate join` has made. Never raises."""
 
@@ -329,6 +332,7 @@ class GatewayContext:
                 *self._host_notes(),
                 *self.client_notes(),
                 *self.access_notes(),
+                *(self.api_keys.notes() if self.api_keys else ()),
                 *trust_notes(self.snapshot().nodes, self.settings.cluster),
                 *release_notes(self.outdated_nodes(self.snapshot())),
                 *self.haproxy_notes(),

@@ -14,15 +14,13 @@ from nodegate.cli.common.key_limits import (
     NONE,
     LimitOptions,
     comma_separated,
-    limit_facts,
-    option_name,
     restriction,
 )
 from nodegate.cli.common.options import JsonOptions, parse_span, span_seconds
 from nodegate.cli.key_usage import key_name, usage
 from nodegate.common.errors import BadDocument
 from nodegate.common.model.api_keys import POOL_KEY_PREFIX
-from nodegate.core.api_keys import LIMITS
+from nodegate.core.key_limits import LIMITS, WORDINGS, limit_facts
 from nodegate.core.views import api_keys as views
 
 keys = typer.Typer(
@@ -69,7 +67,7 @@ def _inherited(names: list[str]) -> list[str]:
     """The fields of `Limits` for the values of --inherit. Raises BadDocument."""
     if names == ["all"]:
         return list(LIMITS)
-    limits = {option_name(limit): limit for limit in LIMITS}
+    limits = {WORDINGS[limit].option: limit for limit in LIMITS}
     for name in names:
         if name not in limits:
             raise BadDocument.at("--inherit", f"{name!r} is not `all` or one of {', '.join(limits)}")
@@ -154,7 +152,8 @@ def _secret(row: views.KeyRow) -> str:
 
 
 def _overrides(row: views.KeyRow) -> str:
-    return ", ".join(map(option_name, row.overrides))
+    # A key may override a limit that only a newer release knows.
+    return ", ".join(WORDINGS[name].option if name in WORDINGS else name for name in row.overrides)
 
 
 def _expires(row: views.KeyRow) -> str | None:

@@ -8,11 +8,12 @@ import typer
 from typer import Argument
 
 from nodegate.cli.common import output
-from nodegate.cli.common.key_limits import LimitOptions, limit_facts
+from nodegate.cli.common.key_limits import LimitOptions
 from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.key_usage import key_name
 from nodegate.common.errors import BadDocument
-from nodegate.core.views.api_keys import describe_quotas, describe_rate_limits
+from nodegate.core.key_limits import RATE_LIMIT, describe, limit_facts
+from nodegate.core.views.api_keys import describe_quotas
 from nodegate.core.views.formats import plural
 from nodegate.core.views.key_plans import KeyPlanRow, KeyPlansDocument
 
@@ -47,7 +48,7 @@ def list_plans(*, options: JsonOptions) -> None:
             row.name,
             output.number(row.keys),
             ", ".join(describe_quotas(row)) or None,
-            ", ".join(describe_rate_limits(row)) or None,
+            ", ".join(describe(row, RATE_LIMIT)) or None,
             row.note,
         )
         for row in document.plans

@@ -1,20 +1,21 @@
 """The stored form of API keys and customer plans, and the changes to a key, such as rotation and revocation. Pure.
 
-Only a hash of a key's secret is stored. A revoked key stays stored for as long as its usage statistics are kept.
+Only a hash of a key's secret is stored. A revoked key stays stored for as long as its usage statistics are kept. A record
+keeps the fields that this release does not know, so that a newer release's restriction survives a change by this one.
 """
 
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Collection, Mapping
 from datetime import UTC, date, datetime
 from functools import cached_property
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field
 
-from nodegate.common.model.api_keys import KEY_PREFIX, EnforcedKey
+from nodegate.common.model.api_keys import EnforcedKey
+from nodegate.core.key_limits import DEFAULTS, LIMITS, LISTS, Limits, is_narrower, matching
 
 MAX_KEYS = 50_000
 MAX_PLANS = 200
@@ -27,21 +28,6 @@ QUOTA_WARNING = 0.8
 State = Literal["active", "expired", "revoked"]
 
 
-def _matching(pattern: str, expected: str) -> AfterValidator:
-    """Return a validator for a regular expression. Its errors never quote the input, which may be a secret that was
-    pasted into the wrong place."""
-    valid = re.compile(pattern)
-
-    def check(text: str) -> str:
-        if KEY_PREFIX in text:
-            raise ValueError(f"must not contain {KEY_PREFIX}, with which secrets begin")
-        if valid.fullmatch(text) is None or not text.isprintable():
-            raise ValueError(f"must be {expected}")
-        return text
-
-    return AfterValidator(check)
-
-
 def _in_range(moment: datetime) -> datetime:
     if not 2000 <= moment.year < 9999:
         raise ValueError("must be between the years 2000 and 9998")
@@ -50,58 +36,9 @@ def _in_range(moment: datetime) -> datetime:
 
 KeyName = Annotated[
     str,
-    _matching(r"[A-Za-z][A-Za-z0-9_.-]{0,63}", "a letter and up to 63 more letters, digits, '_', '.' or '-'"),
+    matching(r"[A-Za-z][A-Za-z0-9_.-]{0,63}", "a letter and up to 63 more letters, digits, '_', '.' or '-'"),
 ]
-_Pool = Annotated[str, _matching(r"[A-Za-z0-9_.-]{1,128}", "a pool's name")]
-_Method = Annotated[
-    str,
-    _matching(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}\*?|\*", "a method's name, or its start and *, as in eth_*"),
-]
-_Origin = Annotated[
-    str,
-    _matching(
-        r"[A-Za-z*][A-Za-z0-9+.*-]{0,31}://[A-Za-z0-9_.:*\[\]-]{1,255}",
-        "an origin without a path, such as https://app.example.com or https://*.example.com",
-    ),
-]
-_Units = Annotated[int, Field(ge=1, le=2_000_000_000, strict=True)]
-_Quota = Annotated[int, Field(ge=1, le=10**15, strict=True)]
-Note = Annotated[str, _matching(r".{0,200}", "one line of at most 200 characters")]
-
-
-class Limits(BaseModel):
-    """The rate limits, quotas and permissions of an API key or a plan. Null and empty lists mean no restriction."""
-
-    model_config = ConfigDict(frozen=True, extra="ignore")
-
-    per_10s: _Units | None = Field(
-        None, description="rate limit in units per 10 s; null: the policy's budget"
-    )
-    per_1m: _Units | None = Field(
-        None, description="rate limit in units per minute; null: the policy's budget"
-    )
-    address_per_10s: _Units | None = Field(
-        None, description="rate limit in units per 10 s for each address that uses the key"
-    )
-    address_per_1m: _Units | None = Field(
-        None, description="rate limit in units per minute for each address that uses the key"
-    )
-    calls_per_day: _Quota | None = Field(None, description="quota per day, in UTC")
-    calls_per_month: _Quota | None = Field(None, description="quota per calendar month, in UTC")
-    units_per_day: _Quota | None = Field(None, description="quota in compute units per day")
-    units_per_month: _Quota | None = Field(None, description="quota in compute units per calendar month")
-    pools: tuple[_Pool, ...] = Field((), max_length=200)
-    methods: tuple[_Method, ...] = Field((), max_length=200, description="a trailing * matches the rest")
-    origins: tuple[_Origin, ...] = Field(
-        (), max_length=50, description="for the Origin header; * is anything"
-    )
-    quorum: int = Field(1, ge=1, le=5, strict=True, description="nodes that must agree on a read")
-    trusted_only: bool = Field(False, strict=True, description="no third party's node may serve its calls")
-
-
-LIMITS = tuple(Limits.model_fields)
-LimitName = Annotated[str, _matching("|".join(LIMITS), f"one of {', '.join(LIMITS)}")]
-_NO_LIMITS = Limits()
+Note = Annotated[str, matching(r".{0,200}", "one line of at most 200 characters")]
 
 
 class PlanSettings(Limits):
@@ -123,10 +60,21 @@ class KeySettings(Limits):
 _Hash = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 
 
-class PlanRecord(BaseModel):
-    """A customer plan as it is stored. Times are seconds since the epoch."""
+class _Record(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="allow")
 
-    model_config = ConfigDict(frozen=True, extra="ignore")
+    keeps_unknown: bool = True
+    """Stored by releases that keep unknown fields. Earlier ones drop it with those."""
+
+    def _replaced(self, **changes: Any) -> Self:
+        """Return a copy with the given fields changed. It avoids pydantic's `model_copy`, which would carry over cached
+        properties, computed from the old fields."""
+        known = {name: getattr(self, name) for name in type(self).model_fields}
+        return type(self)(**(self.model_extra or {}) | known | changes)
+
+
+class PlanRecord(_Record):
+    """A customer plan as it is stored. Times are seconds since the epoch."""
 
     format: Literal[1] = 1
     name: KeyName
@@ -137,24 +85,23 @@ class PlanRecord(BaseModel):
     """The record's version number, which grows with every change."""
 
     def changed(self, **fields: Any) -> PlanRecord:
-        return PlanRecord(**dict(self) | fields | {"revision": self.revision + 1})
+        return self._replaced(**fields, revision=self.revision + 1)
 
     def supersedes(self, other: PlanRecord) -> bool:
         """True if this is a later version of the same plan."""
         return self.created_at == other.created_at and self.revision > other.revision
 
     def restricts(self, older: PlanRecord) -> bool:
-        """True if this is a later version of the plan that allows fewer pools, methods, origins or nodes."""
-        return self.supersedes(older) and _is_narrower(self.settings, older.settings)
+        """True if this is a later version of the plan that allows less, or may do so by a field of a newer release. Rate
+        limits and quotas do not count."""
+        return self.supersedes(older) and _may_allow_less(self, older)
 
     def is_obsolete(self, today: date) -> bool:
         return self.deleted_at is not None and day_of(self.deleted_at) < first_retained_day(today)
 
 
-class KeyRecord(BaseModel):
+class KeyRecord(_Record):
     """An API key as it is stored. Times are seconds since the epoch."""
-
-    model_config = ConfigDict(frozen=True, extra="ignore")
 
     format: Literal[1] = 1
     name: KeyName
@@ -182,21 +129,18 @@ class KeyRecord(BaseModel):
     def with_settings(self, settings: Mapping[str, Any]) -> KeyRecord:
         """Return a copy with the given settings and the same revision, or the record itself if nothing differs. The
         settings are not validated."""
-        if all(getattr(self.settings, name) == value for name, value in settings.items()):
+        own = dict(self.settings)
+        if all(name in own and own[name] == value for name, value in settings.items()):
             return self
         return self._replaced(settings=self.settings.model_copy(update=settings))
-
-    def _replaced(self, **fields: Any) -> KeyRecord:
-        """Return a copy with the given fields changed. It avoids pydantic's `model_copy`, which would carry over the
-        cached value of the property `enforced`, computed from the old fields."""
-        known = {name: getattr(self, name) for name in KeyRecord.model_fields}
-        return KeyRecord(**known | fields)
 
     def on_plan(self, plan: PlanRecord) -> KeyRecord:
         """Return this API key with its customer plan's limits filled in, except for the limits that the key sets
         itself. The key's revision number does not change."""
-        inherited = (name for name in LIMITS if name not in self.overrides)
-        return self.with_settings({name: getattr(plan.settings, name) for name in inherited})
+        limits = {name: getattr(plan.settings, name) for name in LIMITS} | dict(plan.settings.unknown())
+        return self.with_settings(
+            {name: value for name, value in limits.items() if name not in self.overrides}
+        )
 
     def updated(self, changes: Mapping[str, Any], inherit: Collection[str] = ()) -> KeyRecord:
         """Return the next revision of this API key with changed settings, or `self` if nothing differs. The caller must
@@ -209,10 +153,12 @@ class KeyRecord(BaseModel):
         - `inherit`: the names of the limits that no longer override the plan's.
         """
         settings = KeySettings(**{**dict(self.settings), **changes})
-        own = {*self.overrides, *changes}
+        own = {*self.overrides, *(name for name in changes if name in LIMITS)}
         if self.settings.plan is None:
-            own |= {name for name in LIMITS if getattr(self.settings, name) != getattr(_NO_LIMITS, name)}
-        overrides = tuple(name for name in LIMITS if settings.plan and name in own and name not in inherit)
+            own |= {name for name in LIMITS if getattr(self.settings, name) != DEFAULTS[name]}
+            own |= self.settings.unknown().keys()
+        in_order = (*LIMITS, *sorted(own.difference(LIMITS)))
+        overrides = tuple(name for name in in_order if settings.plan and name in own and name not in inherit)
         if settings == self.settings and overrides == self.overrides:
             return self
         return self.changed(settings=settings, overrides=overrides)
@@ -242,7 +188,7 @@ class KeyRecord(BaseModel):
 
     def restricts(self, older: KeyRecord) -> bool:
         """True if this is a later version of the key that takes access away: it revokes or replaces a secret, expires
-        sooner, or allows fewer pools, methods, origins or nodes. Rate limits and quotas do not count.
+        sooner, allows less, or may do so by a field of a newer release. Rate limits and quotas do not count.
 
         When state is copied or restored from a backup, such a version must not be overwritten with `older`, which would
         give the access back.
@@ -256,7 +202,7 @@ class KeyRecord(BaseModel):
             self.revoked_at is not None
             or new.hashes != old.hashes
             or expires_sooner
-            or _is_narrower(new, old)
+            or _may_allow_less(self, older)
         )
 
     @property
@@ -270,26 +216,18 @@ class KeyRecord(BaseModel):
     def enforced(self) -> EnforcedKey:
         """The key in the form that the guard enforces, where 0 stands for an unset limit."""
         settings = self.settings
+        values = {name: getattr(settings, name) for name in LIMITS}
+        limits: dict[str, Any] = {
+            name: value if name in LISTS else int(value or 0) for name, value in values.items()
+        }
         return EnforcedKey(
             name=self.name,
             revoked=int(self.revoked_at is not None),
             expires=int(settings.expires_at.timestamp()) if settings.expires_at else 0,
             previous_expires=int(self.previous_expires_at),
-            per_10s=settings.per_10s or 0,
-            per_1m=settings.per_1m or 0,
-            calls_per_day=settings.calls_per_day or 0,
-            calls_per_month=settings.calls_per_month or 0,
-            quorum=settings.quorum,
             hashes=(self.hash, *filter(None, [self.previous_hash])),
-            pools=settings.pools,
-            methods=settings.methods,
-            origins=settings.origins,
-            address_per_10s=settings.address_per_10s or 0,
-            address_per_1m=settings.address_per_1m or 0,
-            units_per_day=settings.units_per_day or 0,
-            units_per_month=settings.units_per_month or 0,
             has_plan=int(settings.plan is not None),
-            trusted_only=int(settings.trusted_only),
+            **limits,
         )
 
 
@@ -309,14 +247,17 @@ def has_lost_access(old: EnforcedKey, then: float, new: EnforcedKey | None, now:
     """
     if new is None or not set(valid_hashes(old, then)) <= set(valid_hashes(new, now)):
         return True
-    return _is_narrower(new, old)
+    return is_narrower(new, old)
 
 
-def _is_narrower(new: EnforcedKey | Limits, old: EnforcedKey | Limits) -> bool:
-    if new.trusted_only and not old.trusted_only:
+def _may_allow_less(new: KeyRecord | PlanRecord, old: KeyRecord | PlanRecord) -> bool:
+    """Whether `new` is narrower than `old`, or has set or changed an unknown field, which counts as a restriction."""
+    pairs = ((new, old), (new.settings, old.settings))
+    if any(
+        not (after.model_extra or {}).items() <= (before.model_extra or {}).items() for after, before in pairs
+    ):
         return True
-    lists = zip((old.pools, old.methods, old.origins), (new.pools, new.methods, new.origins), strict=True)
-    return any(after and not (before and set(before) <= set(after)) for before, after in lists)
+    return is_narrower(new.settings, old.settings)
 
 
 def day_of(instant: float) -> date:

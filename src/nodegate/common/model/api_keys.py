@@ -25,7 +25,8 @@ POOL_SEPARATOR = "@"
 
 class EnforcedKey(NamedTuple):
     """A key for the guard (`haproxy/guard/keys/table.zig`). Times are seconds since the epoch; 0
-    and empty mean none. A second hash is that of the secret before a rotation."""
+    and empty mean none. A second hash is that of the secret before a rotation. A new limit goes last, and thereby
+    becomes a column of the guard's file."""
 
     name: str
     revoked: int
@@ -46,6 +47,10 @@ class EnforcedKey(NamedTuple):
     units_per_month: int = 0
     has_plan: int = 0
     trusted_only: int = 0
+
+
+LAST_COLUMNS = EnforcedKey._fields[EnforcedKey._fields.index("has_plan") :]
+"""The fields with which a line of the guard's file ends."""
 
 
 class CallTotals(NamedTuple):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import date, timedelta
 from typing import Literal, NamedTuple
 
@@ -9,7 +10,9 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from nodegate.common.model import Instant
 from nodegate.common.model.api_keys import CallTotals
-from nodegate.core.api_keys import KeyRecord, KeySettings, Limits, State
+from nodegate.core.api_keys import KeyRecord, KeySettings, State
+from nodegate.core.health.formats import listed
+from nodegate.core.key_limits import RATE_LIMIT, Limits, describe
 from nodegate.core.views.formats import iso
 
 
@@ -44,6 +47,8 @@ class Quota(NamedTuple):
 class KeyRow(KeySettings):
     """An API key, without its secret."""
 
+    model_config = ConfigDict(extra="ignore")
+
     name: str
     source: Literal["store", "policy"] = Field(
         "store", description="a policy's key is changed in that policy"
@@ -67,7 +72,7 @@ class KeyRow(KeySettings):
 
     @property
     def rate_limits(self) -> tuple[str, ...]:
-        return describe_rate_limits(self)
+        return describe(self, RATE_LIMIT)
 
     @property
     def quota_used(self) -> float | None:
@@ -101,7 +106,7 @@ def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
     in_grace = record.revoked_at is None and record.previous_expires_at > now
     # Validation is skipped, because repeating it for 10,000 keys would take a third of a second.
     return KeyRow.model_construct(
-        **dict(record.settings),
+        **record.settings.known(),
         name=record.name,
         state=record.state(now),
         overrides=record.overrides,
@@ -113,6 +118,18 @@ def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
         calls_this_month=totals.month,
         units_today=totals.day_units,
         units_this_month=totals.month_units,
+    )
+
+
+def unknown_settings_notes(records: Iterable[KeyRecord]) -> tuple[str, ...]:
+    """Return a note if API keys that are not revoked have settings of a newer release."""
+    affected = [each for each in records if each.settings.unknown() and each.revoked_at is None]
+    if not affected:
+        return ()
+    names = listed(sorted(each.name for each in affected))
+    settings = listed(sorted({name for each in affected for name in each.settings.unknown()}))
+    return (
+        f"these API keys have settings of a newer release, which this gateway cannot enforce: {names} ({settings})",
     )
 
 
@@ -130,16 +147,6 @@ def describe_quotas(limits: Limits) -> tuple[str, ...]:
     return tuple(
         f"{each.limit:,} {each.measure} per {each.period}" for each in quotas_of(limits, CallTotals())
     )
-
-
-def describe_rate_limits(limits: Limits) -> tuple[str, ...]:
-    possible = (
-        (limits.per_10s, "per 10 s"),
-        (limits.per_1m, "per minute"),
-        (limits.address_per_10s, "per 10 s and address"),
-        (limits.address_per_1m, "per minute and address"),
-    )
-    return tuple(f"{units:,} units {window}" for units, window in possible if units)
 
 
 def of_quota(calls: int, quota: int | None) -> str:

@@ -10,6 +10,8 @@ from nodegate.core.api_keys import PlanRecord, PlanSettings
 class KeyPlanRow(PlanSettings):
     """A plan: limits that API keys share."""
 
+    model_config = ConfigDict(extra="ignore")
+
     name: str
     keys: int = Field(description="keys that have this plan and are not revoked")
 
@@ -23,4 +25,4 @@ class KeyPlansDocument(BaseModel):
 
 
 def plan_row(plan: PlanRecord, keys: int) -> KeyPlanRow:
-    return KeyPlanRow(**dict(plan.settings), name=plan.name, keys=keys)
+    return KeyPlanRow(**plan.settings.known(), name=plan.name, keys=keys)

@@ -7,7 +7,7 @@ from typing import Literal
 
 from pydantic import BaseModel
 
-from nodegate.core.api_keys import Limits
+from nodegate.core.key_limits import Limits
 from nodegate.core.views.api_keys import KeyRow
 
 

@@ -1,12 +1,12 @@
 """The stored form of API keys and plans. Pure.
 
-Gateways of 0.4.0 read and write the same keys. They know no plans, no quotas in compute units and no limits per address:
+Gateways of earlier releases read and write the same records. Those up to 0.8.0 drop the fields that they do not know when
+they change one, and `with_dropped_fields` puts them back. Later releases keep unknown fields.
+
+Gateways of 0.4.0 know no plans and no quotas in compute units:
 
 - A key's `settings` are complete, with a copy of its plan's limits.
 - A quota in units is also stored as one of as many calls, unless the key has its own, and is then listed under `implied`.
-- Such a gateway drops the fields that it does not know when it changes a key. `with_dropped_fields` puts them back.
-
-Gateways up to 0.7.0 likewise drop `trusted_only`, from keys and plans. `with_dropped_trust` puts it back.
 """
 
 from __future__ import annotations
@@ -17,19 +17,24 @@ from typing import Literal, TypeVar
 
 from pydantic import ValidationError
 
-from nodegate.core.api_keys import LIMITS, KeyRecord, KeySettings, PlanRecord
+from nodegate.core.api_keys import KeyRecord, KeySettings, PlanRecord
+from nodegate.core.key_limits import LIMITS
 
 PREFIX = "nodegate/api-keys/"
 PLANS_PREFIX = "nodegate/key-plans/"
 
-_NEWER_SETTINGS = (
+# The settings that released gateways know. These sets never change.
+_KNOWN_TO_0_4 = frozenset(
+    {"note", "expires_at", "per_10s", "per_1m", "calls_per_day", "calls_per_month", "pools", "methods", "origins", "quorum"}
+)  # fmt: skip
+_KNOWN_TO_0_7 = _KNOWN_TO_0_4 | {
     "plan",
     "address_per_10s",
     "address_per_1m",
     "units_per_day",
     "units_per_month",
-    "trusted_only",
-)
+}
+_KNOWN_TO_0_8 = _KNOWN_TO_0_7 | {"trusted_only"}
 
 _Record = TypeVar("_Record", KeyRecord, PlanRecord)
 
@@ -37,11 +42,12 @@ _Record = TypeVar("_Record", KeyRecord, PlanRecord)
 def encode(record: KeyRecord | PlanRecord) -> bytes:
     """Defaults are left out: Kubernetes has little room for 50,000 keys."""
     document = {"format": record.format} | record.model_dump(mode="json", exclude_defaults=True)
+    # These three fields are written even with their defaults, because readers recognise the writer's release by them.
     if record.revision > 1:
-        # Even if it is false: see `with_dropped_trust`.
+        document["keeps_unknown"] = True
         document["settings"]["trusted_only"] = record.settings.trusted_only
     if isinstance(record, KeyRecord):
-        document["overrides"] = record.overrides  # even if empty: see `with_dropped_fields`
+        document["overrides"] = record.overrides
         if implied := _implied_quotas(record.settings):
             document["settings"] |= implied
             document["implied"] = list(implied)
@@ -55,10 +61,11 @@ class _ImpliedQuotas(KeyRecord):
 def decode_key(value: bytes) -> KeyRecord:
     """Raises ValidationError."""
     record = KeyRecord.model_validate_json(value)
-    if record.settings.units_per_day or record.settings.units_per_month:
-        implied = _ImpliedQuotas.model_validate_json(value).implied
-        return record.with_settings(dict.fromkeys(implied))
-    return record
+    if "implied" not in record.model_fields_set:
+        return record
+    document = record.model_dump(mode="json", exclude_unset=True, exclude={"implied"})
+    document["settings"] |= dict.fromkeys(_ImpliedQuotas.model_validate_json(value).implied)
+    return KeyRecord.model_validate(document)
 
 
 def parse_record(key: str, value: bytes | None) -> KeyRecord | PlanRecord | None:
@@ -78,38 +85,52 @@ def restricts(later: KeyRecord | PlanRecord | None, earlier: KeyRecord | PlanRec
     return isinstance(later, PlanRecord) and isinstance(earlier, PlanRecord) and later.restricts(earlier)
 
 
-def with_dropped_fields(known: KeyRecord, stored: KeyRecord) -> KeyRecord:
-    """`stored`, or a further version of it if 0.4.0 has made it from `known` and dropped fields. A limit that was changed
-    there overrides the plan."""
-    if "overrides" in stored.model_fields_set or stored.created_at != known.created_at:
+def with_dropped_fields(known: _Record, stored: _Record) -> _Record:
+    """`stored`, or a further version of it if a release up to 0.8.0 has made it from `known` and dropped fields."""
+    known_to_writer = _known_to_writer(stored)
+    if known_to_writer is None or stored.created_at != known.created_at:
         return stored
-    if not any(getattr(known.settings, name) for name in _NEWER_SETTINGS):
-        return stored
+    unknown_fields = (known.model_extra or {}).items()
+    changes = {name: value for name, value in unknown_fields if name not in stored.model_fields_set}
+    changes |= _restored_settings(known, stored, known_to_writer)
+    return stored.changed(**changes) if changes else stored
+
+
+def _restored_settings(
+    known: KeyRecord | PlanRecord, stored: KeyRecord | PlanRecord, known_to_writer: frozenset[str]
+) -> dict[str, object]:
+    """The fields of `stored` that must change to put its dropped settings back."""
+    missing = known.settings.model_dump(exclude_defaults=True).keys() - stored.settings.model_fields_set
+    dropped = {name: value for name, value in known.settings if name in missing - known_to_writer}
+    changes: dict[str, object] = {}
+    if dropped and isinstance(known, KeyRecord) and isinstance(stored, KeyRecord):
+        if known_to_writer == _KNOWN_TO_0_4:
+            return _as_changed_by_0_4(known, stored)
+        if stored.settings.plan is not None:
+            own = [name for name in dropped if known.settings.plan is None or name in known.overrides]
+            changes["overrides"] = tuple(dict.fromkeys((*stored.overrides, *own)))
+            # The plan supplies the other limits anyway.
+            dropped = {name: value for name, value in dropped.items() if name in own or name not in LIMITS}
+    return changes | {"settings": stored.settings.model_copy(update=dropped)} if dropped else {}
+
+
+def _known_to_writer(stored: KeyRecord | PlanRecord) -> frozenset[str] | None:
+    """The settings that the writer of a record knows; None if it keeps unknown ones."""
+    if isinstance(stored, KeyRecord) and "overrides" not in stored.model_fields_set:
+        return _KNOWN_TO_0_4
+    if "trusted_only" not in stored.settings.model_fields_set:
+        return _KNOWN_TO_0_7
+    return None if "keeps_unknown" in stored.model_fields_set else _KNOWN_TO_0_8
+
+
+def _as_changed_by_0_4(known: KeyRecord, stored: KeyRecord) -> dict[str, object]:
+    """The settings and overrides of `known`, with the changes that 0.4.0 has made. A changed limit overrides the plan."""
     as_seen = dict(known.settings) | _implied_quotas(known.settings)
     changes = {
-        name: value
-        for name, value in stored.settings
-        if name not in _NEWER_SETTINGS and value != as_seen[name]
+        name: value for name, value in stored.settings if name in _KNOWN_TO_0_4 and value != as_seen[name]
     }
-    overrides: tuple[str, ...] = ()
-    if known.settings.plan is not None:
-        overrides = tuple(name for name in LIMITS if name in known.overrides or name in changes)
-    return stored.changed(settings=known.settings.model_copy(update=changes), overrides=overrides)
-
-
-def with_dropped_trust(known: _Record, stored: _Record) -> _Record:
-    """`stored`, or a further version of it if an earlier release has made it from `known` and dropped `trusted_only`."""
-    is_stated = "trusted_only" in stored.settings.model_fields_set
-    if is_stated or not known.settings.trusted_only or stored.created_at != known.created_at:
-        return stored
-    settings = stored.settings.model_copy(update={"trusted_only": True})
-    if isinstance(known, KeyRecord):
-        is_inherited = known.settings.plan is not None and "trusted_only" not in known.overrides
-        if is_inherited and stored.settings.plan is not None:
-            return stored
-        if stored.settings.plan is not None and "trusted_only" not in stored.overrides:
-            return stored.changed(settings=settings, overrides=(*stored.overrides, "trusted_only"))
-    return stored.changed(settings=settings)
+    updated = known.updated(changes)
+    return {"settings": updated.settings, "overrides": updated.overrides}
 
 
 def _implied_quotas(settings: KeySettings) -> dict[str, int]:

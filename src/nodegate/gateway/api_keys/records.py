@@ -21,6 +21,7 @@ from nodegate.common.model import Seconds
 from nodegate.common.model.actor import peer
 from nodegate.common.ports import Clock, Entry, KeyValues, retention_time
 from nodegate.core.api_keys import KeyRecord, PlanRecord, day_of
+from nodegate.gateway.api_keys.formats import with_dropped_fields
 from nodegate.monitoring.telemetry.audit import acting
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
@@ -81,9 +82,11 @@ class RecordStore(ABC, Generic[R]):
         """What another gateway has done; None if that needs no event."""
 
     def _newest(self, own: R | None, stored: R) -> R:
-        if own is not None and own.supersedes(stored):
+        if own is None or own is stored:
+            return stored
+        if own.supersedes(stored):
             return own
-        return stored
+        return with_dropped_fields(own, stored)
 
     @property
     def backing(self) -> KeyValues:

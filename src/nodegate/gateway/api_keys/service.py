@@ -17,7 +17,6 @@ from nodegate.common.ports import KeyValues, retention_time, system_clock
 from nodegate.common.suggestions import did_you_mean
 from nodegate.context import GatewayContext
 from nodegate.core.api_keys import (
-    LIMITS,
     MAX_KEYS,
     KeyRecord,
     KeySettings,
@@ -26,8 +25,9 @@ from nodegate.core.api_keys import (
     has_lost_access,
 )
 from nodegate.core.joining import PoolKey, PoolKeys, capacity_of, membership_proof
+from nodegate.core.key_limits import LIMITS
 from nodegate.core.policy.values import ApiKey, key_hash
-from nodegate.core.views.api_keys import IssuedKey, KeyRow, key_row
+from nodegate.core.views.api_keys import IssuedKey, KeyRow, key_row, unknown_settings_notes
 from nodegate.core.views.key_usage import Dimension, UsageDocument
 from nodegate.core.views.models import MembershipRow
 from nodegate.core.views.own_usage import OwnUsage, own_usage
@@ -84,6 +84,7 @@ class ApiKeyService:
         )
         self._own_usage = OwnUsageServer(paths.usage_socket, self.own_usage)
         self._recent_totals: tuple[date, Mapping[str, CallTotals]] | None = None  # and their day
+        self._notes: tuple[str, ...] = ()
         self._published_plans: Mapping[str, PlanRecord] = {}
         self._publishing = asyncio.Lock()
         self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when
@@ -192,6 +193,9 @@ class ApiKeyService:
             for record in sorted(self._pool_keys, key=lambda record: -record.created_at)
         )
         return PoolKeys(keys=tuple(keys))
+
+    def notes(self) -> tuple[str, ...]:
+        return self._notes
 
     def enforced_version(self, name: str) -> str:
         record = self._published.get(name)
@@ -399,6 +403,7 @@ class ApiKeyService:
             plans = dict(self._store.plans.records)
             await self._files.publish([each.enforced for each in records.values()], others, day)
             self._published = records
+            self._notes = unknown_settings_notes(records.values())
             self._pool_keys = [each for name, each in records.items() if name.startswith(POOL_KEY_PREFIX)]
             self._published_plans = plans
 

@@ -11,14 +11,7 @@ from nodegate.common.model.api_keys import CallTotals
 from nodegate.common.ports import Clock, KeyValues
 from nodegate.core.api_keys import KeyRecord, PlanRecord
 from nodegate.core.views.api_keys import key_row
-from nodegate.gateway.api_keys.formats import (
-    PLANS_PREFIX,
-    PREFIX,
-    decode_key,
-    encode,
-    with_dropped_fields,
-    with_dropped_trust,
-)
+from nodegate.gateway.api_keys.formats import PLANS_PREFIX, PREFIX, decode_key, encode
 from nodegate.gateway.api_keys.records import RecordStore
 from nodegate.monitoring.telemetry.audit import audit_event
 from nodegate.monitoring.telemetry.events import Event, Kind
@@ -38,10 +31,6 @@ class PlanStore(RecordStore[PlanRecord]):
 
     def _encode(self, record: PlanRecord) -> bytes:
         return encode(record)
-
-    def _newest(self, own: PlanRecord | None, stored: PlanRecord) -> PlanRecord:
-        newest = super()._newest(own, stored)
-        return newest if own is None else with_dropped_trust(own, newest)
 
     def _audit(self, action: str, old: PlanRecord | None, new: PlanRecord) -> None:
         text = f"the plan {new.name} was {action}"
@@ -145,13 +134,6 @@ class KeyStore(RecordStore[KeyRecord]):
 
     def _encode(self, record: KeyRecord) -> bytes:
         return encode(record)
-
-    def _newest(self, own: KeyRecord | None, stored: KeyRecord) -> KeyRecord:
-        if own is None or own is stored:
-            return stored
-        if own.supersedes(stored):
-            return own
-        return with_dropped_trust(own, with_dropped_fields(own, stored))
 
     def _audit(self, action: str, old: KeyRecord | None, new: KeyRecord) -> None:
         text = f"the API key {new.name} was {action}"

@@ -22,6 +22,7 @@ from pathlib import Path
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model.api_keys import (
+    LAST_COLUMNS,
     NOTIFICATIONS,
     POOL_SEPARATOR,
     CallTotals,
@@ -167,8 +168,7 @@ def _line(key: EnforcedKey, others: CallTotals) -> str:
         others.month_units * bool(key.units_per_month),
         key.address_per_10s,
         key.address_per_1m,
-        key.has_plan,
-        key.trusted_only,
+        *(_column(getattr(key, name)) for name in LAST_COLUMNS),
     )
     return "\t".join(map(str, columns)) + "\n"
 
@@ -176,7 +176,11 @@ def _line(key: EnforcedKey, others: CallTotals) -> str:
 @lru_cache(maxsize=65_536)
 def _first_columns(key: EnforcedKey) -> str:
     fields = key[: EnforcedKey._fields.index("origins") + 1]
-    return "\t".join(" ".join(field) if isinstance(field, tuple) else str(field) for field in fields)
+    return "\t".join(map(_column, fields))
+
+
+def _column(value: object) -> str:
+    return " ".join(value) if isinstance(value, tuple) else str(value)
 
 
 def _parts(day: date, source: str, chunk: memoryview, records: memoryview) -> list[UsagePart]:

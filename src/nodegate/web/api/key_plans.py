@@ -49,7 +49,7 @@ async def list_plans(keys: Keys) -> KeyPlansDocument:
 @router.post("", summary="Add a plan", status_code=201, responses=_responses(403, 409, 422, 503))
 async def add_plan(keys: Keys, new: NewPlan) -> KeyPlanRow:
     """Keys get it with their setting `plan`."""
-    return await keys.plans.add(new.name, PlanSettings(**dict(new)))
+    return await keys.plans.add(new.name, PlanSettings(**new.model_dump(exclude={"name"})))
 
 
 @router.get("/{name}", summary="One plan", responses=_responses(404, 503))

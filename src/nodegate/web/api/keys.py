@@ -10,8 +10,9 @@ from starlette.responses import Response
 
 from nodegate.common.errors import Unavailable
 from nodegate.context import ApiKeys
-from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings, LimitName
+from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings
 from nodegate.core.joining import PoolKeys
+from nodegate.core.key_limits import LimitName
 from nodegate.core.views.api_keys import (
     IssuedKey,
     KeyRow,
@@ -53,7 +54,7 @@ class NewKey(KeyChanges):
     name: KeyName
 
     def settings(self) -> KeySettings:
-        return KeySettings(**self.model_dump(exclude_unset=True))
+        return KeySettings(**self.model_dump(exclude_unset=True, exclude={"name"}))
 
 
 class Rotation(Body):

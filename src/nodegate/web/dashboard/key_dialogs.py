@@ -12,6 +12,7 @@ from pydantic import ValidationError
 
 from nodegate.common.errors import Unavailable
 from nodegate.context import ApiKeys, GatewayContext
+from nodegate.core.key_limits import AMOUNTS, DEFAULTS, FLAGS, LISTS, WORDINGS
 from nodegate.core.views.api_keys import IssuedKey, KeyRow
 from nodegate.web.api.key_rotation import rotate
 from nodegate.web.api.keys import KeyChanges, NewKey, keys_of
@@ -20,25 +21,11 @@ from nodegate.web.dashboard.dialogs import ask_confirmation, may_open_dialog, op
 from nodegate.web.dashboard.elements import button, enable, note, tag
 from nodegate.web.dashboard.frame import Frame
 
-_NUMBERS = {
-    "calls_per_day": "Calls per day",
-    "calls_per_month": "Calls per month",
-    "units_per_day": "Units per day",
-    "units_per_month": "Units per month",
-    "per_10s": "Units per 10 s",
-    "per_1m": "Units per minute",
-    "address_per_10s": "Each address, per 10 s",
-    "address_per_1m": "Each address, per minute",
-    "quorum": "Nodes that must agree",
-}
-_LISTS = {"pools": "Pools", "methods": "Methods, such as eth_*", "origins": "Origins"}
 _LABELS = {
     "name": "Name",
     "note": "Note",
     "plan": "Plan",
-    **_NUMBERS,
-    **_LISTS,
-    "trusted_only": "Trusted nodes only",
+    **{name: WORDINGS[name].label for name in (*AMOUNTS, *LISTS, *FLAGS)},
     "expires_at": "Expires, in UTC",
 }
 
@@ -46,14 +33,13 @@ _LABELS = {
 def parse_form(texts: dict[str, str], *, is_new: bool) -> KeyChanges | str:
     """The settings in the form's fields, or a sentence about the first invalid one."""
     values: dict[str, Any] = {name: text.strip() for name, text in texts.items()}
-    for name in _NUMBERS:
+    for name in AMOUNTS:
         text = values[name]
-        values[name] = int(text) if text.isdecimal() and len(text) < 19 else text or None
-    values |= {name: values[name].replace(",", " ").split() for name in _LISTS}
+        values[name] = int(text) if text.isdecimal() and len(text) < 19 else text or DEFAULTS[name]
+    values |= {name: values[name].replace(",", " ").split() for name in LISTS}
+    values |= {name: bool(values[name]) for name in FLAGS}
     values |= {
         "plan": values["plan"] or None,
-        "trusted_only": bool(values["trusted_only"]),
-        "quorum": values["quorum"] or 1,
         "expires_at": f"{values['expires_at']}Z" if values["expires_at"] else None,
     }
     try:
@@ -86,7 +72,7 @@ def _text_of(value: object) -> str:
 
 
 def _field(name: str, text: str, on_change: Callable[[], None]) -> ui.input | ui.checkbox:
-    if name == "trusted_only":
+    if name in FLAGS:
         return ui.checkbox(_LABELS[name], value=bool(text), on_change=on_change).props("dense")
     return ui.input(_LABELS[name], value=text, on_change=on_change).props("outlined dense")
 
@@ -108,7 +94,7 @@ async def ask_settings(frame: Frame, row: KeyRow | None) -> None:
     with open_dialog(frame, "Add a key" if row is None else f"Change {row.name}") as dialog:
         with ui.element("div").classes("fields"):
             fields = {name: _field(name, text, check) for name, text in before.items()}
-        for name in fields.keys() - {"plan", *_NUMBERS}:
+        for name in fields.keys() - {"plan", *AMOUNTS}:
             fields[name].classes("wide")
         fields["expires_at"].props("type=datetime-local stack-label")
         effect = tag("p").classes("effect").props('role="status"')

@@ -5,6 +5,7 @@
 //! workers that are still finishing their connections.
 
 const std = @import("std");
+const contract = @import("../contract.zig");
 const credentials = @import("credentials.zig");
 const keys = @import("key.zig");
 const policies = @import("../validation/policy.zig");
@@ -27,13 +28,13 @@ const columns = .{
     "hashes",           "pools",              "methods",
     "origins",          "other_calls_of_day", "other_calls_of_month",
 };
-/// The trailing columns of the API key file, which default to 0 because earlier releases do not write them.
+/// The trailing columns of the API key file, which keep their defaults in `Key` if they are missing, because
+/// earlier releases do not write them.
 const optional_columns = .{
     "units_per_day",      "units_per_month",
     "other_units_of_day", "other_units_of_month",
     "address_per_10s",    "address_per_1m",
-    "has_plan",           "trusted_only",
-};
+} ++ contract.last_key_columns;
 
 /// One loaded version of the API key file, shared between threads by reference counting.
 pub const Table = struct {
@@ -73,7 +74,9 @@ pub const Table = struct {
                 try self.index.add(memory, hex, .{ .key = key, .is_previous = number > 0 });
             }
         }
-        inline for (optional_columns) |name| @field(key, name) = try read(i64, memory, fields.next() orelse "0");
+        inline for (optional_columns) |name| {
+            if (fields.next()) |text| @field(key, name) = try read(@FieldType(Key, name), memory, text);
+        }
         try self.by_name.put(memory, key.name, key);
         if (key.isPublic()) self.has_public_keys = true;
     }

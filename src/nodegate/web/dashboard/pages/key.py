@@ -12,6 +12,7 @@ from nodegate.common.errors import NodegateError, NotFound
 from nodegate.common.ports import system_clock
 from nodegate.core.access import Right
 from nodegate.core.access_line import parse_instant
+from nodegate.core.key_limits import limit_facts
 from nodegate.core.views.api_keys import KeyRow, Quota
 from nodegate.core.views.key_activity import ActivityStep, KeyActivityDocument, Period
 from nodegate.monitoring.history import Point
@@ -130,12 +131,7 @@ def _facts(frame: Frame, key: KeyRow) -> dict[str, str]:
         plan += f", with its own {', '.join(key.overrides)}"
     return {
         "Plan": plan,
-        "Rate limit": ", ".join(key.rate_limits) or "that of the pool's policy",
-        "Pools": ", ".join(key.pools) or "all",
-        "Methods": ", ".join(key.methods) or "all",
-        "Origins": ", ".join(key.origins),
-        "Nodes that must agree": str(key.quorum) if key.quorum > 1 else "",
-        "Nodes": "trusted only" if key.trusted_only else "",
+        **{row.capitalize(): text or "" for row, text in limit_facts(key).items()},
         "Used today": f"{key.calls_today:,} calls, {key.units_today:,} units",
         "Used this month": f"{key.calls_this_month:,} calls, {key.units_this_month:,} units",
         "Secret": f"ends with {key.ends_with}" if key.source == "store" else "in a policy",

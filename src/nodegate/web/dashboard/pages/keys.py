@@ -8,6 +8,7 @@ from nicegui import ui
 
 from nodegate.common.errors import NodegateError
 from nodegate.core.access import Right
+from nodegate.core.key_limits import LISTS
 from nodegate.core.views.api_keys import KeyRow
 from nodegate.web.api.keys import keys_of
 from nodegate.web.dashboard.elements import ROOT, button, card, error_line, key_page
@@ -42,7 +43,7 @@ def _columns(*, with_notes: bool) -> tuple[Column, ...]:
             "limits",
             "Limits",
             text=lambda row: ", ".join(row.rate_limits),
-            under=lambda row: ", ".join((*row.pools, *row.methods, *row.origins)),
+            under=lambda row: ", ".join(item for name in LISTS for item in getattr(row, name)),
         ),
         Column(
             "expires",
