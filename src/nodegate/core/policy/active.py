@@ -63,6 +63,10 @@ class ActivePolicy:
     key_required_pools: tuple[str, ...] = ()
     """The pools with this policy in which the setting `gateway.key_required` demands an API key, whatever the policy
     says."""
+    document_digest: str = ""
+    """Identifies the operator's document in every release, whereas `version` also depends on the release."""
+    earlier_version: str = ""
+    """The version that the same document had before this gateway's last upgrade; empty if unknown."""
 
 
 def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) -> ActivePolicy:

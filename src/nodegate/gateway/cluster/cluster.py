@@ -19,6 +19,7 @@ from nodegate.common.model import Instant, Observation, Seconds, SharedUsage, Us
 from nodegate.common.ports import KeyValues, system_clock
 from nodegate.common.systemfile.private import read_token
 from nodegate.context import GatewayContext
+from nodegate.core.policy.active import ActivePolicy, of_kind
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.formats import iso
 from nodegate.gateway.cluster.bans import SharedBans
@@ -38,9 +39,11 @@ from nodegate.gateway.cluster.members import (
     admin_url,
     advertised,
     check_targets,
+    comparison_with,
     default_name,
-    differing_kind_files,
-    format_kind_files,
+    differing_digests,
+    differing_policies,
+    format_digests,
     is_ip_and_port,
 )
 from nodegate.gateway.cluster.membership import MEMBERS_FILE, KnownGateways, Membership
@@ -322,20 +325,22 @@ class Cluster:
             certificate = ca = self._certificate.file
         if certificate is None:
             return Sharing()
+        members = self._gateways.members.values()
+        others = [known for known in members if known.id != self.me and is_ip_and_port(known.peers)]
         return Sharing(
             me=self.me,
             listen=self._settings.peers,
             others=tuple(
                 PeerGateway(
-                    name=name, address=known.peers, tls=bool(known.peers_tls) or self._certificate is None
+                    name=known.id, address=known.peers, tls=bool(known.peers_tls) or self._certificate is None
                 )
-                for name, known in self._gateways.members.items()
-                if name != self.me and is_ip_and_port(known.peers)
+                for known in others
             ),
             limits=self._settings.share_limits,
             certificate=str(certificate),
             ca_file=str(ca),
             forwards=self._settings.forward_clients,
+            comparison=comparison_with(self._describe(), others),
         )
 
     def document(self) -> GatewaysDocument:
@@ -483,7 +488,7 @@ class Cluster:
 
     def _row(self, member: Member) -> GatewayRow:
         name = member.id
-        own = self._policy_versions()
+        earlier = {kind: policy.earlier_version for kind, policy in self._policies_by_kind().items()}
         disagrees = None
         if self.shared_probes is not None and name != self.me:
             not_up = self.shared_probes.not_up.get(name)
@@ -502,10 +507,8 @@ class Cluster:
             version=member.version,
             started_at=iso(member.started_at) if member.started_at is not None else None,
             policies=dict(member.policies),
-            differs=tuple(
-                sorted(kind for kind, version in member.policies.items() if own.get(kind, version) != version)
-            ),
-            kind_files_differ=differing_kind_files(_kind_files(), member.kind_files),
+            differs=differing_policies(self._describe(), member, earlier),
+            kind_files_differ=differing_digests(_kind_files(), member.kind_files),
             fault=member.fault or None,
             disagrees=disagrees,
             excluded=name in self._homes.excluded,
@@ -516,6 +519,7 @@ class Cluster:
         gateway = self.context.settings.gateway
         cluster = self._settings
         fingerprint = self._certificate and self._certificate.fingerprint
+        policies = self._policies_by_kind()
         return Member(
             id=self.me,
             address=cluster.address or "",
@@ -526,15 +530,16 @@ class Cluster:
             peers_tls=(fingerprint or NO_FINGERPRINT) if cluster.peers else "",
             exchange=advertised(cluster.exchange),
             started_at=self._started_at,
-            policies=self._policy_versions(),
+            policies={kind: policy.version for kind, policy in policies.items()},
+            documents=format_digests({kind: policy.document_digest for kind, policy in policies.items()}),
             kind_files=_kind_files(),
             has_portal=self.context.settings.portal.listen is not None,
             fault="; ".join(self.policies.shared_faults),
         )
 
-    def _policy_versions(self) -> dict[str, str]:
-        policies = self.policies.local
-        return {kind: policies.version(kind) for kind in policies.kinds()}
+    def _policies_by_kind(self) -> dict[str, ActivePolicy]:
+        in_use = self.policies.local.in_use()
+        return {policy.kind: of_kind(in_use, policy.kind) for policy in in_use}
 
     def _health(self) -> str:
         snapshot = self.context.snapshot()
@@ -544,4 +549,4 @@ class Cluster:
 
 
 def _kind_files() -> str:
-    return format_kind_files(active_kind_files().digests)
+    return format_digests(active_kind_files().digests)

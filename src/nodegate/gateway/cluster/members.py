@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
@@ -26,6 +26,7 @@ from nodegate.common.addresses import (
 from nodegate.common.errors import Malformed, NodegateError
 from nodegate.common.model import FleetHealth, Instant, Node, Seconds, Snapshot, Status
 from nodegate.common.settings import ClusterSettings, Settings
+from nodegate.haproxy.config.firewall.identity import Comparison
 
 PASSING = "passing"
 MAX_META_BYTES = 512
@@ -40,8 +41,9 @@ _EPOCH = Instant(0.0)
 class Member:
     """One gateway. `id` is its cluster-wide name, `address` and `port` its client endpoint, `admin` its admin API's
     URL. `peers` and `exchange` are `HOST:PORT`, or empty if disabled. `peers_tls` is the fingerprint of
-    the peers port's default certificate or a placeholder, and empty in releases without one. `policies` has the active version by kind, and
-    `kind_files` is `format_kind_files`, or empty in earlier releases. `fault` describes what it could not apply. `alive` is Consul's health result, `why` the reason if it is dead, and `since`
+    the peers port's default certificate or a placeholder, and empty in releases without one. `policies` has the active version by kind.
+    `documents` and `kind_files` are `format_digests` of the policies' documents and of the kind files, and empty in
+    earlier releases. `fault` describes what it could not apply. `alive` is Consul's health result, `why` the reason if it is dead, and `since`
     when this gateway saw that change."""
 
     id: str
@@ -54,6 +56,7 @@ class Member:
     exchange: str = ""
     started_at: Instant | None = None
     policies: Mapping[str, str] = field(default_factory=dict)
+    documents: str = ""
     kind_files: str = ""
     has_portal: bool = False
     fault: str = ""
@@ -105,6 +108,7 @@ def meta_of(member: Member) -> dict[str, str]:
         "peers-tls": member.peers_tls,
         "exchange": member.exchange,
         "started": "" if member.started_at is None else f"{member.started_at:.3f}",
+        "documents": member.documents,
         "kind-files": member.kind_files,
         "portal": "true" if member.has_portal else "",
         _FAULT: member.fault.encode()[:MAX_META_BYTES].decode(errors="ignore"),
@@ -148,6 +152,7 @@ def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> 
         exchange=expand_endpoint(meta.get("exchange", ""), address),
         started_at=Instant(float(meta["started"])) if meta.get("started") else None,
         policies={key[len(_POLICY) :]: value for key, value in meta.items() if key.startswith(_POLICY)},
+        documents=meta.get("documents", ""),
         kind_files=meta.get("kind-files", ""),
         has_portal="portal" in meta,
         fault=meta.get(_FAULT, ""),
@@ -156,8 +161,8 @@ def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> 
     )
 
 
-def format_kind_files(digests: Mapping[str, str]) -> str:
-    """The digests of a gateway's kind files as one Meta value, because Consul allows only 64. If they are too many,
+def format_digests(digests: Mapping[str, str]) -> str:
+    """Digests by kind as one Meta value, because Consul allows only 64. If they are too many,
     one digest stands for all."""
     text = " ".join(f"{kind}={digest}" for kind, digest in sorted(digests.items()))
     if len(text) > MAX_META_BYTES:
@@ -165,12 +170,37 @@ def format_kind_files(digests: Mapping[str, str]) -> str:
     return text or "="
 
 
-def differing_kind_files(own: str, other: str) -> tuple[str, ...]:
-    """The kinds whose files differ between two `Member.kind_files`, or that only one of them has."""
+def differing_digests(own: str, other: str) -> tuple[str, ...]:
+    """The kinds that differ between two results of `format_digests`, or that only one of them has."""
     if not other:
         return ()
     kinds = {each.partition("=")[0] for each in {*own.split()} ^ {*other.split()}} - {""}
     return ("*",) if "*" in kinds else tuple(sorted(kinds))
+
+
+def differing_policies(own: Member, other: Member, earlier_versions: Mapping[str, str]) -> tuple[str, ...]:
+    """The kinds whose policies differ between two gateways. The same document is the same policy, whatever its version.
+    `earlier_versions` has the versions that the own documents had before an upgrade, by kind."""
+    different_documents = differing_digests(own.documents, other.documents)
+
+    def differs(kind: str, version: str) -> bool:
+        if version in (own.policies.get(kind, version), earlier_versions.get(kind)):
+            return False
+        return not other.documents or kind in different_documents or "*" in different_documents
+
+    return tuple(sorted(kind for kind, version in other.policies.items() if differs(kind, version)))
+
+
+def comparison_with(own: Member, others: Collection[Member]) -> Comparison:
+    """Choose a comparison of policies that all gateways understand."""
+    if not all(other.documents for other in others):
+        return Comparison.EARLIER_VERSION
+
+    def has_other_code(other: Member) -> bool:
+        compiles_differently = other.documents == own.documents and other.policies != own.policies
+        return other.version != own.version or compiles_differently
+
+    return Comparison.DOCUMENT if any(map(has_other_code, others)) else Comparison.VERSION
 
 
 def expand_endpoint(endpoint: str, address: str) -> str:
@@ -188,7 +218,12 @@ def to_json(known: Mapping[str, Member]) -> str:
     records = [asdict(each) for each in known.values()]
     # Older releases refuse a member with an unknown field, but ignore one beside it.
     members = [
-        {"since": record.pop("since"), "portal": record.pop("has_portal"), "member": record}
+        {
+            "since": record.pop("since"),
+            "portal": record.pop("has_portal"),
+            "documents": record.pop("documents"),
+            "member": record,
+        }
         for record in records
     ]
     return json.dumps({"members": members}, indent=1) + "\n"
@@ -205,6 +240,7 @@ def from_json(text: str) -> dict[str, Member]:
                     | {
                         "since": Instant(float(entry["since"])),
                         "has_portal": "portal" in entry and entry["portal"],
+                        "documents": entry.get("documents", ""),
                     }
                 )
             )

@@ -6,12 +6,13 @@ import asyncio
 import logging
 from collections.abc import Mapping, Set
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
 from nodegate.common.documents import Document, load
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
+from nodegate.common.kind_files import active_kind_files
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.common.systemfile.reserve import Purpose
@@ -23,6 +24,7 @@ from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
+from nodegate.haproxy.config.firewall.identity import PolicyIdentity, document_digest, recalled_identity
 from nodegate.haproxy.config.firewall.policies import (
     EnforcedPolicy,
     GuardedPools,
@@ -51,11 +53,23 @@ class _ActivePolicy:
     enforcement: EnforcedPolicy
 
 
+@dataclass(frozen=True, slots=True)
+class _StoredMap:
+    """The guard's map file as it was when the daemon started, without the compiled policies."""
+
+    entries: Mapping[str, str] = field(default_factory=dict)
+    written_at: float = 0.0
+
+
 class Policies(active.Policies):
     """Owns the policies of all pools: one for each kind, and one for each document that nodegate.toml names.
-    `directory` is STATE/policies, which holds the operator's per-kind documents."""
+    `directory` is STATE/policies, which holds the operator's per-kind documents. `stored_map` is the guard's map file,
+    from which a daemon learns its predecessor's versions of the policies."""
 
-    def __init__(self, settings: Settings, directory: Path, driver: HaproxyDriver) -> None:
+    def __init__(
+        self, settings: Settings, directory: Path, driver: HaproxyDriver, stored_map: Path | None = None
+    ) -> None:
+        self._stored = _read_map(stored_map) if stored_map else _StoredMap()
         self._settings = settings
         self._directory = directory
         self._driver = driver
@@ -103,6 +117,8 @@ class Policies(active.Policies):
                 operator=item.operator,
                 version=item.enforcement.version,
                 key_required_pools=tuple(filter(self._settings.gateway.requires_key, pools[name])),
+                document_digest=item.enforcement.identity.document,
+                earlier_version=item.enforcement.identity.earlier_version,
             )
             for name, item in sorted(self._active.items())
             if name in pools
@@ -117,7 +133,7 @@ class Policies(active.Policies):
             warnings = require_valid(loaded)
             file = self._file(kind)
             after = _ActivePolicy(
-                path=file, loaded=loaded, operator=document, enforcement=self._compile(loaded, kind)
+                path=file, loaded=loaded, operator=document, enforcement=self._compile(loaded, kind, document)
             )
             old_text = await asyncio.to_thread(read_private, file)
             await asyncio.to_thread(_write, file, document.text if document is not None else None)
@@ -199,11 +215,20 @@ class Policies(active.Policies):
     def _file(self, kind: str) -> Path:
         return self._directory / f"{kind}.toml"
 
-    def _compile(self, loaded: LoadedPolicy, name: str) -> EnforcedPolicy:
-        """Every policy carries the gateway's key requirement, also one that stands in for an invalid document."""
+    def _compile(
+        self, loaded: LoadedPolicy, name: str, operator: Document | None, *, is_edited: bool = True
+    ) -> EnforcedPolicy:
+        """Compile a policy with the gateway's key requirement, also one that stands in for an invalid document.
+        `is_edited` is False if the previous daemon had the same document."""
         gateway = self._settings.gateway
         keyless_pools = gateway.keyless_pools if gateway.key_required else None
-        return compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
+        compiled = compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
+        kind_file = active_kind_files().digests.get(compiled.kind, "")
+        document = document_digest(compiled.kind, operator.data if operator else {}, kind_file, keyless_pools)
+        identity = recalled_identity(
+            self._stored.entries, name, compiled.map_entry, document, is_edited=is_edited
+        )
+        return replace(compiled, identity=identity)
 
     def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
         """An invalid document falls back to the shipped policy: usually stricter, and always better than none."""
@@ -216,22 +241,33 @@ class Policies(active.Policies):
             require_valid(loaded)
             for exposure in exposures(loaded.policy):
                 log.warning("%s: %s", path, exposure)
-            enforcement = self._compile(loaded, name)
+            is_edited = operator is not None and path.stat().st_mtime > self._stored.written_at
+            enforcement = self._compile(loaded, name, operator, is_edited=is_edited)
             return _ActivePolicy(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:
             self._faults[name] = f"the policy in {path} is not active: {error}"
             log.error("%s; using the shipped policy of %s", self._faults[name], kind)
         try:
             loaded = load_policy(kind)
-            enforcement = self._compile(loaded, name)
+            enforcement = self._compile(loaded, name, None)
         except BadDocument as error:
             self._faults[name] = (
                 f"the shipped policy of {kind} cannot be used, nearly all is refused: {error}"
             )
             log.error("%s", self._faults[name])
             loaded = closed_policy(kind)
-            enforcement = self._compile(loaded, name)
+            enforcement = replace(self._compile(loaded, name, None), identity=PolicyIdentity())
         return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement)
+
+
+def _read_map(file: Path) -> _StoredMap:
+    """Read the guard's map file; a missing or damaged one counts as empty."""
+    try:
+        lines = (line.partition(" ") for line in file.read_text(encoding="utf-8").splitlines())
+        entries = {key: text for key, _, text in lines if not text.startswith("{")}
+        return _StoredMap(entries, file.stat().st_mtime)
+    except (OSError, UnicodeDecodeError):
+        return _StoredMap()
 
 
 def _revoked_keys(before: Policy, after: Policy) -> set[str]:

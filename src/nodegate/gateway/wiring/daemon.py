@@ -120,7 +120,7 @@ class Daemon:
         self.driver = HaproxyDriver(settings, directory.path)
         self.relay = RelayProcess(self.driver.paths, lambda: self.driver.needs_relay)
         self.relay_monitor = RelayMonitor(self.relay.query, lambda: self.driver.pools_with_subscriptions)
-        self.policies = Policies(settings, directory.policies, self.driver)
+        self.policies = Policies(settings, directory.policies, self.driver, self.driver.paths.map_file(GUARD))
         self.history: History = previous.history if previous else History()
         self.alerting = self._make_alerting()
         self.cache = CacheService(settings.cache, directory.path, self.policies.in_use, self.alerting.emit)

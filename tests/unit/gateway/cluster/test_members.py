@@ -12,14 +12,15 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed
 from nodegate.common.model import FleetHealth, Instant, Inventory, Node, NodeHealth, Seconds, Snapshot, Status
 from nodegate.common.settings import ClusterSettings
+from nodegate.gateway.cluster import members
 from nodegate.gateway.cluster.members import (
     GONE,
     MAX_DIFFERENCES,
     MAX_META_BYTES,
     Member,
     NodeStatuses,
-    differing_kind_files,
-    format_kind_files,
+    differing_digests,
+    format_digests,
     from_json,
     member_of,
     merge_members,
@@ -28,6 +29,7 @@ from nodegate.gateway.cluster.members import (
     service_definition,
     to_json,
 )
+from nodegate.haproxy.config.firewall.identity import Comparison
 
 HOUR = Seconds(3600.0)
 NAMES = st.from_regex(r"[a-z0-9][a-z0-9._-]{0,20}", fullmatch=True)
@@ -210,10 +212,46 @@ def test_the_digest_changes_with_the_statuses_only() -> None:
         ({f"kind-{number}": "1" for number in range(99)}, {"near": "1"}, ("*",)),
     ],
 )
-def test_differing_kind_files_are_named(
+def test_differing_digests_are_named(
     own: dict[str, str], other: dict[str, str], expected: tuple[str, ...]
 ) -> None:
-    member = Member(id="b", address="192.0.2.2", port=80, kind_files=format_kind_files(other))
+    member = Member(id="b", address="192.0.2.2", port=80, kind_files=format_digests(other))
     published = member_of(meta_of(member), address=member.address, port=80, why="")
-    assert differing_kind_files(format_kind_files(own), published.kind_files) == expected
-    assert differing_kind_files(format_kind_files(own), "") == ()  # an earlier release does not say
+    assert differing_digests(format_digests(own), published.kind_files) == expected
+    assert differing_digests(format_digests(own), "") == ()  # an earlier release does not say
+
+
+def with_policy(version: str, document: str | None, release: str = "0.9.0") -> Member:
+    documents = "" if document is None else members.format_digests({"evm": document})
+    return Member(
+        id=version, address="", port=1, version=release, policies={"evm": version}, documents=documents
+    )
+
+
+@pytest.mark.parametrize(
+    ("other", "differs", "comparison"),
+    [
+        (with_policy("now", "same"), False, Comparison.VERSION),
+        (with_policy("now", "reworded"), False, Comparison.VERSION),
+        (with_policy("other", "other"), True, Comparison.VERSION),
+        (with_policy("next", "same"), False, Comparison.DOCUMENT),
+        (with_policy("next", "same", "0.10.0"), False, Comparison.DOCUMENT),
+        (with_policy("next", "other", "0.10.0"), True, Comparison.DOCUMENT),
+        (with_policy("earlier", None, "0.8.0"), False, Comparison.EARLIER_VERSION),
+        (with_policy("other", None, "0.8.0"), True, Comparison.EARLIER_VERSION),
+    ],
+)
+def test_the_same_document_is_the_same_policy_in_every_release(
+    other: Member, comparison: Comparison, *, differs: bool
+) -> None:
+    own = with_policy("now", "same")
+    assert members.differing_policies(own, other, {"evm": "earlier"}) == (("evm",) if differs else ())
+    assert members.comparison_with(own, [other]) is comparison
+
+
+def test_a_members_documents_are_published_and_remembered_where_older_releases_ignore_them() -> None:
+    member = with_policy("now", "same")
+    assert members.member_of(members.meta_of(member), address="", port=1, why="") == member
+    text = members.to_json({member.id: member})
+    assert members.from_json(text) == {member.id: member}
+    assert "documents" not in json.loads(text)["members"][0]["member"]

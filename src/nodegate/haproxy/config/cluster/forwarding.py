@@ -19,7 +19,7 @@ from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.servers import NO_SNI
 from nodegate.haproxy.config.cluster import standings
 from nodegate.haproxy.config.cluster.peers_port import ALPN, IDLE_TIMEOUT
-from nodegate.haproxy.config.firewall import bans
+from nodegate.haproxy.config.firewall import bans, identity
 from nodegate.haproxy.config.firewall.counters import TRACK_HOME
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.firewall.sharing import HOMES, PeerGateway, gateway_number
@@ -76,9 +76,15 @@ _OWN_SERVER = "self"
 
 _POLICY_NAME = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)})"
 
-_VERSION = f"{_POLICY_NAME},map_str({map_reference(GUARD)}),crc32,div(2)"
-"""The sample for the checksum of the policy's version. It has 31 bits, because HAProxy reads a header as a signed
-integer."""
+_CHECKSUM = f"{_POLICY_NAME},concat({identity.SENT}),map_str_int({map_reference(GUARD)})"
+"""The sample for the checksum by which this gateway names its policy to the others."""
+
+_IS_ACCEPTED = cond(
+    f"{_POLICY_NAME},concat({identity.ACCEPTED},{Var.SENDER_VERSION}),map_str({map_reference(GUARD)})",
+    "-m",
+    "found",
+)
+"""Whether the checksum in `Var.SENDER_VERSION` stands for this gateway's policy."""
 
 _HAS_NO_NODES = ("!", *cond(f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv", "gt", 0))
 
@@ -151,12 +157,13 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
     for is_banned in (bans.if_address_banned(gateway), *bans.key_ban_conditions()):
         yield (*stay, *is_banned)
     # A home gateway declines a request if its policy differs from the sender's, and the sender then retries locally. A
-    # request that exceeds HAProxy's buffer cannot be retried. So for such a request, the sender compares the two policy
-    # versions in advance, and forwards the request only if they match.
-    yield set_var(Var.SENDER_VERSION, _VERSION, *is_elsewhere)
-    is_same = cond(f"var({Var.HOME_KEY}),table_gpt(1,{HOMES}),sub({Var.SENDER_VERSION})", "eq", 0)
-    yield (*stay, *_IS_UNBUFFERED, "!", *is_same)
-    yield words("http-request", f"unset-var({Var.SENDER_VERSION})", "if", *is_elsewhere, *_IS_UNBUFFERED)
+    # request that exceeds HAProxy's buffer cannot be retried. So for such a request, the sender checks the home
+    # gateway's checksum in advance, and sends none of its own.
+    is_large = (*is_elsewhere, *_IS_UNBUFFERED)
+    yield set_var(Var.SENDER_VERSION, f"var({Var.HOME_KEY}),table_gpt(1,{HOMES})", *is_large)
+    yield (*unset, *is_large, "!", *_IS_ACCEPTED)
+    yield set_var(Var.SENDER_VERSION, _CHECKSUM, *is_elsewhere)
+    yield words("http-request", f"unset-var({Var.SENDER_VERSION})", "if", *is_large)
     for policy in _policies(gateway):
         # A WebSocket that is tunnelled to a node leaves no state in a gateway, so it is not forwarded to the client's
         # home gateway.
@@ -183,7 +190,7 @@ def _claim_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
     renews the entry. If two gateways write it at once, they agree again once a later write has been replicated."""
     yield words("http-request", f"track-sc{TRACK_HOME}", f"var({Var.HOME_KEY})", "table", HOMES, "if", *when)
     yield words("http-request", f"sc-set-gpt(0,{TRACK_HOME})", gateway_number(gateway.guarded.sharing.me))
-    yield words("http-request", f"sc-set-gpt(1,{TRACK_HOME})", _VERSION)
+    yield words("http-request", f"sc-set-gpt(1,{TRACK_HOME})", _CHECKSUM)
 
 
 def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -237,8 +244,8 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
     A `use-server` rule selects the home gateway for the first attempt. HAProxy ignores that rule on a retry, and
     balances among the primary servers. These all point to this gateway, because the others are declared as backups.
     """
-    identity = identity_headers(gateway)
-    headers = {name: identity[name] for name in (CLIENT, PEER, PROTO, ID, ROUTE)}
+    client = identity_headers(gateway)
+    headers = {name: client[name] for name in (CLIENT, PEER, PROTO, ID, ROUTE)}
     headers[HOME_KEY] = f"%[var({Var.HOME_KEY})]"
     version = words("http-request", "add-header", POLICY_VERSION, f"%[var({Var.SENDER_VERSION})]")
     protocol = ("proto", "h2") if policy.style is Style.GRPC else ()
@@ -320,15 +327,14 @@ def receiver_lines(gateway: GatewaySpec) -> Iterator[Words]:
     `eth_getFilterChanges` are accepted even if the policies differ: only the home gateway has the filter, and both
     gateways have validated the whole call.
     """
-    is_same = cond(f"{_VERSION},sub({Var.SENDER_VERSION})", "eq", 0)
-    yield from _decline(("!", *is_same, "!", *if_lane(SUBSCRIPTIONS_LANE)), if_outcome(Outcome.REFUSED))
+    yield from _decline(("!", *_IS_ACCEPTED, "!", *if_lane(SUBSCRIPTIONS_LANE)), if_outcome(Outcome.REFUSED))
     yield from _lookup_lines()
     yield from _claim_lines(gateway, *if_found(Var.HOME_KEY))
 
 
 def _decline(one: Words, other: Words) -> Iterator[Words]:
     """Return the rules that decline a forwarded request if either condition holds and the sending gateway can retry it.
-    The sender signals that it can by including its policy version."""
+    The sender signals that it can by including its policy's checksum."""
     can_retry = if_found(Var.SENDER_VERSION)
     return _respond(DECLINED, *can_retry, *one, "or", *can_retry, *other)
 

@@ -11,6 +11,7 @@ from nodegate.common.model.lanes import (
     LaneConfig,
     Lanes,
 )
+from nodegate.haproxy.config.firewall.identity import PolicyIdentity
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.paths import GUARD, POOL_KEY, map_reference
@@ -57,7 +58,7 @@ UNLIMITED = 2_000_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnforcedPolicy:
-    """A compiled policy, as HAProxy enforces it. A change to any field but `maps` may need a reload of HAProxy."""
+    """A compiled policy, as HAProxy enforces it. A change to any field but `maps` and `identity` may need a reload of HAProxy."""
 
     name: str
     """The name that identifies the policy's counters, limits and compiled rules in the guard: the kind, or `KIND:POOL`
@@ -76,6 +77,7 @@ class EnforcedPolicy:
     """The policy's entries for HAProxy's maps, by map name. They can change without a reload."""
     buffer: int
     """The smallest `tune.bufsize` that the policy needs, in bytes."""
+    identity: PolicyIdentity = field(default_factory=PolicyIdentity)
     paths: tuple[str, ...] = ()
     """The URL paths that the policy allows (`head.paths`)."""
     is_rest: bool = False
@@ -105,6 +107,11 @@ class EnforcedPolicy:
     @property
     def kind(self) -> str:
         return self.name.partition(POOL_SEPARATOR)[0]
+
+    @property
+    def map_entry(self) -> str:
+        """The entry of the guard's map that names the compiled policy: `VERSION COUNT`."""
+        return self.maps[GUARD][self.name]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +176,7 @@ class GuardedPools:
             maps |= {policy_map(name, policy.name): {} for name in POLICY_MAPS}
             for name, entries in policy.maps.items():
                 maps[name] = {**maps.get(name, {}), **entries}
+            maps[GUARD] |= policy.identity.map_entries(policy.name, policy.map_entry, self.sharing.comparison)
         maps[GUARD] |= {POOL_KEY + pool: name for pool, name in self.names.items()}
         maps[LIMITS]["connections"] = str(self.max_connections)
         return {name: dict(sorted(entries.items())) for name, entries in maps.items()}

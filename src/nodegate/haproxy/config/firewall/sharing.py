@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
 
+from nodegate.haproxy.config.firewall.identity import Comparison
 from nodegate.haproxy.config.language.conditions import set_var
 from nodegate.haproxy.config.language.syntax import Peers, Words, stick_table, words
 from nodegate.haproxy.contract.paths import Paths
@@ -26,7 +27,7 @@ STANDALONE_NAME = "gateway"
 
 HOMES = f"{SECTION}/homes"
 """The stick table that maps a client and pool to the number of their home gateway, and the checksum of that gateway's
-policy version. It is declared in the `peers` section instead of a backend: after a reload, the old HAProxy worker
+policy. It is declared in the `peers` section instead of a backend: after a reload, the old HAProxy worker
 empties its backends' tables, although it still gets requests that need this one."""
 
 TIPS = f"{SECTION}/tips"
@@ -76,6 +77,8 @@ class Sharing:
     forwards: bool = False
     """Whether clients are forwarded to their home gateways (`cluster.forwarding`). Forwarding requires
     `certificate`."""
+    comparison: Comparison = Comparison.VERSION
+    """How the gateways compare their policies before they forward a client."""
 
     @property
     def tls(self) -> Words:

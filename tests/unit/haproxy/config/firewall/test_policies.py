@@ -10,6 +10,7 @@ import pytest
 from nodegate.haproxy.config.firewall.policies import (
     LIMITS,
     MAX_POOL_CHARS,
+    EnforcedPolicy,
     GuardedPools,
     is_pool_policy,
     limit,
@@ -39,11 +40,13 @@ def test_caching_applies_to_lanes_with_cached_methods_and_to_all_lanes_of_a_crow
 
 
 def test_the_bound_on_connections_is_that_of_the_most_generous_policy() -> None:
-    def bound(number: int) -> dict[str, dict[str, str]]:
-        return {**IRI.maps, LIMITS: {**IRI.maps[LIMITS], "connections": str(number)}}
+    def bound(policy: EnforcedPolicy, number: int) -> EnforcedPolicy:
+        return replace(
+            policy, maps={**policy.maps, LIMITS: {**policy.maps[LIMITS], "connections": str(number)}}
+        )
 
-    both = {"a": replace(IRI, name="a", maps=bound(9)), "b": replace(IRI, name="b", maps=bound(10))}
-    assert GuardedPools(names={"x": "a", "y": "b"}, policies=both).maps()[LIMITS]["connections"] == "10"
+    both = {"iri": bound(IRI, 9), "evm": bound(EVM, 10)}
+    assert GuardedPools(names={"x": "iri", "y": "evm"}, policies=both).maps()[LIMITS]["connections"] == "10"
 
 
 def test_only_policies_of_some_pool_have_maps() -> None:
