@@ -27,6 +27,7 @@ WORKLOADS = {
 TARGETS = {
     "nodegate": "consistency.targets:Nodegate",
     "cluster": "consistency.cluster:Cluster",
+    "upgrade": "consistency.cluster:RollingUpgrade",
     "direct": "consistency.targets:Direct",
     "haproxy": "consistency.proxies:PlainHAProxy",
     "nginx": "consistency.proxies:Nginx",
@@ -59,7 +60,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--http-only", action="store_true", help="for a proxy without WebSockets")
     parser.add_argument("--distance", action="store_true", help=distance.HELP)
-    parser.add_argument("--executable", help="another nodegate than this checkout's")
+    parser.add_argument("--executable", help="another nodegate than this checkout's, or the one to upgrade from")
     parser.add_argument("--seeds", type=parse_seeds, default=[1], help="such as 7, 1-100 or 3,9")
     parser.add_argument("--operations", type=int, default=10_000, help="per seed")
     parser.add_argument("--duration", type=float, default=30.0, help="seconds per seed")
@@ -80,8 +81,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     elif parsed.path:
         parser.error("--path needs --command")
     if parsed.executable:
-        if parsed.command or parsed.target != "nodegate":
-            parser.error("--executable needs --target nodegate")
+        if parsed.command or parsed.target not in {"nodegate", "cluster", "upgrade"}:
+            parser.error("--executable needs --target nodegate, cluster or upgrade")
         target = partial(target, executable=parsed.executable)
     workload = pkgutil.resolve_name(WORKLOADS[parsed.kind])
     if parsed.nodes is not None:

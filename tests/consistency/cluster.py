@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import signal
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -21,6 +22,7 @@ from consistency.truth import GatewayDeath
 from consistency.workload import MIDDLEWARES, Pool, Run
 from nodegate.haproxy.config.firewall.sharing import HOMES, gateway_number
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from released.sources import last_release, program_of
 from support import free_port, until
 from support.cluster.haproxy_peers import reachable_homes, show_peers, until_learned
 
@@ -30,8 +32,8 @@ GATEWAYS = 3
 class _Member(Nodegate):
     """Has the settings of the guide, but with the registry that needs no server. `exchanges` are those of all members."""
 
-    def __init__(self, run: Run, number: int, exchanges: Sequence[str]) -> None:
-        super().__init__(run)
+    def __init__(self, run: Run, number: int, exchanges: Sequence[str], executable: str | None) -> None:
+        super().__init__(run, executable)
         self.is_ready = True
         self._name = f"gateway-{number}"
         self._tables = f"""
@@ -64,6 +66,15 @@ secret_file = "secret"
             await self._start_daemon()
             self.is_ready = True
 
+    async def upgrade(self) -> None:
+        """Restart the daemon with this checkout, as the guide says. HAProxy keeps serving."""
+        async with self._daemon_lock:
+            assert self._daemon is not None
+            self._daemon.send_signal(signal.SIGTERM)
+            await self._daemon.wait()
+            self._executable = None
+            await self._start_daemon()
+
     async def _own_clients(self) -> frozenset[str]:
         (table,) = await RuntimeSocket(self._socket).send([f"show table {HOMES}"])
         addresses = re.findall(rf"key=(\S+)\|main .* gpt0={gateway_number(self._name)} ", table)
@@ -82,10 +93,10 @@ secret_file = "secret"
 
 
 class Cluster(Target):
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, executable: str | None = None) -> None:
         super().__init__(run)
         exchanges = [f"127.0.0.1:{free_port()}" for _ in range(GATEWAYS)]
-        self._members = [_Member(run, number, exchanges) for number in range(GATEWAYS)]
+        self._members = [_Member(run, number, exchanges, executable) for number in range(GATEWAYS)]
 
     @asynccontextmanager
     async def serve(self, pool: Pool) -> AsyncIterator[str]:
@@ -120,3 +131,23 @@ class Cluster(Target):
 
 def _inject_one(faults: Sequence[Fault], random: Random) -> AbstractAsyncContextManager[None]:
     return random.choice(faults).inject(random)
+
+
+class RollingUpgrade(Cluster):
+    """Begins with the last release, or with the program `executable`. The gateways are upgraded to this checkout one by
+    one while the clients run, and have no other fault."""
+
+    def __init__(self, run: Run, executable: str | None = None) -> None:
+        super().__init__(run, executable or str(program_of(last_release())))
+        self._outdated = list(self._members)
+        self._lock = asyncio.Lock()
+
+    def faults(self) -> Sequence[Fault]:
+        return [Fault("upgrade", self._upgrade_next, seconds=(0.0, 0.0), episodes=GATEWAYS, is_certain=True)]
+
+    @asynccontextmanager
+    async def _upgrade_next(self, _: Random) -> AsyncIterator[None]:
+        async with self._lock:
+            if self._outdated:
+                await self._outdated.pop().upgrade()
+        yield

@@ -28,6 +28,8 @@ class Fault:
     """Nodes return wrong data. A seed chooses at most one such fault."""
     excludes: tuple[str, ...] = ()
     """Faults that never occur in the same run."""
+    is_certain: bool = False
+    """Every seed has it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +52,8 @@ def choose(faults: Sequence[Fault], seed: int) -> list[Fault]:
     for fault in random.sample(faults, len(faults)):
         share = PERMANENT_SHARE if fault.seconds is None else TRANSIENT_SHARE
         conflicts = any(fault.name in other.excludes or other.name in fault.excludes for other in chosen)
-        if random.random() < share and not fault.wrong_data and not conflicts:
+        is_drawn = random.random() < share or fault.is_certain
+        if is_drawn and not fault.wrong_data and not conflicts:
             chosen.append(fault)
     return chosen
 

@@ -9,7 +9,7 @@ import pytest
 
 from consistency.bounds import ONE_GATEWAY, THREE_GATEWAYS, Bounds, exceeded, format_bounds
 from consistency.checks import Limits
-from consistency.cluster import Cluster
+from consistency.cluster import Cluster, RollingUpgrade
 from consistency.evm.workload import EvmWorkload
 from consistency.lab.beacon import BeaconWorkload
 from consistency.lab.bitcoin import BitcoinWorkload
@@ -34,6 +34,7 @@ EVM_SEEDS = (1, 2, 5, 7, 6, 9, 18, 24)
 """The last four have wrong data: a gap in old logs, wrong state, a lost log index, and a fork."""
 
 CLUSTER_SEEDS = range(1, 11)
+UPGRADE_SEEDS = (1, 2)
 
 SEEDS_BY_WORKLOAD = {
     RebasedWorkload: 108,
@@ -89,6 +90,15 @@ def test_a_short_run_is_within_the_bounds(capsys: pytest.CaptureFixture[str]) ->
 def test_three_gateways_are_within_the_bounds(capsys: pytest.CaptureFixture[str]) -> None:
     options = Options(workload=EvmWorkload, target=Cluster, operations=4000, limits=LIMITS)
     results = list(run_seeds([(seed, options) for seed in CLUSTER_SEEDS], jobs=1))
+    check_bounds(results, THREE_GATEWAYS, capsys)
+    check_error_shares(results)
+
+
+def test_a_rolling_upgrade_from_the_last_release_is_within_the_bounds(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    options = Options(workload=EvmWorkload, target=RollingUpgrade, operations=4000, limits=LIMITS)
+    results = list(run_seeds([(seed, options) for seed in UPGRADE_SEEDS], jobs=1))
     check_bounds(results, THREE_GATEWAYS, capsys)
     check_error_shares(results)
 

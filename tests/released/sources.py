@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import subprocess
 import sys
@@ -33,6 +34,19 @@ def sources_of(release: Path) -> Path:
             subprocess.run([sys.executable, "-m", "compileall", "-q", draft / "src"], check=True)
             draft.rename(checkout)
     return checkout / "src"
+
+
+def program_of(release: Path) -> Path:
+    """An executable that runs the release's command line."""
+    sources = sources_of(release)
+    # Each checkout of this repository has its own interpreter.
+    program = Path(sys.executable).with_name(f"nodegate-{release.name}")
+    with locked(CACHE / "release.lock"):
+        if not program.exists():
+            command = shlex.join(["env", f"PYTHONPATH={sources}", sys.executable, "-m", "nodegate"])
+            program.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+            program.chmod(0o755)
+    return program
 
 
 def _export(commit: str, folder: Path) -> None:
