@@ -58,7 +58,7 @@ from nodegate.haproxy.runtime.changes import (
     key_of,
 )
 from nodegate.haproxy.runtime.connections import ClientConnections
-from nodegate.haproxy.runtime.exporter import Exporter
+from nodegate.haproxy.runtime.exporter import Exporter, missing_metrics_note
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.lifecycle import Lifecycle, read_info
 from nodegate.haproxy.runtime.logpipe import AccessLog
@@ -445,9 +445,10 @@ class HaproxyDriver:
         return None
 
     def notes(self) -> tuple[str, ...]:
-        """Return the warnings that `nodegate status` shows about HAProxy: an outdated OpenSSL, or too low a limit on
-        open files."""
-        return tuple(filter(None, (*self._bundled_tls.warnings, self._file_warning)))
+        """Return the warnings that `nodegate status` shows about HAProxy: an outdated OpenSSL, too low a limit on
+        open files, or missing metrics."""
+        metrics_note = missing_metrics_note(self._known.values())
+        return tuple(filter(None, (*self._bundled_tls.warnings, self._file_warning, metrics_note)))
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:
         """Write the current servers and maps to the files for HAProxy's next start. Blocks. A disk failure is returned

@@ -11,6 +11,7 @@ import aiohttp
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Server
+from nodegate.common.model.lanes import TRUSTED_SUFFIX
 from nodegate.haproxy.config.backend.server_names import server_name
 
 METRICS_TIMEOUT = 10.0
@@ -20,7 +21,8 @@ policy separately, so each query uses a new connection, in the hope of reaching 
 
 METRICS_BY_SERVER = 1000
 """The most servers for which HAProxy's metrics are exported per server. With more servers, only the totals per backend
-and frontend are exported."""
+and frontend are exported. The servers of the backends for trusted nodes do not count: they repeat other servers, and
+appear with a pool's first third party."""
 
 _SERVER = re.compile(rb'(?<=[{,])proxy="([^"]*)",server="([^"]*)"')
 
@@ -35,7 +37,7 @@ class Exporter:
         """Return HAProxy's Prometheus metrics, with servers labelled by node id. If there are very many `servers`, all
         per-server metrics are left out, because they would take tens of megabytes. Raises Unavailable if HAProxy does
         not respond."""
-        scopes = ("*",) if len(servers) <= METRICS_BY_SERVER else ("global", "frontend", "backend")
+        scopes = ("global", "frontend", "backend") if _counted(servers) > METRICS_BY_SERVER else ("*",)
         query = "&".join(f"scope={scope}" for scope in scopes)
         try:
             async with (
@@ -65,6 +67,21 @@ class Exporter:
         connector = aiohttp.UnixConnector(self._path, force_close=force_close)
         timeout = aiohttp.ClientTimeout(total=METRICS_TIMEOUT)
         return aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False)
+
+
+def missing_metrics_note(servers: Collection[Server]) -> str | None:
+    """Return the note for `nodegate status` if there are too many servers for per-server metrics."""
+    count = _counted(servers)
+    if count <= METRICS_BY_SERVER:
+        return None
+    return (
+        f"/metrics/haproxy has no series per node (haproxy_server_*): the nodes' lanes have {count:,} servers, "
+        f"and the limit is {METRICS_BY_SERVER:,}"
+    )
+
+
+def _counted(servers: Collection[Server]) -> int:
+    return sum(not server.backend.endswith(TRUSTED_SUFFIX) for server in servers)
 
 
 def with_node_ids(text: bytes, servers: Collection[Server]) -> bytes:

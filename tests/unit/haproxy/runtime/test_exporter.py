@@ -3,6 +3,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from aiohttp import web
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Server, ServerState
+from nodegate.common.model.lanes import TRUSTED_SUFFIX
 from nodegate.haproxy.runtime import exporter
 from nodegate.haproxy.runtime.exporter import Exporter, with_node_ids
 from support.dataplane.haproxy_double import HaproxyDouble
@@ -76,6 +78,18 @@ async def test_single_servers_are_reported_only_while_there_are_few(
     ) as found:
         assert await found.metrics(servers[:2]) == b"scope=*"
         assert await found.metrics(servers) == b"scope=global&scope=frontend&scope=backend"
+
+
+async def test_a_third_party_does_not_end_the_reports_of_single_servers(haproxy: HaproxyDouble) -> None:
+    own = [a_server(f"n{number}", None) for number in range(exporter.METRICS_BY_SERVER)]
+    servers = own + [replace(each, backend=each.backend + TRUSTED_SUFFIX) for each in own]
+    async with http(
+        haproxy.paths.exporter_socket, lambda asked: web.Response(text=asked.query_string)
+    ) as found:
+        assert await found.metrics(servers) == b"scope=*"
+    assert exporter.missing_metrics_note(servers) is None
+    note = exporter.missing_metrics_note([*servers, a_server("one-more", None)])
+    assert note.endswith("have 1,001 servers, and the limit is 1,000")
 
 
 async def test_an_exporter_that_returns_an_error_or_nothing_is_unavailable(
