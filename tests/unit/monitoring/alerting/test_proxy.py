@@ -5,16 +5,21 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.settings import ChannelSettings
 from nodegate.monitoring.alerting.channels import webhook
 from nodegate.monitoring.alerting.channels.proxy import proxy_for
 from nodegate.monitoring.alerting.channels.webhook import WebhookChannel
+from nodegate.monitoring.outbox import TryLater
 from support import free_port
 
 NAMES = {"localhost": "127.0.0.1", "chat.test": "10.0.0.5", "public.test": "192.0.2.1"}
@@ -79,3 +84,42 @@ async def test_a_receiver_is_reached_directly_if_the_proxy_is_down(monkeypatch: 
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
         await WebhookChannel(ChannelSettings.model_validate({"kind": "webhook", "url": url})).deliver({}, "1")
     assert len(heads) == 1
+
+
+@asynccontextmanager
+async def responding(status: int, deliveries: list[str], **headers: str) -> AsyncIterator[str]:
+    async def handle(request: web.BaseRequest) -> web.Response:
+        deliveries.append(request.headers[webhook.DELIVERY])
+        return web.Response(status=status, headers=headers)
+
+    async with RawTestServer(handle) as server:
+        yield f"http://127.0.0.1:{server.port}"
+
+
+async def deliver(url: str, proxy: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(webhook, "proxy_for", AsyncMock(return_value=proxy))
+    await WebhookChannel(ChannelSettings.model_validate({"kind": "webhook", "url": url})).deliver({}, "1")
+
+
+@pytest.mark.parametrize("status", [200, 302, 403, 407, 429, 502, 503])
+async def test_a_plain_receiver_is_reached_directly_unless_the_proxy_has_accepted_the_alert(
+    monkeypatch: pytest.MonkeyPatch, status: int
+) -> None:
+    proxied = []
+    direct = []
+    async with responding(status, proxied) as proxy, responding(204, direct) as url:
+        await deliver(url, proxy, monkeypatch)
+    assert (proxied, direct) == (["1"], [] if status == 200 else ["1"])
+
+
+async def test_the_delay_comes_from_the_receiver_or_else_from_the_proxy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with (
+        responding(503, [], **{"Retry-After": "7"}) as proxy,
+        responding(429, [], **{"Retry-After": "90"}) as url,
+    ):
+        for receiver, delay in ((url, 90), (f"http://127.0.0.1:{free_port()}", 7)):
+            with pytest.raises(TryLater) as caught:
+                await deliver(receiver, proxy, monkeypatch)
+            assert caught.value.retry_after == delay

@@ -49,11 +49,15 @@ class WebhookChannel(Channel):
         try:
             await self._post(url, body, headers, proxy)
         except Unavailable as error:
-            if proxy is None or isinstance(error, TryLater):
+            # Only a TLS tunnel proves that a status is the receiver's, and not the proxy's own.
+            is_from_receiver = isinstance(error, TryLater) and urlsplit(url).scheme == "https"
+            if proxy is None or is_from_receiver:
                 raise
-            # The variable may be meant for other programs, and earlier releases always connected directly.
+            # The variable may be meant for other programs.
             try:
                 await self._post(url, body, headers, None)
+            except TryLater:
+                raise
             except Unavailable:
                 raise error from None
 
