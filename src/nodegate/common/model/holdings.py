@@ -80,7 +80,7 @@ class Shortfall:
     lacks: tuple[str, ...] = ()
     """The old data that no node has, in words."""
     lacks_state: bool = False
-    """No node's indexes of current state are complete, so clients get wrong balances."""
+    """No node's indexes of current state are complete, and the policy allows a method that needs them."""
 
 
 def availability(need: Need, asked: Collection[str], pool: Mapping[str, Holdings]) -> Availability:

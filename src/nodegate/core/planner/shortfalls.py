@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from nodegate.common.model import Heights, Reading, Routing
 from nodegate.common.model.holdings import Claim, Data, Holdings, Need, Shortfall, nodes_with_more
-from nodegate.common.model.lanes import HISTORY_FEATURES, Lanes, backend_name
+from nodegate.common.model.lanes import HISTORY_FEATURES, LaneConfig, Lanes, backend_name
 from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.features import absent_archives
@@ -32,7 +32,7 @@ def shortfalls_of_pools(
     """Return which data each pool cannot serve, because no node has it or the nodes that have it are down. Pools
     without a known height are left out."""
     return {
-        pool: _by_holdings(pool, readings[pool], holdings.get(pool, {}), routing, own.head or 0)
+        pool: _by_holdings(pool, lanes[pool], readings[pool], holdings.get(pool, {}), routing, own.head or 0)
         if pool in readings
         else _by_lanes(pool, lanes.get(pool, ()), own, facts, routing)
         for pool, own in heights.items()
@@ -40,7 +40,12 @@ def shortfalls_of_pools(
 
 
 def _by_holdings(
-    pool: str, readings: Mapping[str, Reading], holdings: Mapping[str, Holdings], routing: Routing, head: int
+    pool: str,
+    lanes: Mapping[str, LaneConfig],
+    readings: Mapping[str, Reading],
+    holdings: Mapping[str, Holdings],
+    routing: Routing,
+    head: int,
 ) -> Shortfall:
     """Return the data that a pool cannot serve, for a pool whose calls are retried on nodes with more history."""
     counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
@@ -60,10 +65,11 @@ def _by_holdings(
         ),
     }
     incomplete = [each for each in best[Data.STATE] if each.has_state_index is False]
+    reads_state = any(lane.state_indexed for lane in lanes.values())
     return Shortfall(
         down=tuple(sorted(nodes_with_more(Need(tuple(Data)), up, counted))) if up else (),
         lacks=tuple(_describe_missing(starts, head)),
-        lacks_state=any(INDEXES_FEATURE in (each.features or ()) for each in incomplete),
+        lacks_state=reads_state and any(INDEXES_FEATURE in (each.features or ()) for each in incomplete),
     )
 
 

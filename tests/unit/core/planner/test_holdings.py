@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nodegate.common.documents import parse
 from nodegate.common.model import (
     Failure,
     FailureKind,
@@ -50,6 +51,8 @@ from nodegate.core.planner.holdings import (
     with_unequal_starts,
 )
 from nodegate.core.planner.shortfalls import shortfalls_of_pools
+from nodegate.enforcement.compiler import lanes
+from nodegate.nodes.kinds.policies import load_policy
 from support.daemon.daemon_double import a_server
 from support.daemon.planning import facts_of
 
@@ -175,9 +178,11 @@ def entries_of(facts: ReconcileFacts) -> Mapping[str, str]:
     return with_holdings(facts.running, holdings_of(facts)).maps[HOLDINGS]
 
 
-def shortfall_of(facts: ReconcileFacts) -> Shortfall:
+def shortfall_of(facts: ReconcileFacts, policy: str = "") -> Shortfall:
+    document = parse(f'kind = "rebased"\n{policy}', file="policy.toml")
+    allowed = {"main": lanes(load_policy("rebased", document).policy)}
     return shortfalls_of_pools(
-        facts, LANES, facts.running, {"main": Heights(head=HEAD)}, readings_of(facts), holdings_of(facts)
+        facts, allowed, facts.running, {"main": Heights(head=HEAD)}, readings_of(facts), holdings_of(facts)
     )["main"]
 
 
@@ -231,3 +236,11 @@ def test_a_pool_lacks_what_its_best_nodes_lack() -> None:
     lacks = ("blocks before 5,000", "versions of objects before 6,000", "index entries before 5,000")
     assert shortfall_of(pool_of(restored)) == Shortfall(lacks=lacks, lacks_state=True)
     assert shortfall_of(pool_of(restored | {"archive": node(0)})) == Shortfall()
+
+
+def test_incomplete_state_counts_only_if_the_policy_allows_a_method_that_reads_it() -> None:
+    restored = pool_of({"a": node(5000, 7000, 5000)})
+    readers = [name for name, method in load_policy("rebased").policy.methods.items() if method.state_index]
+    denials = [f"[methods.{name}]\ndeny = true\n" for name in readers]
+    assert not shortfall_of(restored, "".join(denials)).lacks_state
+    assert shortfall_of(restored, "".join(denials[1:])).lacks_state
