@@ -128,7 +128,9 @@ def install(
     files = {CONFIG.parent / name: source.parent / name for name in relative_files(load(source))}
     files = {CONFIG: source, **files}
     survey = Survey()
+    prepared = list(survey.prepared())
     obstacles = [
+        *prepared,
         *survey.services(),
         *(() if _runs_in_place() else survey.environment()),
         *survey.configuration(files, replace=replace),
@@ -147,6 +149,8 @@ def install(
     _copy_config(files, report)
     _check(program)
     _give_up(given_up, report)  # only now, so that a bad configuration stops nobody's service
+    for each in filter(answers.adopts, prepared):
+        report(f"{each.name} was there already, and is used: {each.adopt}")
     changed = {file.path for file in (user, *units, _repair_program()) if _write(file, report)}
     _write_command(program, report)
     _start(changed, responds)

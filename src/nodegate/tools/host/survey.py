@@ -43,6 +43,8 @@ _OWN_LINE = re.compile(
     re.MULTILINE | re.VERBOSE,
 )
 _STATE_FILES = ("registry.db", "metrics-token", "api-keys.db", "passwords", "restored-config")
+_PREPARED_ENTRIES = {"token", "metrics-token", "passwords", "policies", "keys", "lost+found"}
+"""What a script may put into the state directory before the first start."""
 _ENVIRONMENT_ENTRIES = {
     "bin",
     "include",
@@ -65,6 +67,13 @@ class Survey:
 
     def services(self) -> Iterator[Obstacle]:
         """What is in the way of the units, their account and their state."""
+        return (each for each in self._findings() if not each.is_prepared)
+
+    def prepared(self) -> Iterator[Obstacle]:
+        """What somebody has made for nodegate's services in advance."""
+        return (each for each in self._findings() if each.is_prepared)
+
+    def _findings(self) -> Iterator[Obstacle]:
         for unit in UNITS:
             yield from self._unit(unit)
         yield from _foreign_file(self._at(REPAIR_PROGRAM))
@@ -132,7 +141,7 @@ class Survey:
                 remove=f"sudo systemctl stop {unit}",
             )
         if definitions or not self._was_installed():
-            yield from self._drop_ins(unit)
+            yield from self._drop_ins(unit, has_foreign_unit=bool(definitions))
 
     def _definitions(self, name: str, unit: str = "") -> Iterator[Obstacle]:
         """The foreign files that a file of this name below /etc would replace or hide."""
@@ -150,7 +159,8 @@ class Survey:
                     unit=unit,
                 )
 
-    def _drop_ins(self, unit: str) -> Iterator[Obstacle]:
+    def _drop_ins(self, unit: str, *, has_foreign_unit: bool) -> Iterator[Obstacle]:
+        """Without another unit of this name, a drop-in can only be meant for nodegate's."""
         for folder in self._search(f"systemd/system/{unit}.d"):
             for path in sorted(folder.glob("*.conf")):
                 if path.name == "jit.conf":
@@ -163,6 +173,7 @@ class Survey:
                         adopt="it applies to nodegate's unit",
                         give_up=_RENAMED,
                         moves=True,
+                        is_prepared=not has_foreign_unit,
                     )
 
     def _account(self) -> Iterator[Obstacle]:
@@ -192,6 +203,7 @@ class Survey:
             adopt=f"the user {USER} becomes the owner of all of it" if path.is_dir() else "",
             give_up="" if path.is_mount() else _RENAMED,
             moves=True,
+            is_prepared=path.is_dir() and (owner == USER or _has_only_prepared_files(path)),
         )
 
     def _has_service(self) -> bool:
@@ -289,6 +301,10 @@ def _other_state(unit_file: Path) -> Iterator[Obstacle]:
 
 def _is_own_environment(path: Path) -> bool:
     return (path / PROVISIONED).exists() or text_of(path / "bin/nodegate").partition("\n")[2] == LAUNCHER
+
+
+def _has_only_prepared_files(state: Path) -> bool:
+    return {entry.name for entry in state.iterdir()} <= _PREPARED_ENTRIES
 
 
 def _is_vacant(path: Path) -> bool:

@@ -29,6 +29,8 @@ class Obstacle:
     """Whether it must be moved aside before the services start, if it is given up."""
     is_conflict: bool = False
     """Whether it has the exit code of a conflict, unless another obstacle is unsafe."""
+    is_prepared: bool = False
+    """Whether it was made for nodegate. It is then adopted, unless it is given up."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +41,8 @@ class Answers:
     give_up: Sequence[str] = ()
 
     def adopts(self, obstacle: Obstacle) -> bool:
+        if obstacle.is_prepared:
+            return not self.gives_up(obstacle)
         return bool(obstacle.adopt) and _is_among(obstacle.name, self.adopt)
 
     def gives_up(self, obstacle: Obstacle) -> bool:

@@ -38,7 +38,6 @@ def found(root: Path) -> list[str]:
     "name",
     [
         UNIT,
-        f"{UNIT}.d/override.conf",
         f"{UNIT}.d/jit.conf",
         "usr/lib/systemd/system/nodegate-haproxy.service",
         "etc/sysusers.d/nodegate.conf",
@@ -52,6 +51,32 @@ def test_what_nodegate_did_not_make_is_found_once(name: str, tmp_path: Path) -> 
     (tmp_path / "lib").symlink_to("usr/lib")
     put(tmp_path, name)
     assert found(tmp_path) == [name.removesuffix("/data")]
+
+
+@pytest.mark.parametrize(
+    ("name", "reported"),
+    [
+        (f"{UNIT}.d/env.conf", f"{UNIT}.d/env.conf"),
+        ("run/systemd/system/nodegate-haproxy.service.d/limits.conf", "limits.conf"),
+        ("var/lib/nodegate/token", "var/lib/nodegate"),
+        ("var/lib/nodegate/policies/evm.toml", "var/lib/nodegate"),
+    ],
+)
+def test_what_a_script_has_prepared_is_used_unless_it_is_given_up(
+    name: str, reported: str, tmp_path: Path
+) -> None:
+    put(tmp_path, name)
+    assert found(tmp_path) == []
+    (prepared,) = Survey(tmp_path).prepared()
+    assert prepared.name.endswith(reported)
+    assert settle([prepared], Answers()) == []
+    assert settle([prepared], Answers(give_up=[prepared.name])) == [prepared]
+
+
+def test_another_programs_drop_in_and_token_are_still_in_the_way(tmp_path: Path) -> None:
+    for name in (UNIT, f"{UNIT}.d/env.conf", "var/lib/nodegate/token", "var/lib/nodegate/data"):
+        put(tmp_path, name)
+    assert found(tmp_path) == [UNIT, f"{UNIT}.d/env.conf", "var/lib/nodegate"]
 
 
 @pytest.mark.parametrize("target", ["/dev/null", "missing"])
