@@ -34,6 +34,7 @@ MIN_LARGE_BYTES = 32_768
 
 _REBUILT = re.compile(r"(?:consensus\.json|histories\.json|shared-registry\.db)\..*")
 """Damaged files that the gateway replaces without a loss. Any other held data that only an operator can bring back."""
+_TOKENS = ("token", "metrics-token")
 
 FAULT_LIFETIME = 7 * 86_400.0
 """Seconds for which a damaged file counts as a fault. One from long ago must not impair a gateway after an upgrade."""
@@ -59,6 +60,7 @@ class DiskWatch:
         self._set_aside: list[Path] = []
         self.faults: tuple[str, ...] = ()
         self.notes: tuple[str, ...] = ()
+        self._token_notes: list[str] = []
 
     async def run(self, sleep: Sleep) -> None:
         while True:
@@ -87,14 +89,22 @@ class DiskWatch:
                 )
         if must_read:
             self._state.repair_lock()
-            faults += filter(None, (token.fault() for token in self._tokens()))
-        notes: list[str] = []
+            faults += self._token_faults()
+        notes = list(self._token_notes)
         for path in self._set_aside:
             with suppress(OSError):  # an operator has deleted it meanwhile
                 is_fault, text = report_damaged(path, age=time.time() - path.stat().st_ctime)
                 (faults if is_fault else notes).append(text)
         self.notes = tuple(notes)
         return faults, self._databases if must_read else ()
+
+    def _token_faults(self) -> list[str]:
+        """Read the tokens. An empty metrics token is only a note: scrapes go on, and no command needs the file."""
+        problems = {token.path: text for token in self._tokens() if (text := token.fault())}
+        metrics_token = self._state.metrics_token
+        is_harmless = metrics_token in problems and _is_empty_token(metrics_token)
+        self._token_notes = [problems.pop(metrics_token)] if is_harmless else []
+        return list(problems.values())
 
     def _have_files_changed(self) -> bool:
         """True if the metadata of the lock file, a token or a database may have changed since the previous call."""
@@ -133,11 +143,20 @@ class DiskWatch:
 def report_damaged(path: Path, *, age: float) -> tuple[bool, str]:
     """Return whether a file that was set aside `age` seconds ago is a fault, and what `status` says about it."""
     original = path.name.rpartition(DAMAGED)[0]
+    if _is_empty_token(path):
+        return False, f"{original} was empty, so it has a new token; you can delete {path}"
     text = f"{original} was damaged, and was moved to {path}"
     if _REBUILT.fullmatch(path.name):
         return False, f"{text}, which you can delete"
     advice = "its content is not in use; delete it once you have restored what you need"
     return age < FAULT_LIFETIME, f"{text}: {advice}"
+
+
+def _is_empty_token(path: Path) -> bool:
+    """Whether this is a token's file, or its renamed form, and blank. Scripts create such files as placeholders."""
+    with suppress(OSError):
+        return path.name.partition(DAMAGED)[0] in _TOKENS and not path.read_bytes().strip()
+    return False
 
 
 def _spares_for(large_files: Iterable[Path]) -> dict[str, int]:

@@ -39,3 +39,27 @@ def test_a_token_is_read_only_at_an_upkeep_after_a_change_and_while_it_is_damage
     for seconds in (1, 2):
         watch.faults, _ = watch._look(UPKEEP_INTERVAL + seconds)
         assert "is damaged" in watch.faults[0]
+
+
+def faults_and_notes(state, token):
+    watch = DiskWatch(state, Paths(directory=state.path / "haproxy"), lambda: [token], ())
+    watch._look(0)
+    faults, _ = watch._look(UPKEEP_INTERVAL)
+    return len(faults), len(watch.notes)
+
+
+@pytest.mark.parametrize("name", ["token", "metrics-token"])
+@pytest.mark.parametrize(("content", "expected"), [("", (0, 1)), ("\n", (0, 1)), ("\0" * 44, (1, 0))])
+def test_a_token_that_was_empty_at_the_start_is_a_note_but_a_damaged_one_a_fault(
+    tmp_path, name, content, expected
+):
+    (tmp_path / name).write_text(content)
+    assert faults_and_notes(StateDir(tmp_path), TokenFile(tmp_path / name)) == expected
+
+
+@pytest.mark.parametrize(("content", "expected"), [("", (0, 1)), ("\0" * 44, (1, 0))])
+def test_so_is_a_metrics_token_that_is_emptied_later(tmp_path, content, expected):
+    state = StateDir(tmp_path)
+    token = TokenFile(state.metrics_token)
+    state.metrics_token.write_text(content)
+    assert faults_and_notes(state, token) == expected
