@@ -131,6 +131,10 @@ def _update_step(known: Node, given: NodeDocument, *, update: bool, suspended: b
         for name in given.model_fields_set - {"id"}
         if (value := wanted.get(name, defaults[name])) != before.get(name, defaults[name])
     }
+    # Both forms of a URL name the same node, and earlier releases stored it without its final slash.
+    may_write = update and known.source is Source.REGISTRY
+    if not may_write and without_final_slash(listed.url) == without_final_slash(known.url):
+        changes.pop("url", None)
     if known.intent is Intent.REMOVE:
         changes.setdefault("intent", wanted["intent"])
     names = tuple(name for name in FIELDS if name in changes)

@@ -267,3 +267,22 @@ def test_a_pool_has_one_kind_before_and_after_the_import() -> None:
     assert [fault[:14] for fault in faults(*new, known=())] == ["nodes[0].kind:"]
     # The whole pool may change its kind at once.
     assert steps({"id": "a", "url": KNOWN.url, "kind": "evm"}) == [(ImportStatus.UPDATED, "a", ("kind",))]
+
+
+@pytest.mark.parametrize(
+    ("update", "source", "outcome"),
+    [
+        (False, Source.REGISTRY, ImportStatus.UNCHANGED),
+        (True, Source.FILE, ImportStatus.UNCHANGED),
+        (True, Source.REGISTRY, ImportStatus.UPDATED),
+    ],
+)
+def test_a_final_slash_is_no_difference_but_an_update_stores_it(
+    source: Source, outcome: ImportStatus, *, update: bool
+) -> None:
+    known = Node(id="a", url="https://node.example/rpc", kind="evm", source=source, version=1)
+    inventory = Inventory(nodes=(known,), index=1, read_at=Instant(0))
+    listed = read_list("evm https://node.example/rpc/\n", "nodes.txt", form="plain").nodes
+    (step,) = import_steps(listed, inventory, Settings(), update=update)
+    assert step.outcome is outcome
+    assert step.node.url.endswith("/") == step.writes
