@@ -52,11 +52,13 @@ PYTHON = (
     "nodegate.lab.process:LabProcess",
 )
 """Names that the documentation offers for import."""
+ALIAS_MODULES = ("nodegate.errors", "nodegate.model", "nodegate.ports")
+"""Modules for plug-ins, which may import any of nodegate's classes and functions in them."""
 
 
 def surface() -> list[str]:
     """All lines of the nodegate that is imported here."""
-    found = [*commands(), *exit_codes(), *settings(), *words(), *api(), *metrics(), *python()]
+    found = [*commands(), *exit_codes(), *settings(), *words(), *api(), *metrics(), *python(), *aliases()]
     return sorted({*found, *policy_keys(), *log_fields(), *chart_values()})
 
 
@@ -240,6 +242,13 @@ def python() -> Iterator[str]:
                 yield f"python {place}{ASKS}.{attribute}"
             elif inspect.isfunction(vars(found).get(attribute)):
                 yield from _signature(f"python {place} .{attribute}", vars(found)[attribute])
+
+
+def aliases() -> Iterator[str]:
+    for module in ALIAS_MODULES:
+        for name, found in vars(import_module(module)).items():
+            if not name.startswith("_") and getattr(found, "__module__", "").startswith("nodegate."):
+                yield f"python {module}:{name}"
 
 
 def _signature(path: str, function: Any) -> Iterator[str]:

@@ -32,6 +32,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.haproxy.contract.decision import Outcome
+from nodegate.model import ClientVotes
 from nodegate.relay.guards import Guards
 from released import life
 from released.records import lost, of_each_release_with, releases_with, unpack
@@ -60,6 +61,12 @@ def test_no_released_interface_is_gone_or_has_new_requirements(release: Path, no
     assert sorted(gone) == [], f"{release.name} had these"
     new = {line for line in now - promised if ASKS in line and line.partition(ASKS)[0] in promised}
     assert sorted(new) == [], f"what worked with {release.name} fails without these"
+
+
+def test_plug_ins_still_get_the_votes_of_0_7_0(now: set[str]) -> None:
+    """Records up to 0.8.0 list only the documented Python names."""
+    assert "python nodegate.model:ClientVotes" in now
+    assert ClientVotes.sum_of([ClientVotes(1, 4), ClientVotes(slow=2, clients=5)]) == (3, 9)
 
 
 @pytest.mark.parametrize(
