@@ -76,8 +76,8 @@ _OWN_SERVER = "self"
 
 _POLICY_NAME = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)})"
 
-_CHECKSUM = f"{_POLICY_NAME},concat({identity.SENT}),map_str_int({map_reference(GUARD)})"
-"""The sample for the checksum by which this gateway names its policy to the others."""
+_CHECKSUM = f"{_POLICY_NAME},concat({identity.SENT}),map_str({map_reference(GUARD)}),add(0)"
+"""The sample for the checksum by which this gateway names its policy to the others. `add` converts it to a number."""
 
 _IS_ACCEPTED = cond(
     f"{_POLICY_NAME},concat({identity.ACCEPTED},{Var.SENDER_VERSION}),map_str({map_reference(GUARD)})",
