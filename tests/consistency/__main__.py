@@ -60,7 +60,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--http-only", action="store_true", help="for a proxy without WebSockets")
     parser.add_argument("--distance", action="store_true", help=distance.HELP)
-    parser.add_argument("--executable", help="another nodegate than this checkout's, or the one to upgrade from")
+    parser.add_argument(
+        "--executable", help="another nodegate than this checkout's, or the one to upgrade from"
+    )
     parser.add_argument("--seeds", type=parse_seeds, default=[1], help="such as 7, 1-100 or 3,9")
     parser.add_argument("--operations", type=int, default=10_000, help="per seed")
     parser.add_argument("--duration", type=float, default=30.0, help="seconds per seed")

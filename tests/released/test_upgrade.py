@@ -16,6 +16,8 @@ import aiohttp
 import pytest
 
 from nodegate import __version__
+from nodegate.haproxy.guard import library
+from nodegate.haproxy.runtime.guard_memory import layout_of
 from nodegate.tools.lab.lab import Lab
 from released.sources import last_release, sources_of
 from support import until
@@ -149,6 +151,12 @@ async def _limited_call(url: str, address: str) -> str:
     """Call the method that the policy limits. Returns the rule that refuses the call; empty if it is served."""
     async with aiohttp.ClientSession(headers={"X-Forwarded-For": address}) as session:
         return await outcome(session, url, rpc("eth_gasPrice"))
+
+
+def test_this_guard_can_take_over_the_shared_memory_of_the_last_release() -> None:
+    """Otherwise clients' reads go back during an upgrade. `docs/contract.md` says how to add state."""
+    (released,) = sources_of(last_release()).rglob(library.FILE.name)
+    assert layout_of(released.read_bytes()) == layout_of(library.content())
 
 
 async def test_no_request_fails_during_an_upgrade_and_a_rollback() -> None:

@@ -119,8 +119,8 @@ core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
 end)
 
 -- Attach the previous worker's shared memory (shared.zig), or create a new segment. The segment's id is kept in a file
--- next to the guard's library. The file's name contains the library's digest, so only workers with the same memory
--- layout share a segment.
+-- next to the guard's library. The file's name contains the library's digest, so only workers with the same library
+-- share a segment, unless the daemon has copied the file for a library with the same memory layout.
 local function share_state()
   local path, previous = LIBRARY .. ".shm", ""
   local file = io.open(path)

@@ -4,12 +4,16 @@
 //! All threads share it, and so do the old and the new worker of a reload, because both serve clients for a while. It
 //! is a System V segment that is marked for removal at once, so the kernel frees it when the last worker exits. Until
 //! then Linux lets further processes attach it by its id. Nothing in it may be a pointer.
+//!
+//! An upgrade hands it to the new guard only if `State` keeps its layout (`runtime/guard_memory.py`). Otherwise
+//! clients' reads can go back, so prefer a second segment to a change of that layout.
 
 const std = @import("std");
 const address_limits = @import("keys/address_limits.zig");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
 const floors = @import("chain/floors.zig");
+const layout = @import("layout.zig");
 const recent_hashes = @import("chain/recent_hashes.zig");
 const node_heights = @import("chain/node_heights.zig");
 const node_table = @import("chain/node_table.zig");
@@ -67,6 +71,11 @@ const Segment = extern struct {
     mutex: Mutex,
     state: [@sizeOf(State)]u8 align(@alignOf(State)),
 };
+
+/// Raise this if a field of `State` gets another meaning, such as a key with another hash, or if `Segment` changes.
+const revision = 1;
+/// The daemon looks for this text in the library's file.
+export const guard_memory_layout = ("memory layout " ++ layout.digest(State, revision)).*;
 
 var current: ?*Segment = null;
 threadlocal var locked = false;

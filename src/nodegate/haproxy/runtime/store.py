@@ -29,6 +29,7 @@ from nodegate.haproxy.config.sizing import with_lenient_limits
 from nodegate.haproxy.contract.paths import HUNG_SERVERS, MAPS, NODES, Paths
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.runtime.guard_memory import HANDLE_SUFFIX, hand_over_memory
 
 log = logging.getLogger("nodegate.dataplane")
 
@@ -79,6 +80,7 @@ class Store:
         for lua in (program.PROGRAM, key_mask.PROGRAM, screening.PROGRAM, log_format.PROGRAM):
             write_text(self.paths.directory / lua.file_name, lua.source)
         write_text(self.paths.directory / program.library_name(), library.content())
+        hand_over_memory(self.paths.directory / program.library_name())
         if access.has_program(self._users):
             lua = access.program(self._users)
             write_text(self.paths.directory / lua.file_name, lua.source)
@@ -187,7 +189,7 @@ class Store:
 
     def _delete_unused(self, config: str) -> None:
         for path in self.paths.directory.iterdir():
-            if _REPLACED_FILES.fullmatch(path.name) and path.name.removesuffix(".shm") not in config:
+            if _REPLACED_FILES.fullmatch(path.name) and path.name.removesuffix(HANDLE_SUFFIX) not in config:
                 with suppress(OSError):
                     if time.time() - path.stat().st_mtime > UNUSED_FILE_LIFETIME:
                         _delete(path)

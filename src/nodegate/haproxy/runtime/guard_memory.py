@@ -1,0 +1,52 @@
+"""Hands the guard's shared memory to a new library at an upgrade, so that clients' reads do not go back.
+
+The guard keeps its memory's handle in a file beside its library (`guard.lua`). A new library has another name, and would
+start with empty memory."""
+
+from __future__ import annotations
+
+import logging
+import re
+from pathlib import Path
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.systemfile.private import write_private
+from nodegate.common.systemfile.reserve import Purpose
+
+log = logging.getLogger("nodegate.dataplane")
+
+HANDLE_SUFFIX = ".shm"
+
+_LAYOUT = re.compile(rb"memory layout ([0-9a-f]{16})")
+
+# Release 0.8.0 does not state its layout, so it is recognised by its build ids, for x86_64 and aarch64.
+_BUILD_IDS_OF_0_8 = (
+    "5db785adc5b9399bbf1ebf71144918dbf37c52ffb65eeb0bb2595df9783aa7e5",
+    "8ba8fd3994d08f26c77c17bb5812c5a34c0588be673a38e8cfd17b3900b8a714",
+)
+_LAYOUT_OF_0_8 = "398183f03b988d67"
+
+
+def layout_of(library: bytes) -> str | None:
+    """Return the digest of a guard's memory layout (`shared.zig`); None for releases before 0.8.0."""
+    if found := _LAYOUT.search(library):
+        return found[1].decode()
+    if any(bytes.fromhex(build_id) in library for build_id in _BUILD_IDS_OF_0_8):
+        return _LAYOUT_OF_0_8
+    return None
+
+
+def hand_over_memory(library: Path) -> None:
+    """Give `library` the handle of the guard that has run last, if both have the same memory layout. A failure is only
+    logged. The guard ignores a handle whose memory no longer exists."""
+    own_handle = library.with_name(library.name + HANDLE_SUFFIX)
+    try:
+        handles = library.parent.glob(f"*.so{HANDLE_SUFFIX}")
+        newest = max(handles, key=lambda path: path.stat().st_mtime_ns, default=own_handle)
+        if newest == own_handle:
+            return
+        layout = layout_of(newest.with_suffix("").read_bytes())
+        if layout is not None and layout == layout_of(library.read_bytes()):
+            write_private(own_handle, newest.read_bytes(), reserve=Purpose.SERVING)
+    except (OSError, Unavailable) as error:
+        log.warning("the new guard does not learn what clients have seen and sent: %s", error)
