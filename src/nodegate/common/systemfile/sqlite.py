@@ -73,12 +73,19 @@ class SqliteFile:
         except Unavailable as error:
             if code_of(error.__cause__) not in _DISK_FULL:
                 raise
-            if self._form.has_reserve and self._leave_wal():
-                return self._transact(work, write=write, may_enter_wal=False)
+            if self._form.has_reserve:
+                failure = self._leave_wal()
+                if failure is None:
+                    return self._transact(work, write=write, may_enter_wal=False)
+                if write and code_of(failure) == sqlite3.SQLITE_BUSY:
+                    hint = f"or end the other program that has the file open (`fuser {self._path}` names it)"
+                    raise Unavailable(f"{error}, {hint}") from error
             if write:
                 raise
             try:
-                with self._alone("mode=rw" if self._journal.has_commits() else "immutable=1") as db:
+                with self._alone(
+                    "mode=rw" if sqlite_journal.has_commits(self._path) else "immutable=1"
+                ) as db:
                     return work(db)
             except sqlite3.Error:
                 raise error from None
@@ -108,17 +115,17 @@ class SqliteFile:
             raise Unavailable(self._error_message(error)) from error
         return result
 
-    def _leave_wal(self) -> bool:
-        """Convert the file to a rollback journal, for lack of space for its WAL. Returns False if that failed."""
+    def _leave_wal(self) -> Exception | None:
+        """Convert the file to a rollback journal, for lack of space for its WAL. Returns the error if that failed."""
         self.close()
         reserve.release_inodes(self._path, 1)  # SQLite creates the WAL's file even to leave it
         try:
             with self._alone("mode=rw") as db:
                 _verify(db, self._form)
                 sqlite_journal.use_rollback_journal(db)
-        except (sqlite3.Error, UnicodeDecodeError):
-            return False
-        return True
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            return error
+        return None
 
     @contextmanager
     def _alone(self, options: str) -> Iterator[sqlite3.Connection]:
@@ -127,6 +134,14 @@ class SqliteFile:
         with closing(sqlite3.connect(uri, uri=True, timeout=self._form.busy)) as db:
             db.execute("PRAGMA locking_mode = EXCLUSIVE")
             yield db
+
+    def finish(self) -> None:
+        """Close the file for good. On a full disk it gets a rollback journal, because nobody could open its WAL again."""
+        was_open = self._db is not None
+        self.close()
+        with suppress(OSError):
+            if was_open and self._form.has_reserve and not self._journal.has_room():
+                self._leave_wal()
 
     def close(self) -> None:
         if self._db is not None:
@@ -197,7 +212,7 @@ class SqliteStore:
         """Close the file; waiting and later calls raise Unavailable. Idempotent."""
         if self._closed:
             return
-        closed = self._worker.submit(self._file.close)
+        closed = self._worker.submit(self._file.finish)
         self._closed = True
         self._worker.shutdown(wait=False)
         await asyncio.wrap_future(closed)

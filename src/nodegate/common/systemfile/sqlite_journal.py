@@ -40,16 +40,16 @@ class Journal:
     def __init__(self, path: Path, *, has_reserve: bool) -> None:
         self._path = path
         self._has_reserve = has_reserve
-        self._wal = path.with_name(f"{path.name}-wal")
+        self._wal = wal_of(path)
         self._rollback_journal = path.with_name(f"{path.name}-journal")
 
-    def has_commits(self) -> bool:
-        """Whether the WAL may hold commits that are not in the main file yet."""
-        return self._wal.exists() and self._wal.stat().st_size > 0
+    def has_room(self) -> bool:
+        """Whether the disk has enough free space for new journals."""
+        return reserve.shortage(self._path.parent, 2 * RESERVED_JOURNAL_BYTES) is None
 
     def enter_wal(self, db: sqlite3.Connection) -> bool:
         """Convert a file that has a rollback journal, if the disk has room. Returns True if it tried."""
-        if _is_wal(db) or not self._has_room():
+        if _is_wal(db) or not self.has_room():
             return False
         # Another program's reader prevents the conversion. The next transaction tries again.
         with _busy_timeout(db, 0), suppress(sqlite3.OperationalError):
@@ -70,23 +70,23 @@ class Journal:
             return False
         is_changed = False
         with suppress(OSError, sqlite3.Error), _busy_timeout(db, CHECKPOINT_TIMEOUT_MS if has_written else 0):
-            if self._lacks_pages(db) and self._has_room():
+            if self._lacks_pages(db) and self.has_room():
                 is_changed = True
                 _add_free_pages(db)
-            if self.has_commits():
+            if has_commits(self._path):
                 is_changed = True
                 # Truncation frees the WAL's space, which a node on a full disk would take at once.
-                mode = "TRUNCATE" if self._has_room() else "RESTART"
+                mode = "TRUNCATE" if self.has_room() else "RESTART"
                 db.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
             if self._is_in_state_directory():
                 self._allocate_journals()
         return is_changed
 
     def _allocate_journals(self) -> None:
-        if _is_short(self._rollback_journal) and self._has_room():
+        if _is_short(self._rollback_journal) and self.has_room():
             with _opened(self._rollback_journal, os.O_CREAT) as handle:
                 os.posix_fallocate(handle, 0, RESERVED_JOURNAL_BYTES)
-        if self._wal.exists() and _is_short(self._wal) and self._has_room():
+        if self._wal.exists() and _is_short(self._wal) and self.has_room():
             with _opened(self._wal, 0) as handle:
                 _allocate_beyond_end(handle, RESERVED_JOURNAL_BYTES)
 
@@ -96,8 +96,16 @@ class Journal:
     def _is_in_state_directory(self) -> bool:
         return self._path.with_name(reserve.FOLDER).exists()
 
-    def _has_room(self) -> bool:
-        return reserve.shortage(self._path.parent, 2 * RESERVED_JOURNAL_BYTES) is None
+
+def wal_of(database: Path) -> Path:
+    return database.with_name(f"{database.name}-wal")
+
+
+def has_commits(database: Path) -> bool:
+    """Whether the database's WAL may hold commits that are not in its main file yet."""
+    with suppress(OSError):
+        return wal_of(database).stat().st_size > 0
+    return False
 
 
 def configure(db: sqlite3.Connection, *, has_reserve: bool) -> None:

@@ -117,7 +117,7 @@ def test_a_change_that_exceeds_the_reserve_does_not_prevent_smaller_ones(disk: P
     with closing(SqliteFile(disk / "notes.db", SPEC)) as file:
         add_note(file)
         fill(disk / "stuffing")
-        with reading(disk / "notes.db"), pytest.raises(Unavailable, match="full"):
+        with reading(disk / "notes.db"), pytest.raises(Unavailable, match=r"full.*end the other program"):
             add_note(file, 400_000)
         for _ in range(200):
             fill(disk / "stuffing")
@@ -141,6 +141,20 @@ def test_a_database_that_was_opened_on_a_full_disk_admits_readers_again_once_the
         with reading(disk / "notes.db"):
             add_note(file)
         assert count_notes(file) == 3
+
+
+@needs_root
+@pytest.mark.extended
+def test_other_programs_can_read_and_write_a_database_that_was_closed_on_a_full_disk(disk: Path) -> None:
+    file = SqliteFile(disk / "notes.db", SPEC)
+    add_note(file)
+    fill(disk / "stuffing")
+    file.finish()
+    fill(disk / "stuffing")
+    with closing(sqlite3.connect(disk / "notes.db", isolation_level=None)) as earlier_release:
+        earlier_release.execute("PRAGMA journal_mode = PERSIST")
+        earlier_release.execute("INSERT INTO notes VALUES (1)")
+        assert earlier_release.execute("SELECT count(*) FROM notes").fetchone() == (2,)
 
 
 def test_a_spare_that_a_crash_has_left_linked_to_a_live_file_is_not_overwritten(tmp_path: Path) -> None:

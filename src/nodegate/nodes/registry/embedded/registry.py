@@ -19,6 +19,7 @@ from nodegate.common.errors import Conflict, NotFound, Unavailable
 from nodegate.common.memo import Memo
 from nodegate.common.model import Inventory, Node
 from nodegate.common.ports import Clock, Registry
+from nodegate.common.systemfile import reserve
 from nodegate.common.systemfile.private import Fingerprint, fingerprint
 from nodegate.common.systemfile.sqlite import (
     DatabaseSpec,
@@ -29,6 +30,7 @@ from nodegate.common.systemfile.sqlite import (
     create_schema,
     open_database,
 )
+from nodegate.common.systemfile.sqlite_journal import has_commits, wal_of
 from nodegate.nodes.registry.records.node import conflict_message, read_records, write_record
 
 SCHEMA = 1
@@ -115,7 +117,10 @@ class DatabaseFile(SqliteFile):
             draft.touch(0o600)
             with closing(sqlite3.connect(draft, isolation_level=None)) as db:
                 create_schema(db, self._form)
-            with suppress(FileExistsError):
+            with reserve.directory_lock(self._path.parent), suppress(FileExistsError):
+                if not self._path.exists():
+                    # SQLite would apply the WAL of a removed file to the new one.
+                    wal_of(self._path).unlink(missing_ok=True)
                 os.link(draft, self._path)
         folder = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -163,7 +168,9 @@ def _backup_hint(path: Path) -> str:
     backup = backup_of(path)
     if not backup.exists():
         return ""
-    return f" (`cp {backup} {path}` restores nodegate's own backup)"
+    # SQLite would apply the WAL of the replaced file to the backup.
+    removal = f"rm -f {wal_of(path)} && " if has_commits(path) else ""
+    return f" (`{removal}cp {backup} {path}` restores nodegate's own backup)"
 
 
 def _commits(db: sqlite3.Connection) -> int:

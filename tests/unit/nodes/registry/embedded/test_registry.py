@@ -26,6 +26,7 @@ from contract import registry_process
 from contract.registry_contract import FixedClock, a_node
 from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.model import Node
+from nodegate.common.systemfile.sqlite_journal import has_commits
 from nodegate.nodes.registry.embedded import registry as embedded
 from nodegate.nodes.registry.embedded.registry import SCHEMA, SqliteRegistry
 from support import TEST_TIMEOUT, until
@@ -282,6 +283,33 @@ async def test_a_reader_in_another_program_does_not_stop_a_write(
     with reading(path):
         node = await registry.put(replace(node, weight=5))
         assert (await registry.read()).nodes == (node,)
+
+
+async def leave_commits_in_wal(opener: Opener, path: Path) -> None:
+    """As a crash does during another program's read. The backup has the node `kept`, and the WAL also `later`."""
+    registry = opener()
+    await registry.put(a_node("kept"))
+    await registry.copy(embedded.backup_of(path))
+    with reading(path):
+        await registry.put(a_node("later"))
+        await registry.close()
+    assert has_commits(path)
+
+
+async def test_a_removed_files_wal_does_not_fill_the_new_one(opener: Opener, path: Path) -> None:
+    await leave_commits_in_wal(opener, path)
+    await asyncio.to_thread(path.unlink)
+    assert (await opener().read()).nodes == ()
+
+
+async def test_the_advised_command_restores_the_backup_without_the_old_wal(
+    opener: Opener, path: Path
+) -> None:
+    await leave_commits_in_wal(opener, path)
+    command = embedded._backup_hint(path).split("`")[1]
+    shell = await asyncio.create_subprocess_shell(command)
+    assert await shell.wait() == 0
+    assert [node.id for node in (await opener().read()).nodes] == ["kept"]
 
 
 # Damage
