@@ -184,9 +184,11 @@ def differing_policies(own: Member, other: Member, earlier_versions: Mapping[str
     different_documents = differing_digests(own.documents, other.documents)
 
     def differs(kind: str, version: str) -> bool:
-        if version in (own.policies.get(kind, version), earlier_versions.get(kind)):
+        if version == own.policies.get(kind, version):
             return False
-        return not other.documents or kind in different_documents or "*" in different_documents
+        if not other.documents:
+            return version != earlier_versions.get(kind)
+        return kind in different_documents or "*" in different_documents
 
     return tuple(sorted(kind for kind, version in other.policies.items() if differs(kind, version)))
 

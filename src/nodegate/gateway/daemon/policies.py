@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Mapping, Set
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -24,6 +24,7 @@ from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
+from nodegate.gateway.daemon.previous_policies import PreviousPolicies, read_previous_policies
 from nodegate.haproxy.config.firewall.identity import PolicyIdentity, document_digest, recalled_identity
 from nodegate.haproxy.config.firewall.policies import (
     EnforcedPolicy,
@@ -53,14 +54,6 @@ class _ActivePolicy:
     enforcement: EnforcedPolicy
 
 
-@dataclass(frozen=True, slots=True)
-class _StoredMap:
-    """The guard's map file as it was when the daemon started, without the compiled policies."""
-
-    entries: Mapping[str, str] = field(default_factory=dict)
-    written_at: float = 0.0
-
-
 class Policies(active.Policies):
     """Owns the policies of all pools: one for each kind, and one for each document that nodegate.toml names.
     `directory` is STATE/policies, which holds the operator's per-kind documents. `stored_map` is the guard's map file,
@@ -69,7 +62,7 @@ class Policies(active.Policies):
     def __init__(
         self, settings: Settings, directory: Path, driver: HaproxyDriver, stored_map: Path | None = None
     ) -> None:
-        self._stored = _read_map(stored_map) if stored_map else _StoredMap()
+        self._previous = read_previous_policies(stored_map) if stored_map else PreviousPolicies()
         self._settings = settings
         self._directory = directory
         self._driver = driver
@@ -216,17 +209,20 @@ class Policies(active.Policies):
         return self._directory / f"{kind}.toml"
 
     def _compile(
-        self, loaded: LoadedPolicy, name: str, operator: Document | None, *, is_edited: bool = True
+        self, loaded: LoadedPolicy, name: str, operator: Document | None, path: Path | None = None
     ) -> EnforcedPolicy:
-        """Compile a policy with the gateway's key requirement, also one that stands in for an invalid document.
-        `is_edited` is False if the previous daemon had the same document."""
+        """Compile a policy with the gateway's key requirement, also one that stands in for an invalid document. `path`
+        is given for a document that the previous daemon may have had too."""
         gateway = self._settings.gateway
         keyless_pools = gateway.keyless_pools if gateway.key_required else None
         compiled = compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
-        kind_file = active_kind_files().digests.get(compiled.kind, "")
+        kind_files = active_kind_files()
+        kind_file = kind_files.digests.get(compiled.kind, "")
         document = document_digest(compiled.kind, operator.data if operator else {}, kind_file, keyless_pools)
+        files = [kind_files.folder / f"{compiled.kind}.toml"] if kind_file and kind_files.folder else []
+        is_edited = path is None or self._previous.differs(name, keyless_pools, [path, *files])
         identity = recalled_identity(
-            self._stored.entries, name, compiled.map_entry, document, is_edited=is_edited
+            self._previous.entries, name, compiled.map_entry, document, is_edited=is_edited
         )
         return replace(compiled, identity=identity)
 
@@ -241,8 +237,7 @@ class Policies(active.Policies):
             require_valid(loaded)
             for exposure in exposures(loaded.policy):
                 log.warning("%s: %s", path, exposure)
-            is_edited = operator is not None and path.stat().st_mtime > self._stored.written_at
-            enforcement = self._compile(loaded, name, operator, is_edited=is_edited)
+            enforcement = self._compile(loaded, name, operator, path)
             return _ActivePolicy(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:
             self._faults[name] = f"the policy in {path} is not active: {error}"
@@ -258,16 +253,6 @@ class Policies(active.Policies):
             loaded = closed_policy(kind)
             enforcement = replace(self._compile(loaded, name, None), identity=PolicyIdentity())
         return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement)
-
-
-def _read_map(file: Path) -> _StoredMap:
-    """Read the guard's map file; a missing or damaged one counts as empty."""
-    try:
-        lines = (line.partition(" ") for line in file.read_text(encoding="utf-8").splitlines())
-        entries = {key: text for key, _, text in lines if not text.startswith("{")}
-        return _StoredMap(entries, file.stat().st_mtime)
-    except (OSError, UnicodeDecodeError):
-        return _StoredMap()
 
 
 def _revoked_keys(before: Policy, after: Policy) -> set[str]:

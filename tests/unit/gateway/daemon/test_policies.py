@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from nodegate.nodes import kinds as protocols
 from nodegate.nodes.kinds.http import Http
 from nodegate.nodes.kinds.iri import Iri
 from nodegate.nodes.kinds.policies import load_policy
+from support import until_sync
 
 
 class Obedient:
@@ -215,3 +217,30 @@ def test_a_reload_has_its_reason(toml: str, word: str) -> None:
         for policy in (changed(""), changed(toml))
     )
     assert word in reload_reason(before, after)
+
+
+@pytest.mark.parametrize("change", ["none", "older copy", "removal", "key requirement"])
+def test_the_version_of_a_release_without_digests_is_inherited_only_for_an_unchanged_policy(
+    tmp_path: Path, change: str
+) -> None:
+    document = tmp_path / "policies/iri.toml"
+    document.parent.mkdir()
+    document.write_text('kind = "iri"\n')
+    stored = tmp_path / "guard.map"
+    stored.write_text('iri 0123 1\niri/0123/0 {"t":"client","keyless_pools":["main"]}\n')
+
+    def is_later() -> bool:
+        (tmp_path / "clock").touch()
+        return (tmp_path / "clock").stat().st_mtime_ns > stored.stat().st_mtime_ns
+
+    until_sync(is_later, what="the file system's clock has advanced")
+    if change == "older copy":
+        document.write_text('kind = "iri"\n[methods.getTips]\ndeny = true\n')
+        os.utime(document, (0, 0))
+    elif change == "removal":
+        document.unlink()
+    gateway = {"key_required": True, "keyless_pools": [] if change == "key requirement" else ["main"]}
+    settings = Settings.model_validate({"gateway": gateway, "pools": {"main": {"kind": "iri"}}})
+    found = Policies(settings, document.parent, Obedient(), stored)
+    found.guarded({"main": "iri"})
+    assert found.in_use()[0].earlier_version == ("0123" if change == "none" else "")

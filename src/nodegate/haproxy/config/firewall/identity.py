@@ -81,7 +81,7 @@ def recalled_identity(
 
     - `stored`: the entries of the guard's map, as the previous daemon has left it.
     - `current`: the policy's own map entry now.
-    - `is_edited`: whether the document's file is newer than that map. It decides for releases up to 0.8.0, whose maps do
+    - `is_edited`: whether the operator may have changed the policy since. It decides for releases up to 0.8.0, whose maps do
       not identify the document.
     """
     is_same = stored[name + _DOCUMENT] == document if name + _DOCUMENT in stored else not is_edited

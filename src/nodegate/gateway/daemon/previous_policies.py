@@ -1,0 +1,54 @@
+"""What the guard's map file says about the policies of the previous daemon, which may have been of another release."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PreviousPolicies:
+    """The map file as it was when this daemon started."""
+
+    entries: Mapping[str, str] = field(default_factory=dict)
+    """Without the compiled policies."""
+    keyless_pools: Mapping[str, list[str]] = field(default_factory=dict)
+    """By policy; empty if the gateway required no API key."""
+    written_at: int = 0
+    """In nanoseconds since the epoch."""
+
+    def differs(self, name: str, keyless_pools: Sequence[str] | None, files: Iterable[Path]) -> bool:
+        """Whether the policy `name` had another key requirement, or one of the `files` behind it has changed since."""
+        if self.keyless_pools.get(name) != (None if keyless_pools is None else sorted(keyless_pools)):
+            return True
+        return any(_changed_at(path) > self.written_at for path in files)
+
+
+def read_previous_policies(file: Path) -> PreviousPolicies:
+    """Read the guard's map file; a missing or damaged one counts as empty."""
+    entries = {}
+    keyless_pools = {}
+    try:
+        for line in file.read_text(encoding="utf-8").splitlines():
+            key, _, text = line.partition(" ")
+            if not text.startswith("{"):
+                entries[key] = text
+            elif '"keyless_pools":' in text:
+                keyless_pools[key.partition("/")[0]] = json.loads(text)["keyless_pools"]
+        return PreviousPolicies(
+            entries=entries, keyless_pools=keyless_pools, written_at=file.stat().st_mtime_ns
+        )
+    except (OSError, ValueError, KeyError):
+        return PreviousPolicies()
+
+
+def _changed_at(path: Path) -> int:
+    """When a file was last changed or, going by its directory, removed. A copy may keep an old modification time, so
+    the inode's time counts."""
+    for each in (path, path.parent):
+        with suppress(OSError):
+            return each.stat().st_ctime_ns
+    return 0
