@@ -112,14 +112,17 @@ async def test_a_plain_receiver_is_reached_directly_unless_the_proxy_has_accepte
     assert (proxied, direct) == (["1"], [] if status == 200 else ["1"])
 
 
-async def test_the_delay_comes_from_the_receiver_or_else_from_the_proxy(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize(
+    ("proxy_headers", "delay", "direct_count"), [({"Retry-After": "7"}, 7, 0), ({}, 90, 1)]
+)
+async def test_a_receiver_that_asks_for_a_delay_gets_it(
+    monkeypatch: pytest.MonkeyPatch, proxy_headers: dict[str, str], delay: int, direct_count: int
 ) -> None:
+    direct = []
     async with (
-        responding(503, [], **{"Retry-After": "7"}) as proxy,
-        responding(429, [], **{"Retry-After": "90"}) as url,
+        responding(429, [], **proxy_headers) as proxy,
+        responding(429, direct, **{"Retry-After": "90"}) as url,
     ):
-        for receiver, delay in ((url, 90), (f"http://127.0.0.1:{free_port()}", 7)):
-            with pytest.raises(TryLater) as caught:
-                await deliver(receiver, proxy, monkeypatch)
-            assert caught.value.retry_after == delay
+        with pytest.raises(TryLater) as caught:
+            await deliver(url, proxy, monkeypatch)
+    assert (caught.value.retry_after, len(direct)) == (delay, direct_count)

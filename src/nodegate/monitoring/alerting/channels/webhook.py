@@ -49,8 +49,9 @@ class WebhookChannel(Channel):
         try:
             await self._post(url, body, headers, proxy)
         except Unavailable as error:
-            # Only a TLS tunnel proves that a status is the receiver's, and not the proxy's own.
-            is_from_receiver = isinstance(error, TryLater) and urlsplit(url).scheme == "https"
+            # Without a TLS tunnel, a status may be the proxy's own. But a proxy that refuses asks for no retry.
+            is_tunnelled = urlsplit(url).scheme == "https"
+            is_from_receiver = isinstance(error, TryLater) and (is_tunnelled or error.retry_after > 0)
             if proxy is None or is_from_receiver:
                 raise
             # The variable may be meant for other programs.
