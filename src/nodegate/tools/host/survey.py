@@ -42,6 +42,7 @@ _OWN_LINE = re.compile(
     )""",
     re.MULTILINE | re.VERBOSE,
 )
+_OTHER_PROGRAM = re.compile(r"^\s*ExecStart\s*=(?!.*nodegate)[ \t]*\S", re.MULTILINE)
 _STATE_FILES = ("registry.db", "metrics-token", "api-keys.db", "passwords", "restored-config")
 _PREPARED_ENTRIES = {"token", "metrics-token", "passwords", "policies", "keys", "lost+found"}
 """What a script may put into the state directory before the first start."""
@@ -160,7 +161,7 @@ class Survey:
                 )
 
     def _drop_ins(self, unit: str, *, has_foreign_unit: bool) -> Iterator[Obstacle]:
-        """Without another unit of this name, a drop-in can only be meant for nodegate's."""
+        """Without another unit of this name, a drop-in is meant for nodegate's, unless it starts another program."""
         for folder in self._search(f"systemd/system/{unit}.d"):
             for path in sorted(folder.glob("*.conf")):
                 if path.name == "jit.conf":
@@ -173,7 +174,7 @@ class Survey:
                         adopt="it applies to nodegate's unit",
                         give_up=_RENAMED,
                         moves=True,
-                        is_prepared=not has_foreign_unit,
+                        is_prepared=not has_foreign_unit and not _OTHER_PROGRAM.search(text_of(path)),
                     )
 
     def _account(self) -> Iterator[Obstacle]:

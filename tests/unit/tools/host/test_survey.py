@@ -73,6 +73,16 @@ def test_what_a_script_has_prepared_is_used_unless_it_is_given_up(
     assert settle([prepared], Answers(give_up=[prepared.name])) == [prepared]
 
 
+@pytest.mark.parametrize(
+    ("program", "count"), [("/usr/bin/other --serve", 1), ("/opt/nodegate/bin/nodegate up", 0)]
+)
+def test_a_drop_in_that_starts_another_program_is_in_the_way(
+    program: str, count: int, tmp_path: Path
+) -> None:
+    put(tmp_path, f"{UNIT}.d/start.conf", f"[Service]\nExecStart=\nExecStart={program}\n")
+    assert len(found(tmp_path)) == count
+
+
 def test_another_programs_drop_in_and_token_are_still_in_the_way(tmp_path: Path) -> None:
     for name in (UNIT, f"{UNIT}.d/env.conf", "var/lib/nodegate/token", "var/lib/nodegate/data"):
         put(tmp_path, name)
