@@ -129,15 +129,14 @@ class KeyRecord(_Record):
     def with_settings(self, settings: Mapping[str, Any]) -> KeyRecord:
         """Return a copy with the given settings and the same revision, or the record itself if nothing differs. The
         settings are not validated."""
-        own = dict(self.settings)
-        if all(name in own and own[name] == value for name, value in settings.items()):
+        if settings.items() <= (vars(self.settings) | self.settings.unknown()).items():
             return self
         return self._replaced(settings=self.settings.model_copy(update=settings))
 
     def on_plan(self, plan: PlanRecord) -> KeyRecord:
         """Return this API key with its customer plan's limits filled in, except for the limits that the key sets
         itself. The key's revision number does not change."""
-        limits = {name: getattr(plan.settings, name) for name in LIMITS} | dict(plan.settings.unknown())
+        limits = {name: getattr(plan.settings, name) for name in LIMITS} | plan.settings.unknown()
         return self.with_settings(
             {name: value for name, value in limits.items() if name not in self.overrides}
         )

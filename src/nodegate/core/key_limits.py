@@ -7,7 +7,6 @@ limit's type says what it does: a list allows only its items, a flag restricts i
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -198,7 +197,7 @@ class Limits(BaseModel):
         """The settings that this release knows, by name."""
         return {name: getattr(self, name) for name in type(self).model_fields}
 
-    def unknown(self) -> Mapping[str, Any]:
+    def unknown(self) -> dict[str, Any]:
         """The settings that a newer release has stored, by name. This release keeps them, but cannot enforce them."""
         return self.model_extra or {}
 
