@@ -139,9 +139,12 @@ class SqliteFile:
         """Close the file for good. On a full disk it gets a rollback journal, because nobody could open its WAL again."""
         was_open = self._db is not None
         self.close()
-        with suppress(OSError):
-            if was_open and self._form.has_reserve and not self._journal.has_room():
-                self._leave_wal()
+        if was_open and self._form.has_reserve:
+            with suppress(OSError):
+                if self._journal.has_room():
+                    self._journal.allocate()  # SQLite has deleted the WAL
+                else:
+                    self._leave_wal()
 
     def close(self) -> None:
         if self._db is not None:

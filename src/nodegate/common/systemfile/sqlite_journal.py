@@ -1,7 +1,7 @@
 """A database's journal: its mode, its checkpoints, and the space that it keeps for a full disk.
 
 A database has a WAL, so that another program's reader never blocks a write. An open WAL works on a full disk, because
-its space is allocated in advance. But SQLite needs new space for the WAL's index whenever it opens the file anew. If
+its space is allocated in advance. But SQLite needs new space for the WAL's index each time it opens the file. If
 there is none, the database falls back to a rollback journal, also allocated in advance, until the disk has room again."""
 
 from __future__ import annotations
@@ -78,16 +78,18 @@ class Journal:
                 # Truncation frees the WAL's space, which a node on a full disk would take at once.
                 mode = "TRUNCATE" if self.has_room() else "RESTART"
                 db.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
-            if self._is_in_state_directory():
-                self._allocate_journals()
+            self.allocate()
         return is_changed
 
-    def _allocate_journals(self) -> None:
+    def allocate(self) -> None:
+        """Allocate the space of both journals, if the disk has room. SQLite ignores an empty WAL. Raises OSError."""
+        if not self._is_in_state_directory():
+            return
         if _is_short(self._rollback_journal) and self.has_room():
-            with _opened(self._rollback_journal, os.O_CREAT) as handle:
+            with _opened(self._rollback_journal) as handle:
                 os.posix_fallocate(handle, 0, RESERVED_JOURNAL_BYTES)
-        if self._wal.exists() and _is_short(self._wal) and self.has_room():
-            with _opened(self._wal, 0) as handle:
+        if _is_short(self._wal) and self.has_room():
+            with _opened(self._wal) as handle:
                 _allocate_beyond_end(handle, RESERVED_JOURNAL_BYTES)
 
     def _lacks_pages(self, db: sqlite3.Connection) -> bool:
@@ -147,9 +149,9 @@ def _allocate_beyond_end(handle: int, size: int) -> None:
 
 
 @contextmanager
-def _opened(journal: Path, flags: int) -> Iterator[int]:
+def _opened(journal: Path) -> Iterator[int]:
     """Open a journal for allocating space. SQLite holds no lock on it that closing it would drop."""
-    handle = os.open(journal, flags | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    handle = os.open(journal, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:
         if (owner := owner_for(journal)) is not None:
             os.fchown(handle, *owner)

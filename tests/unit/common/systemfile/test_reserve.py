@@ -157,6 +157,18 @@ def test_other_programs_can_read_and_write_a_database_that_was_closed_on_a_full_
         assert earlier_release.execute("SELECT count(*) FROM notes").fetchone() == (2,)
 
 
+@needs_root
+@pytest.mark.extended
+def test_a_reader_that_came_while_the_database_was_closed_stops_no_change_on_a_full_disk(disk: Path) -> None:
+    with closing(SqliteFile(disk / "notes.db", SPEC)) as file:
+        add_note(file)
+        file.finish()
+        with reading(disk / "notes.db"):
+            fill(disk / "stuffing")
+            add_note(file)
+        assert count_notes(file) == 2
+
+
 def test_a_spare_that_a_crash_has_left_linked_to_a_live_file_is_not_overwritten(tmp_path: Path) -> None:
     reserve.refill(tmp_path, {Purpose.CHANGES: {}})
     (tmp_path / "token").write_text("live")
