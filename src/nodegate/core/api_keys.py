@@ -251,11 +251,9 @@ def has_lost_access(old: EnforcedKey, then: float, new: EnforcedKey | None, now:
 
 def _may_allow_less(new: KeyRecord | PlanRecord, old: KeyRecord | PlanRecord) -> bool:
     """Whether `new` is narrower than `old`, or has set or changed an unknown field, which counts as a restriction."""
-    pairs = ((new, old), (new.settings, old.settings))
-    if any(
-        not (after.model_extra or {}).items() <= (before.model_extra or {}).items() for after, before in pairs
-    ):
-        return True
+    for after, before in ((new, old), (new.settings, old.settings)):
+        if not (after.model_extra or {}).items() <= (before.model_extra or {}).items():
+            return True
     return is_narrower(new.settings, old.settings)
 
 

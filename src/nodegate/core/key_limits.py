@@ -230,12 +230,12 @@ def is_narrower(new: object, old: object) -> bool:
 
 def describe(limits: Limits, row: str) -> tuple[str, ...]:
     """Describe the limits of one row that are set, each item of a list separately."""
-    texts: list[str] = []
+    phrases: list[str] = []
     for name, wording in WORDINGS.items():
         value = getattr(limits, name)
         if wording.row == row and value != DEFAULTS[name]:
-            texts += map(wording.text.format, value if name in LISTS else [value])
-    return tuple(texts)
+            phrases += map(wording.text.format, value if name in LISTS else [value])
+    return tuple(phrases)
 
 
 def limit_facts(limits: Limits) -> dict[str, str | None]:

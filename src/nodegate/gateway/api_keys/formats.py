@@ -111,7 +111,9 @@ def _restored_settings(
             changes["overrides"] = tuple(dict.fromkeys((*stored.overrides, *own)))
             # The plan supplies the other limits anyway.
             dropped = {name: value for name, value in dropped.items() if name in own or name not in LIMITS}
-    return changes | {"settings": stored.settings.model_copy(update=dropped)} if dropped else {}
+    if not dropped:
+        return {}
+    return changes | {"settings": stored.settings.model_copy(update=dropped)}
 
 
 def _known_to_writer(stored: KeyRecord | PlanRecord) -> frozenset[str] | None:

@@ -1,4 +1,4 @@
-"""How gateways tell whether they have the same policy, also across releases. Pure.
+"""The checksums by which gateways compare their policies, also across releases. Pure.
 
 A client is forwarded to its home gateway only under the same policy. A policy's version digests the compiled policy, so
 it changes with nearly every release. A gateway therefore accepts several checksums for its policy, and sends the one
@@ -49,13 +49,13 @@ class PolicyIdentity:
 
     def map_entries(self, name: str, current: str, comparison: Comparison) -> dict[str, str]:
         """Return the map entries for the policy `name`, whose own entry is `current`."""
-        texts = {
+        digests = {
             Comparison.VERSION: current,
             Comparison.DOCUMENT: self.document or current,
             Comparison.EARLIER_VERSION: self.earlier or current,
         }
-        entries = {f"{name}{ACCEPTED}{_checksum(text)}": "1" for text in texts.values()}
-        entries[name + SENT] = str(_checksum(texts[comparison]))
+        entries = {f"{name}{ACCEPTED}{_checksum(text)}": "1" for text in digests.values()}
+        entries[name + SENT] = str(_checksum(digests[comparison]))
         stored = {name + _DOCUMENT: self.document, name + _EARLIER: self.earlier}
         return entries | {key: text for key, text in stored.items() if text}
 
