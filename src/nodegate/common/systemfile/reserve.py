@@ -21,7 +21,7 @@ MIN_FREE_BYTES = 2**20
 MIN_FREE_INODES = 64
 """With less than either of these, a disk counts as full."""
 
-START_INODES = 48
+START_INODES = 32
 """Inodes for the sockets, pipes, logs and WALs that a start of the gateway creates."""
 SPARE_INODES = 6 * START_INODES
 

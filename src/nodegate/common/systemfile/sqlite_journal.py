@@ -20,7 +20,9 @@ from nodegate.common.systemfile.private import owner_for
 MAX_WAL_BYTES = 4 * 2**20
 """The size to which a journal is cut back after a large transaction. SQLite checkpoints a WAL at about this size."""
 RESERVED_JOURNAL_BYTES = 2**19
-"""The space that is allocated for the WAL, and for the rollback journal: enough for 120 changed pages."""
+"""The space that is allocated for the rollback journal: enough for a transaction that changes 120 pages."""
+RESERVED_WAL_BYTES = 2**18
+"""The space that is allocated for the WAL: enough for 60 changed pages. It is freed by the fallback, so it is small."""
 RESERVED_PAGES = 32
 """The free pages that a database with a reserve has at least, and into which it grows on a full disk."""
 CHECKPOINT_TIMEOUT_MS = 50
@@ -85,12 +87,12 @@ class Journal:
         """Allocate the space of both journals, if the disk has room. SQLite ignores an empty WAL. Raises OSError."""
         if not self._is_in_state_directory():
             return
-        if _is_short(self._rollback_journal) and self.has_room():
+        if _is_short(self._rollback_journal, RESERVED_JOURNAL_BYTES) and self.has_room():
             with _opened(self._rollback_journal) as handle:
                 os.posix_fallocate(handle, 0, RESERVED_JOURNAL_BYTES)
-        if _is_short(self._wal) and self.has_room():
+        if _is_short(self._wal, RESERVED_WAL_BYTES) and self.has_room():
             with _opened(self._wal) as handle:
-                _allocate_beyond_end(handle, RESERVED_JOURNAL_BYTES)
+                _allocate_beyond_end(handle, RESERVED_WAL_BYTES)
 
     def _lacks_pages(self, db: sqlite3.Connection) -> bool:
         return self._is_in_state_directory() and _pragma(db, "freelist_count") < RESERVED_PAGES
@@ -137,8 +139,8 @@ def _add_free_pages(db: sqlite3.Connection) -> None:
     db.execute("DROP TABLE IF EXISTS reserve")
 
 
-def _is_short(journal: Path) -> bool:
-    return not journal.exists() or journal.stat().st_blocks * 512 < RESERVED_JOURNAL_BYTES
+def _is_short(journal: Path, size: int) -> bool:
+    return not journal.exists() or journal.stat().st_blocks * 512 < size
 
 
 def _allocate_beyond_end(handle: int, size: int) -> None:

@@ -117,12 +117,13 @@ def test_a_change_that_exceeds_the_reserve_does_not_prevent_smaller_ones(disk: P
     with closing(SqliteFile(disk / "notes.db", SPEC)) as file:
         add_note(file)
         fill(disk / "stuffing")
+        add_note(file, 150_000)
         with reading(disk / "notes.db"), pytest.raises(Unavailable, match=r"full.*end the other program"):
-            add_note(file, 400_000)
+            add_note(file, 150_000)
         for _ in range(200):
             fill(disk / "stuffing")
             add_note(file)
-        assert count_notes(file) == 201
+        assert count_notes(file) == 202
 
 
 @needs_root
