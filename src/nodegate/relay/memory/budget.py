@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Self
@@ -22,12 +23,7 @@ With the default budget, a client with up to 80 KiB may fill it completely, one 
 SPARE_SHARE, SPARE_FILL = 1 / 20, 0.25
 """Two limits for optional buffers, as fractions of the memory budget. Such a buffer is granted only if its client stays
 within `SPARE_SHARE`, and all clients together within `SPARE_FILL`. This keeps most memory free for buffers that
-requests cannot do without."""
-
-SCARCE_FILL = 0.5
-"""The fraction of the memory budget above which memory counts as scarce, including the bytes that requests are waiting
-for. Slow uploads then time out sooner. The fraction is low, so that they free their memory before the relay has to
-refuse requests."""
+requests cannot do without. Slow uploads do not count, because they give way to those."""
 
 WAIT_TIMEOUT = 10.0
 """Seconds that a request waits for memory from the budget before it fails."""
@@ -62,17 +58,12 @@ class MemoryBudget:
         self._held: dict[str, int] = {}
         """The bytes that each client has reserved."""
         self._waiters: list[_Waiter] = []
+        self._offers: dict[str, dict[Reservation, Callable[[], None]]] = {}
+        """By client, the reservations of slow uploads, each with the function that ends it."""
+        self._offered_bytes = 0
 
     def reserve(self, client: str) -> Reservation:
         return Reservation(self, client)
-
-    def is_scarce_for(self, client: str) -> bool:
-        """Whether other requests may soon need the memory that `client` holds."""
-        waiting = [each for each in self._waiters if not each.granted.is_set()]
-        if any(each.reservation.client == client for each in waiting):
-            return True
-        wanted = self.used + sum(each.size for each in waiting)
-        return wanted > self.total * SCARCE_FILL
 
     def _allows(self, held: int, used: int) -> bool:
         """Whether one client may hold `held` bytes while all together hold `used`."""
@@ -85,22 +76,54 @@ class MemoryBudget:
         return False
 
     def _resize(self, reservation: Reservation, size: int) -> bool:
-        client = reservation.client
         change = size - reservation.size
+        while change > 0 and not self._has_room(reservation.client, change):
+            if not self._end_slow_upload(reservation, change):
+                return False
+        self._change(reservation, change)
+        if change < 0:
+            self._grant_waiters()
+        return True
+
+    def _has_room(self, client: str, size: int) -> bool:
+        return self._allows(self._held.get(client, 0) + size, self.used + size)
+
+    def _change(self, reservation: Reservation, change: int) -> None:
+        client = reservation.client
         held = self._held.get(client, 0) + change
-        if change > 0 and not self._allows(held, self.used + change):
-            return False
-        reservation.size = size
+        reservation.size += change
         self.used += change
+        if self._is_offered(reservation):
+            self._offered_bytes += change
         if held:
             self._held[client] = held
         else:
             self._held.pop(client, None)
-        if change < 0:
-            for waiter in self._waiters:
-                if not waiter.granted.is_set() and waiter.reservation.try_grow(waiter.size):
-                    waiter.granted.set()
+
+    def _grant_waiters(self) -> None:
+        for waiter in self._waiters:
+            if not waiter.granted.is_set() and waiter.reservation.try_grow(waiter.size):
+                waiter.granted.set()
+
+    def _end_slow_upload(self, needy: Reservation, size: int) -> bool:
+        """End the largest slow upload of the client that holds most, so that `needy` may get `size` more bytes. Return
+        False if none has to give way to it, or if that could not help."""
+        if not self._offers or not self._allows(needy.size + size, self.used - self._offered_bytes + size):
+            return False
+        client = max(self._offers, key=lambda each: self._held.get(each, 0))
+        if self._held.get(client, 0) <= self._held.get(needy.client, 0) + size:
+            # A client's slow uploads also give way to its own requests, unless those are slow too.
+            client = needy.client
+            if client not in self._offers or self._is_offered(needy):
+                return False
+        victim, end = max(self._offers[client].items(), key=lambda offer: offer[0].size)
+        victim.withdraw_offer()
+        self._change(victim, -victim.size)
+        end()
         return True
+
+    def _is_offered(self, reservation: Reservation) -> bool:
+        return reservation in self._offers.get(reservation.client, ())
 
     async def _wait(self, reservation: Reservation, size: int, within: float) -> None:
         waiting = [each.reservation for each in self._waiters if not each.granted.is_set()]
@@ -157,7 +180,25 @@ class Reservation:
         free."""
         budget = self.budget
         holds_little = budget._held.get(self.client, 0) + size <= budget.total * SPARE_SHARE
-        return holds_little and budget.used + size <= budget.total * SPARE_FILL and self.try_grow(size)
+        is_mostly_free = budget.used - budget._offered_bytes + size <= budget.total * SPARE_FILL
+        return holds_little and is_mostly_free and self.try_grow(size)
+
+    def offer(self, end: Callable[[], None]) -> None:
+        """Let other requests take these bytes, because a slow upload holds them. If one does, the reservation becomes
+        empty, and `end` is called to free the memory at once."""
+        budget = self.budget
+        if not budget._is_offered(self):
+            budget._offers.setdefault(self.client, {})[self] = end
+            budget._offered_bytes += self.size
+            budget._grant_waiters()
+
+    def withdraw_offer(self) -> None:
+        budget = self.budget
+        if budget._is_offered(self):
+            budget._offered_bytes -= self.size
+            del budget._offers[self.client][self]
+            if not budget._offers[self.client]:
+                del budget._offers[self.client]
 
     async def grow(self, size: int, within: float | None = None) -> None:
         """Reserve `size` more bytes, waiting until they are available.

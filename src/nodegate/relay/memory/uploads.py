@@ -19,15 +19,15 @@ UPLOAD_TIMEOUT = 30.0
 MIN_UPLOAD_RATE = 64
 """The bytes per second that a client must sustain while it sends a request's body."""
 
-SCARCE_UPLOAD_TIMEOUT = 10.0
-"""While the relay is short of memory: the seconds by which a client's upload may lag behind one at the required rate
-(`SCARCE_UPLOAD_RATE`), before the request times out."""
+FAST_UPLOAD_RATE = 16_384
+"""The bytes per second below which an upload falls behind."""
 
-SCARCE_UPLOAD_RATE = 16_384
-"""The bytes per second that a client's upload must sustain while the relay is short of memory."""
+SLOW_LAG, SLOW_DURATION = 2.0, 10.0
+"""An upload is slow once it is `SLOW_LAG` seconds behind, or has lasted `SLOW_DURATION` seconds. It then ends if another
+request needs its memory."""
 
-SCARCITY_INTERVAL = 1.0
-"""Seconds between checks whether to time out a client that has paused in the middle of a request's body."""
+CHECK_INTERVAL = 1.0
+"""Seconds between checks of a client that has paused in the middle of a request's body."""
 
 
 class Upload(Protocol):
@@ -56,34 +56,47 @@ class _Lag:
 async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) -> bytes:
     """Read a request's body, and reserve memory for it as it arrives. Stop early once it exceeds `max_bytes`.
 
-    Raises OverBudget, or TimeoutError if the upload stalls, or is slow while memory is scarce."""
+    Raises OverBudget, or TimeoutError if the upload stalls, or is slow and has to give way."""
     clock = asyncio.get_running_loop().time
     body = bytearray()
     lag = _Lag(MIN_UPLOAD_RATE)
-    scarce_lag = _Lag(SCARCE_UPLOAD_RATE)
+    fast_lag = _Lag(FAST_UPLOAD_RATE)
+    duration = 0.0
     waited = 0.0
+    has_given_way = False
+
+    def give_way() -> None:
+        nonlocal has_given_way
+        has_given_way = True
+        body.clear()
+
     try:
         while len(body) <= max_bytes and not upload.at_eof():
             # Most bodies have already arrived in full, and can be read without the cost of a timer.
             if upload.is_eof():
                 chunk = await upload.readany()
             else:
-                is_slow = scarce_lag.seconds >= SCARCE_UPLOAD_TIMEOUT
-                must_yield = is_slow and reservation.budget.is_scarce_for(reservation.client)
-                if must_yield or lag.seconds >= UPLOAD_TIMEOUT:
+                if lag.seconds >= UPLOAD_TIMEOUT:
                     raise TimeoutError
+                if fast_lag.seconds >= SLOW_LAG or duration >= SLOW_DURATION:
+                    reservation.offer(give_way)
                 start = clock()
-                chunk = await _read_within(upload, SCARCITY_INTERVAL)
-                for each in (lag, scarce_lag):
-                    each.add(clock() - start, len(chunk))
+                chunk = await _read_within(upload, CHECK_INTERVAL)
+                elapsed = clock() - start
+                duration += elapsed
+                for each in (lag, fast_lag):
+                    each.add(elapsed, len(chunk))
             # Time spent waiting for memory does not count against the client's upload rate.
-            if not reservation.try_grow(len(chunk)):
+            if not has_given_way and not reservation.try_grow(len(chunk)):
                 start = clock()
                 await reservation.grow(len(chunk), within=WAIT_TIMEOUT - waited)
                 waited += clock() - start
+            if has_given_way:
+                raise TimeoutError
             body += chunk
         return bytes(body)
     finally:
+        reservation.withdraw_offer()
         # An exception's traceback would keep this buffer in memory until the next garbage collection.
         body.clear()
 
