@@ -6,7 +6,6 @@ import asyncio
 import gc
 import logging
 import os
-import resource
 import signal
 import socket
 import sys
@@ -17,6 +16,7 @@ from traceback import format_tb
 from nodegate.common.event_loop import EventLoop
 from nodegate.common.heap import IS_GLIBC, LIBC, collect_after_growth
 from nodegate.common.pace import until_tick
+from nodegate.common.systemfile.resources import raise_open_file_limit
 from nodegate.relay.server import serve
 
 LOG_REPEAT_INTERVAL = 3600.0
@@ -92,8 +92,7 @@ async def _main(service: Service, directory: Path) -> None:
 
 def run(service: Service) -> None:
     """Set up this process, and run `service` in it until that returns."""
-    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    raise_open_file_limit()
     os.umask(0o077)
     handler = logging.StreamHandler()
     handler.addFilter(RepeatFilter())

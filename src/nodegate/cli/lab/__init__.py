@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import resource
 import signal
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from nodegate.cli.lab.attack import attack, load
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Unavailable
 from nodegate.common.event_loop import EventLoop
 from nodegate.common.model import Seconds
+from nodegate.common.systemfile.resources import raise_open_file_limit
 from nodegate.tools.lab.evm.habits import HABITS
 from nodegate.tools.lab.faults import FaultName, parse_fault
 from nodegate.tools.lab.remote import RemoteLab
@@ -163,9 +163,7 @@ def nodes(
     )
 
     async def run() -> None:
-        # Each connection needs a file descriptor, so raise the soft limit to the hard limit.
-        _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+        raise_open_file_limit()
         async with Lab(options) as running:
             shutdown = shutdown_event()
             await running.start(count, chosen, base_port=base_port, addresses=addresses, habits=habit or ())

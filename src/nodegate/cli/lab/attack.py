@@ -16,9 +16,9 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.event_loop import EventLoop
 from nodegate.common.model import Seconds
 from nodegate.nodes.kinds import typical_request
-from nodegate.tools.lab.attacks.catalogue import ATTACKS
+from nodegate.tools.lab.attacks.holds import HOLDS
 from nodegate.tools.lab.attacks.report import AttackReport, Campaign
-from nodegate.tools.lab.attacks.runner import AttackOptions, run
+from nodegate.tools.lab.attacks.runner import ALL_ATTACKS, DEFAULT_SECONDS, HOLD_SECONDS, AttackOptions, run
 from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
 
 
@@ -28,9 +28,16 @@ def attack(
         str | None, Argument(help="URL of a lab node or a gateway; only loopback addresses are allowed.")
     ] = None,
     only: Annotated[
-        list[str] | None, Option(metavar="ATTACK", help="Run only this attack (default: all). Repeatable.")
+        list[str] | None,
+        Option(metavar="ATTACK", help="Run only this attack (default: all but the holds). Repeatable."),
     ] = None,
-    seconds: Annotated[float, Option("--for", min=0.5, max=60, help="Length of each attack.")] = 4.0,
+    holds: Annotated[
+        bool, Option("--holds", help="Run the attacks hold-*, which try to fill a gateway from 16 addresses.")
+    ] = False,
+    seconds: Annotated[
+        float | None,
+        Option("--for", min=0.5, max=60, help="Length of each attack (default: 4; for holds, 30)."),
+    ] = None,
     connections: Annotated[
         int, Option("--connections", "-c", min=1, max=500, help="Concurrent attack connections.")
     ] = 100,
@@ -48,7 +55,13 @@ def attack(
     if url is None:
         raise BadDocument.at("command line", "the target is missing", key="URL")
 
-    options = AttackOptions(url=url, names=only or (), seconds=Seconds(seconds), connections=connections)
+    names = only or ()
+    if seconds is None:
+        has_holds = holds or any(each.name in names for each in HOLDS)
+        seconds = HOLD_SECONDS if has_holds else DEFAULT_SECONDS
+    options = AttackOptions(
+        url=url, names=names, holds=holds, seconds=Seconds(seconds), connections=connections
+    )
     on_report = (lambda report: None) if json_ else _print_progress
     campaign = uvloop.run(run(options, on_report=on_report), loop_factory=EventLoop)
     if json_:
@@ -62,12 +75,13 @@ def attack(
 def _print_catalogue(*, json_: bool) -> None:
     if json_:
         rows = [
-            {"name": each.name, "words": each.description, "forbidden": each.forbidden} for each in ATTACKS
+            {"name": each.name, "words": each.description, "forbidden": each.forbidden}
+            for each in ALL_ATTACKS
         ]
         print(json.dumps({"attacks": rows}))
         return
-    width = max(len(each.name) for each in ATTACKS)
-    for each in ATTACKS:
+    width = max(len(each.name) for each in ALL_ATTACKS)
+    for each in ALL_ATTACKS:
         print(f"{each.name:<{width}}  {each.description}")
 
 

@@ -39,6 +39,12 @@ def own_resources() -> Resources:
     return resources_of(os.getpid())
 
 
+def raise_open_file_limit() -> None:
+    """Raise this process's limit of open files to its hard limit, because each connection needs one."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+
+
 def _cgroups(memberships: str, mounts: str) -> Iterator[Path]:
     """The directories of a process's cgroups, of version 1 or 2, and of their ancestors, whose limits apply too."""
     paths: dict[str, PurePosixPath] = {}

@@ -12,32 +12,45 @@ import gzip
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any, Final
 
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.iri.tangle import OLD_REFERENCE
 from nodegate.tools.lab.iri.transaction import TRANSACTION_TRYTES
 
-_HEADERS: Final = {"Content-Type": "application/json", "X-IOTA-API-Version": "1"}
+HEADERS: Final = {"Content-Type": "application/json", "X-IOTA-API-Version": "1"}
 _RESPONSE_TIMEOUT: Final = Seconds(
     2.0
 )  # refusals are immediate: a request pending this long is occupying a node
 _NO_PAUSE: Final = Seconds(0.0)
 _DRIP_INTERVAL: Final = Seconds(0.5)
-_FOREVER: Final = Seconds(3600.0)  # longer than any attack
+FOREVER: Final = Seconds(3600.0)  # longer than any attack
 _HASH: Final = "A" * 81
+
+
+class Protocol(Enum):
+    """What a script speaks. HTTP is wrapped in TLS if the target's URL says so."""
+
+    HTTP1 = auto()
+    HTTP2 = auto()
+    TLS = auto()
+    """The handshake itself."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Script:
     """The traffic of one connection: `pieces` sent `pause` seconds apart, the last one repeated if `drips` is set.
-    The connection waits up to `timeout` seconds for `responses` responses."""
+    The connection waits up to `timeout` seconds for `responses` responses.
+
+    The pieces are in `protocol`. Only HTTP/1.1 responses are read; any other script lasts until its connection ends."""
 
     pieces: tuple[bytes, ...]
     pause: Seconds = _NO_PAUSE
     drips: bool = False
     responses: int = 1
     timeout: Seconds = _RESPONSE_TIMEOUT
+    protocol: Protocol = Protocol.HTTP1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +71,7 @@ class Attack:
     A `forbidden` request must never reach a node, so a success or a timeout means that it got through. Other attacks
     are harmless in moderation and count only by their effect on honest clients. `delays` names the groups that even
     a few of these calls delay on a vulnerable node; that counts as limited if most calls were refused.
+    The connections come from `addresses` source addresses.
     """
 
     name: str
@@ -67,6 +81,8 @@ class Attack:
     rate: float = 100.0
     connection_factor: int = 1
     delays: frozenset[str] = frozenset()
+    addresses: int = 1
+    needs_tls: bool = False
 
 
 def _json(**fields: Any) -> bytes:
@@ -76,15 +92,15 @@ def _json(**fields: Any) -> bytes:
 _STALL: Final = _json(command="getTransactionsToApprove", depth=3, reference=OLD_REFERENCE)
 
 
-def _head(target: AttackTarget, **headers: str) -> bytes:
+def post_head(target: AttackTarget, **headers: str) -> bytes:
     """The head of a POST. `headers` (with `_` for `-`) add to or override the defaults."""
     overrides = {name.replace("_", "-"): value for name, value in headers.items()}
-    lines = [f"{name}: {value}" for name, value in {"Host": target.host, **_HEADERS, **overrides}.items()]
+    lines = [f"{name}: {value}" for name, value in {"Host": target.host, **HEADERS, **overrides}.items()]
     return "\r\n".join(["POST / HTTP/1.1", *lines, "", ""]).encode("latin-1")
 
 
 def _request(target: AttackTarget, body: bytes, **headers: str) -> Script:
-    return Script(pieces=(_head(target, Content_Length=str(len(body)), **headers) + body,))
+    return Script(pieces=(post_head(target, Content_Length=str(len(body)), **headers) + body,))
 
 
 def _bodies(*bodies: bytes) -> Scripts:
@@ -96,12 +112,12 @@ def _bodies(*bodies: bytes) -> Scripts:
 
 def _slow_headers(target: AttackTarget) -> tuple[Script, ...]:
     start = f"POST / HTTP/1.1\r\nHost: {target.host}\r\n".encode()
-    return (Script(pieces=(start, b"X-a: b\r\n"), pause=_DRIP_INTERVAL, drips=True, timeout=_FOREVER),)
+    return (Script(pieces=(start, b"X-a: b\r\n"), pause=_DRIP_INTERVAL, drips=True, timeout=FOREVER),)
 
 
 def _slow_body(target: AttackTarget) -> tuple[Script, ...]:
-    start = _head(target, Content_Length="60000") + b"{"
-    return (Script(pieces=(start, b" "), pause=_DRIP_INTERVAL, drips=True, timeout=_FOREVER),)
+    start = post_head(target, Content_Length="60000") + b"{"
+    return (Script(pieces=(start, b" "), pause=_DRIP_INTERVAL, drips=True, timeout=FOREVER),)
 
 
 def _smuggled(target: AttackTarget) -> tuple[Script, ...]:
@@ -118,14 +134,16 @@ def _smuggled(target: AttackTarget) -> tuple[Script, ...]:
         {"Content-Length": length, "Transfer-Encoding ": "chunked"},
         {"Content-Length": "+0"},
     )
-    return tuple(Script(pieces=(_head(target, **head) + sent,), responses=2) for head in heads)
+    return tuple(Script(pieces=(post_head(target, **head) + sent,), responses=2) for head in heads)
 
 
 def _byte_chunks(target: AttackTarget) -> tuple[Script, ...]:
     """The stalling call in one-byte chunks, with chunk extensions and a trailer."""
     chunks = b"".join(b"1;x=getNodeInfo\r\n%c\r\n" % byte for byte in _STALL)
     return (
-        Script(pieces=(_head(target, Transfer_Encoding="chunked") + chunks + b"0\r\nX-Trailer: 1\r\n\r\n",)),
+        Script(
+            pieces=(post_head(target, Transfer_Encoding="chunked") + chunks + b"0\r\nX-Trailer: 1\r\n\r\n",)
+        ),
     )
 
 
@@ -140,19 +158,19 @@ def _encoded(target: AttackTarget) -> tuple[Script, ...]:
 
 def _big_headers(target: AttackTarget) -> tuple[Script, ...]:
     many = {f"X-{index}": "a" * 20 for index in range(500)}
-    return _request(target, _INFO, X_Big="a" * 50_000), _request(target, _INFO, **many)
+    return _request(target, NODE_INFO, X_Big="a" * 50_000), _request(target, NODE_INFO, **many)
 
 
 def _oversize(target: AttackTarget) -> tuple[Script, ...]:
     chunk = b"%x\r\n" % 100_000 + b" " * 100_000 + b"\r\n"
-    last = b"%x\r\n" % len(_INFO) + _INFO + b"\r\n0\r\n\r\n"
+    last = b"%x\r\n" % len(NODE_INFO) + NODE_INFO + b"\r\n0\r\n\r\n"
     return (
-        _request(target, b" " * 2_000_000 + _INFO),
-        Script(pieces=(_head(target, Transfer_Encoding="chunked"), *((chunk,) * 20), last)),
+        _request(target, b" " * 2_000_000 + NODE_INFO),
+        Script(pieces=(post_head(target, Transfer_Encoding="chunked"), *((chunk,) * 20), last)),
     )
 
 
-_INFO: Final = _json(command="getNodeInfo")
+NODE_INFO: Final = _json(command="getNodeInfo")
 _PAD: Final = b" " * 20_000  # exceeds HAProxy's default buffer of 16 KiB
 _ARGUMENTS: Final = b'"depth":3,"reference":"REFERENCE"}'
 _POW: Final = _json(
@@ -204,7 +222,7 @@ ATTACKS: Final[tuple[Attack, ...]] = (
     Attack(
         "connections",
         "idle connections, ten times as many",
-        lambda aim: (Script(pieces=(), timeout=_FOREVER),),
+        lambda aim: (Script(pieces=(), timeout=FOREVER),),
         forbidden=False,
         rate=400.0,
         connection_factor=10,

@@ -1,25 +1,31 @@
 """Attack runner: attacks a lab node or gateway while measuring honest clients.
 
 Targets must be on the loopback. A run is bounded in time, connections and request rate. Each attack uses its own
-loopback source address, so that a ban neither masks the next attack nor affects the honest clients.
+loopback source addresses, so that a ban neither masks the next attack nor affects the honest clients.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import logging
+import multiprocessing
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
-from itertools import chain, repeat
 from typing import Any, Final
 
+import uvloop
+
 from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
+from nodegate.common.event_loop import EventLoop
 from nodegate.common.model import Seconds
-from nodegate.tools.lab.attacks.catalogue import ATTACKS, Attack, AttackTarget, Script
+from nodegate.common.systemfile.resources import raise_open_file_limit
+from nodegate.tools.lab.attacks.attackers import AttackRun, tls_context
+from nodegate.tools.lab.attacks.catalogue import ATTACKS, Attack, AttackTarget, Protocol
+from nodegate.tools.lab.attacks.holds import HOLDS
 from nodegate.tools.lab.attacks.report import AttackCounters, AttackReport, Campaign, Phase, is_worse
-from nodegate.tools.lab.http1 import read_response
 from nodegate.tools.lab.iri import transaction
 from nodegate.tools.lab.iri.tangle import OLD_REFERENCE
 from nodegate.tools.lab.iri.transaction import value_of
@@ -27,16 +33,13 @@ from nodegate.tools.lab.load import ClientConnection, Load, LoadOptions, Target,
 
 MAX_CONNECTIONS: Final = 500
 MAX_SECONDS: Final = 60.0
-_DEFAULT_SECONDS: Final = Seconds(4.0)
+DEFAULT_SECONDS: Final = Seconds(4.0)
+HOLD_SECONDS: Final = Seconds(30.0)  # long enough to fill a gateway, and to keep it full
 _BASELINE_SECONDS: Final = Seconds(3.0)
 _RECOVERY_TIMEOUT: Final = 5.0  # how long honest clients may take to recover before the next attack
 _REQUEST_TIMEOUT: Final = 10.0
 _HONEST_TIMEOUT: Final = Seconds(3.0)
 _POLL_INTERVAL: Final = 0.1
-_RETRY_DELAY: Final = 0.05  # avoids a busy loop when connections are refused
-_CONNECT_TIMEOUT: Final = 5.0
-_MAX_HEAD_BYTES: Final = 64 * 1024
-_RULE_HEADER: Final = "x-nodegate-rule"
 _ADDRESS: Final = "HONEST9CLIENT".ljust(81, "9")
 
 _GROUPS: Final[dict[str, tuple[float, tuple[dict[str, Any], ...]]]] = {
@@ -63,11 +66,12 @@ _GROUPS: Final[dict[str, tuple[float, tuple[dict[str, Any], ...]]]] = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AttackOptions:
     """Target and intensity. `seconds` is per attack; `connections` is multiplied by `Attack.connection_factor`.
-    `names` selects attacks (default: all). Honest clients are first measured for `quiet` seconds as a baseline."""
+    `names` selects attacks; by default, they are all but the holds, or with `holds` only those. Honest clients are first measured for `quiet` seconds as a baseline."""
 
     url: str
     names: Sequence[str] = ()
-    seconds: Seconds = _DEFAULT_SECONDS
+    holds: bool = False
+    seconds: Seconds = DEFAULT_SECONDS
     connections: int = 100
     quiet: Seconds = _BASELINE_SECONDS
 
@@ -75,12 +79,21 @@ class AttackOptions:
 OnReport = Callable[[AttackReport], None]
 
 
-def select_attacks(names: Sequence[str]) -> tuple[Attack, ...]:
-    """The named attacks (default: all) in catalogue order. Raises NotFound."""
-    known = {attack.name for attack in ATTACKS}
+ALL_ATTACKS: Final = (*HOLDS, *ATTACKS)
+
+
+def select_attacks(names: Sequence[str], *, holds: bool = False, has_tls: bool = False) -> tuple[Attack, ...]:
+    """Return the named attacks in catalogue order. Without names, return all but the holds, or with `holds` those that
+    apply to the target. Raises NotFound, or Refused for a named attack that needs TLS."""
+    known = {attack.name for attack in ALL_ATTACKS}
     if unknown := [name for name in names if name not in known]:
         raise NotFound(f"no attack {', '.join(unknown)}: there are {', '.join(sorted(known))}")
-    return tuple(attack for attack in ATTACKS if not names or attack.name in names)
+    if not names:
+        return tuple(each for each in HOLDS if has_tls or not each.needs_tls) if holds else ATTACKS
+    named = tuple(attack for attack in ALL_ATTACKS if attack.name in names)
+    if not has_tls and (unfit := [attack.name for attack in named if attack.needs_tls]):
+        raise Refused(f"{', '.join(unfit)} needs an https URL")
+    return named
 
 
 async def run(options: AttackOptions, *, on_report: OnReport = lambda report: None) -> Campaign:
@@ -89,8 +102,8 @@ async def run(options: AttackOptions, *, on_report: OnReport = lambda report: No
     Raises Unsafe for a target off the loopback, Refused for invalid options, NotFound for an unknown attack, and
     Unavailable if honest clients already fail during the baseline.
     """
-    attacks = select_attacks(options.names)
     target = _target(options)
+    attacks = select_attacks(options.names, holds=options.holds, has_tls=target.tls is not None)
     honest = {name: _load(options, len(attacks), *group) for name, group in _GROUPS.items()}
     try:
         for load in honest.values():
@@ -102,10 +115,7 @@ async def run(options: AttackOptions, *, on_report: OnReport = lambda report: No
             already = await _wait_for_recovery(honest, quiet)
             began = time.monotonic()
             _reset_counts(honest)
-            assault = _AttackRun(
-                attack, target, AttackTarget(host=target.name, reference=reference), index + 1
-            )
-            sent = await assault.run(options.seconds, options.connections)
+            sent = await _attack(attack, options, reference, index + 1)
             await _wait_for_pending(honest, began)
             report = AttackReport(
                 attack=attack,
@@ -123,13 +133,38 @@ async def run(options: AttackOptions, *, on_report: OnReport = lambda report: No
     return Campaign(url=options.url, quiet=quiet, reports=tuple(reports))
 
 
+async def _attack(attack: Attack, options: AttackOptions, reference: str, index: int) -> AttackCounters:
+    """Run one attack. A hold gets a process of its own, because its thousands of connections would delay the honest
+    clients in this one."""
+    if attack not in HOLDS:
+        return await _run_attackers(attack, options, reference, index)
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        return await asyncio.wrap_future(pool.submit(_run_hold, attack.name, options, reference, index))
+
+
+def _run_hold(name: str, options: AttackOptions, reference: str, index: int) -> AttackCounters:
+    raise_open_file_limit()
+    # uvloop would log a traceback for each TLS connection that the target resets during a write.
+    logging.getLogger("asyncio").setLevel(logging.CRITICAL)
+    (hold,) = (each for each in HOLDS if each.name == name)
+    return uvloop.run(_run_attackers(hold, options, reference, index), loop_factory=EventLoop)
+
+
+async def _run_attackers(
+    attack: Attack, options: AttackOptions, reference: str, index: int
+) -> AttackCounters:
+    target = _target(options)
+    attackers = AttackRun(attack, target, AttackTarget(host=target.name, reference=reference), index)
+    return await attackers.run(options.seconds, options.connections)
+
+
 def _target(options: AttackOptions) -> Target:
     if not 1 <= options.connections <= MAX_CONNECTIONS:
         raise Refused(f"connections: from 1 to {MAX_CONNECTIONS}, not {options.connections}")
     for what, seconds in (("each attack", options.seconds), ("the quiet phase", options.quiet)):
         if not 0 < seconds <= MAX_SECONDS:
             raise Refused(f"seconds for {what}: above 0, at most {MAX_SECONDS:g}, not {seconds:g}")
-    return target_of(options.url, ("http",))
+    return target_of(options.url, tls=tls_context(Protocol.HTTP1))
 
 
 def _load(options: AttackOptions, attacks: int, rate: float, requests: Sequence[dict[str, Any]]) -> Load:
@@ -143,6 +178,7 @@ def _load(options: AttackOptions, attacks: int, rate: float, requests: Sequence[
             timeout=_HONEST_TIMEOUT,
             duration=Seconds(60 + attacks * (options.seconds + 2 * _RECOVERY_TIMEOUT)),
             expect=b'"duration"',
+            tls=tls_context(Protocol.HTTP1),
         )
     )
 
@@ -220,102 +256,3 @@ async def _call(target: Target, **body: Any) -> Any:
     finally:
         connection.close()
     return json.loads(response.body)
-
-
-class _AttackRun:
-    def __init__(self, attack: Attack, target: Target, aim: AttackTarget, index: int) -> None:
-        self._attack = attack
-        self._target = target
-        self._scripts = attack.scripts(aim)
-        self._sent = AttackCounters()
-        self._open = self._next_index = 0
-        self._deadline = 0.0
-        self._began = 0.0
-        # On Linux all of 127.0.0.0/8 is local.
-        self._source = (f"127.66.{index >> 8}.{index & 255}", 0) if "." in target.host else None
-
-    async def run(self, seconds: Seconds, connections: int) -> AttackCounters:
-        """Attack for `seconds`, then wait for in-flight requests until their timeout."""
-        self._began = _now()
-        self._deadline = self._began + seconds
-        async with asyncio.TaskGroup() as group:
-            for _ in range(connections * self._attack.connection_factor):
-                group.create_task(self._attacker())
-        return self._sent
-
-    async def _attacker(self) -> None:
-        while True:
-            index = self._next_index
-            self._next_index = self._next_index + 1
-            # No catching up after a delay: the rate and the end time bound what is sent.
-            at = max(self._began + index / self._attack.rate, _now())
-            if at >= self._deadline:
-                return
-            await asyncio.sleep(at - _now())
-            self._sent.sent += 1
-            await self._attempt(self._scripts[index % len(self._scripts)])
-
-    async def _attempt(self, script: Script) -> None:
-        """Send the script on a new connection and count the responses."""
-        sent = self._sent
-        target = self._target
-        try:
-            async with asyncio.timeout(_CONNECT_TIMEOUT):
-                reader, writer = await asyncio.open_connection(
-                    target.host, target.port, limit=_MAX_HEAD_BYTES, local_addr=self._source
-                )
-        except (OSError, TimeoutError):
-            sent.unconnected += 1
-            await asyncio.sleep(_RETRY_DELAY)
-            return
-        self._open += 1
-        sent.max_open = max(sent.max_open, self._open)
-        try:
-            await self._run_script(script, reader, writer)
-        finally:
-            self._open -= 1
-            writer.transport.abort()
-
-    async def _run_script(
-        self, script: Script, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        slow = script.drips or not script.pieces
-        sending = asyncio.create_task(_send(script, writer))
-        responses = 0
-        try:
-            async with asyncio.timeout_at(self._deadline if slow else _now() + script.timeout):
-                while responses < script.responses:
-                    await self._read_response(reader)
-                    responses += 1
-        except TimeoutError:
-            # Silence after a response: the server ignored the remainder, or honest clients will notice.
-            self._sent.timed_out += not slow and not responses
-        except (OSError, EOFError, Malformed):
-            self._sent.cut += not responses
-        finally:
-            sending.cancel()
-            with suppress(asyncio.CancelledError, OSError):
-                await sending
-
-    async def _read_response(self, reader: asyncio.StreamReader) -> None:
-        response = await read_response(reader)
-        self._sent.by_status[response.status] += 1
-        if (rule := response.headers.get(_RULE_HEADER)) is not None:
-            self._sent.by_rule[rule] += 1
-
-
-async def _send(script: Script, writer: asyncio.StreamWriter) -> None:
-    """Write the script's pieces; the reader detects a broken connection."""
-    again = repeat(script.pieces[-1]) if script.drips else ()
-    with suppress(OSError):
-        for piece in chain(script.pieces, again):
-            if writer.is_closing():  # uvloop would raise, and not an OSError
-                return
-            writer.write(piece)
-            await writer.drain()
-            if script.pause:
-                await asyncio.sleep(script.pause)
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -14,7 +14,7 @@ from nodegate.common.errors import NotFound, Refused, Unavailable, Unsafe
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.attacks.catalogue import ATTACKS
 from nodegate.tools.lab.attacks.report import AttackReport
-from nodegate.tools.lab.attacks.runner import AttackOptions, run, select_attacks
+from nodegate.tools.lab.attacks.runner import ALL_ATTACKS, AttackOptions, run, select_attacks
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port, until
 
@@ -53,6 +53,17 @@ async def test_a_url_of_another_kind_is_refused() -> None:
 def test_attacks_are_chosen_in_the_order_of_the_catalogue() -> None:
     assert [attack.name for attack in select_attacks(["stall", "pow"])] == ["pow", "stall"]
     assert select_attacks([]) == ATTACKS
+
+
+def test_holds_run_only_when_asked_for_and_handshakes_only_with_tls() -> None:
+    plain, secure = (
+        {each.name for each in select_attacks([], holds=True, has_tls=tls)} for tls in (False, True)
+    )
+    assert plain
+    assert all(name.startswith("hold-") for name in plain)
+    assert secure - plain == {"hold-handshakes"}
+    with pytest.raises(Refused, match="hold-handshakes needs an https URL"):
+        select_attacks(["hold-handshakes"])
 
 
 def test_an_unknown_attack_is_named_with_those_there_are() -> None:
@@ -141,4 +152,6 @@ async def test_each_attack_has_an_address_of_its_own() -> None:
 def test_the_catalogue_is_listed_without_a_target() -> None:
     result = CliRunner().invoke(application(), ["lab", "attack", "--list", "--json"])
     assert result.exit_code == 0
-    assert [row["name"] for row in json.loads(result.stdout)["attacks"]] == [each.name for each in ATTACKS]
+    assert [row["name"] for row in json.loads(result.stdout)["attacks"]] == [
+        each.name for each in ALL_ATTACKS
+    ]
