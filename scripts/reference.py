@@ -383,6 +383,7 @@ def _refusals() -> Iterator[tuple[str, list[tuple[str, object, int, int, str]]]]
         for name in expression.rpartition("(")[2].rstrip(")]").split(",")
     ]
     failures += [(name, status, status, *rest) for name, (status, *rest) in errors.LARGE_BODY_ERRORS.items()]
+    failures.append((errors.OPEN_REQUESTS_RULE, 429, 429, "none", errors.OPEN_REQUESTS_REASON))
     failures.append(
         (BLOCK_UNAVAILABLE, "", 200, INTERNAL_ERROR, "block … is not available yet, try again soon")
     )

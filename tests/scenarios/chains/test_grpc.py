@@ -15,6 +15,7 @@ from typing import Any
 import aiohttp
 import pytest
 from aiohttp import web
+from h2.connection import H2Connection
 from playwright.async_api import expect
 
 from nodegate.nodes.kinds.protobuf import field, number, repeated
@@ -24,6 +25,7 @@ from nodegate.tools.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until
 from support.clients.browser import chromium, needs_chromium, tab
 from support.clients.programs import JS, needs_npm, output_of
+from support.dataplane.dataplane_support import Client
 from support.dataplane.policy_rig import BEHIND
 from support.gateway import QUICK, Gateway, ids, quick_lab
 
@@ -306,3 +308,33 @@ async def test_common_clients_and_a_browser_get_responses_streams_and_refusals(s
                     int(text.split()[0]) for text in await found.page.locator("li").all_inner_texts()
                 ]
                 assert checkpoints == list(range(checkpoints[0], checkpoints[0] + len(checkpoints)))
+
+
+async def test_unfinished_large_executions_leave_the_nodes_slots_to_others() -> None:
+    batch = field(1, bytes(40_000))
+    start = b"\0" + len(batch).to_bytes(4) + batch[:20_000]
+    head = {
+        ":method": "POST",
+        ":scheme": "http",
+        ":authority": "x",
+        ":path": EXECUTE,
+        "content-type": "application/grpc",
+    }
+    async with (
+        quick_lab() as lab,
+        Gateway(await lab.start(1, "rebased-grpc")) as gateway,
+        AsyncExitStack() as held,
+    ):
+        await gateway.until_serving(*await gateway.nodes())
+        for _ in range(30):  # the node has 20 slots for executions
+            connection = H2Connection()
+            connection.initiate_connection()
+            connection.send_headers(1, list(head.items()))
+            for offset in range(0, len(start), 10_000):
+                connection.send_data(1, start[offset : offset + 10_000])
+            client = await held.enter_async_context(Client(int(gateway.listen.rpartition(":")[2])))
+            client.writer.write(connection.data_to_send())
+            await client.reader.read(1)
+        async with grpc.aio.insecure_channel(gateway.listen) as channel:
+            for message in (field(1, bytes(100)), batch):
+                assert len(repeated(await channel.unary_unary(EXECUTE)(message, timeout=10), 1)) == 1

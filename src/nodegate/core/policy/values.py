@@ -812,7 +812,7 @@ class ClientRules(Section):
     """Refuse requests without an API key. A browser's `OPTIONS` request needs none."""
     max_connections: int | None = Field(None, ge=1)
     """Maximum number of concurrent [connections](concepts/firewall.md#connections) per address. If unset, it is half of
-    `gateway.maxconn`, and 300 while the gateway is nearly full."""
+    `gateway.maxconn`. A nearly full gateway allows fewer."""
     max_concurrent: int | None = Field(None, ge=1)
     """Maximum number of concurrent requests per client. If unset, the limit is 2,000. Refusals count towards a ban only
     if you set this key."""

@@ -1,4 +1,4 @@
-"""The daemon's job for clients' connections: it closes idle ones near a limit, and reports refused ones."""
+"""The daemon's job for clients' connections: it ends those that must give way, and reports refused ones."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from nodegate.common.errors import NodegateError
 from nodegate.common.pace import until_tick
 from nodegate.context import GatewayContext
 from nodegate.haproxy.runtime.connections import ClientConnections
+from nodegate.haproxy.runtime.uploads import ClientUploads
 from nodegate.monitoring.telemetry.events import Kind, event
 
 INTERVAL = 1.0
@@ -28,9 +29,12 @@ MAX_REPORTED = 10
 class ConnectionWatch:
     """Checks the clients' connections regularly. An address is reported once, and again after a minute without refusals."""
 
-    def __init__(self, context: GatewayContext, connections: ClientConnections) -> None:
+    def __init__(
+        self, context: GatewayContext, connections: ClientConnections, uploads: ClientUploads
+    ) -> None:
         self._context = context
         self._connections = connections
+        self._uploads = uploads
         self._reported: set[str] = set()
 
     async def run(self) -> None:
@@ -39,11 +43,14 @@ class ConnectionWatch:
         checked_at = clock()
         while True:
             closed = 0
-            if not context.pace.is_idle or clock() - checked_at >= IDLE_INTERVAL:
+            is_idle = context.pace.is_idle and not self._uploads.are_open
+            if not is_idle or clock() - checked_at >= IDLE_INTERVAL:
                 checked_at = clock()
                 with suppress(NodegateError):  # the reconciler reports an HAProxy that does not respond
                     self._report(await self._connections.refused())
                     closed = await self._connections.close_idle(context.settings.gateway)
+                    await self._connections.expel_excluded()
+                    await self._uploads.end_unwelcome(clock())
             await asyncio.sleep(CLOSING_INTERVAL if closed else until_tick(INTERVAL))
 
     def _report(self, refused: Mapping[str, int]) -> None:
@@ -52,5 +59,5 @@ class ConnectionWatch:
         now = self._context.clock.now()
         for address in new[: MAX_REPORTED - len(self._reported)]:
             self._reported.add(address)
-            text = f"connections from {address} are refused, because it has too many open ({refused[address]:,} refused so far)"
+            text = f"connections from {address} are refused, because it has too many connections or requests open ({refused[address]:,} refused so far)"
             self._context.alerting.emit(event(now, Kind.CONNECTIONS_REFUSED, f"client/{address}", text))

@@ -487,7 +487,7 @@ class Daemon:
             "outliers": partial(self.outliers.run, sleep),
             "validator registrations": partial(self.replay.run, sleep),
             "history": self.watch.run,
-            "connections": ConnectionWatch(self.context, self.driver.connections).run,
+            "connections": ConnectionWatch(self.context, self.driver.connections, self.driver.uploads).run,
             "events": partial(self.alerting.run, self.context.pace),
             "audit spool": lambda: collect_forever(self.directory.path, self.alerting, sleep),
             "alerts": self.alerting.outboxes.run,

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
-from nodegate.haproxy.config import sizing
+from nodegate.haproxy.config import buffers, sizing
 from nodegate.haproxy.config.backend import error_responses, screening
 from nodegate.haproxy.config.backend.backends import pool_backend
 from nodegate.haproxy.config.caching import cache
@@ -21,12 +21,6 @@ from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
 from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.config.service_routes import access, rules
-
-HEADER_BYTES = 17_408
-"""Bytes of an HAProxy buffer that a request's body cannot use: 16 KiB for headers, and 1 KiB for rewriting them."""
-
-MIN_BUFFER_BYTES = 16_384
-"""The smallest size of HAProxy's buffers, which is also its default. A response's headers must fit into one buffer."""
 
 _ADMIN = ("mode", "600", "level", "admin", "expose-fd", "listeners")
 """Permissions of the runtime socket, including taking over the listeners."""
@@ -102,15 +96,13 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
 def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     settings = gateway.settings
     services = gateway.services
-    # One buffer size applies to all of HAProxy, so it must suit both the pools and the service routes.
-    buffers = [_buffer_size(gateway), rules.buffer_size(services, settings)]
     lines = [
         words("default-path", "config"),
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),
         *sizing.process_lines(settings.gateway, gateway.resources),
         words("mworker-max-reloads", MAX_RELOADS),
-        words("tune.bufsize", max(buffers)),
+        words("tune.bufsize", buffers.buffer_size(gateway)),
         # Disable the cache of pattern matches: a lookup in it is slower than nearly all of the matches.
         words("tune.pattern.cache-size", 0),
         # Jitter the health checks, or servers that are added together would always be checked together.
@@ -131,18 +123,6 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     if services is not None:
         lines += rules.process_lines(services, gateway.paths)
     return tuple(lines)
-
-
-def _buffer_size(gateway: GatewaySpec) -> int:
-    """Return the size in bytes that HAProxy's buffers need for the requests of all pools, rounded up to KiB.
-
-    With smaller buffers than a policy requires, the guard could validate a truncated body. Larger ones cost CPU:
-    HAProxy copies the whole buffer of a request that it may retry.
-    """
-    unguarded = 0 if gateway.all_guarded else gateway.settings.gateway.max_body + HEADER_BYTES
-    validated = {name for pool, name in gateway.guarded.names.items() if pool not in gateway.grpc}
-    size = max(MIN_BUFFER_BYTES, unguarded, *(gateway.guarded.policies[name].buffer for name in validated))
-    return -(-size // 1024) * 1024
 
 
 def _defaults(gateway: GatewaySettings) -> tuple[Words, ...]:

@@ -10,7 +10,7 @@ from nodegate.common.model.lanes import MAIN_LANE, TRUSTED_SUFFIX, Topology, bac
 from nodegate.common.model.resources import Resources
 from nodegate.common.routes import PlacedRoute
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config import pools, sizing
+from nodegate.haproxy.config import buffers, pools, sizing
 from nodegate.haproxy.config.backend.backends import connections_of, pool_ca_bundle
 from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.config.build import build
@@ -36,6 +36,8 @@ class StaticConfig(Topology):
     guarded: GuardedPools
     services: Services | None = None
     missing_guarantees: tuple[str, ...] = ()
+    request_capacity: int = 0
+    """The number of open requests for which HAProxy has memory."""
 
     def text(self, servers: Iterable[Server] = ()) -> str:
         """Render the configuration file with the valid ones among `servers`."""
@@ -83,6 +85,7 @@ def build_static_config(
         guarded=guarded,
         services=services,
         missing_guarantees=missing_guarantees(gateway),
+        request_capacity=buffers.request_capacity(gateway),
         named=gateway.named,
         with_trusted_backends=gateway.with_trusted_backends,
         lanes=guarded.lanes_by_pool,

@@ -55,6 +55,26 @@ class Var(StrEnum):
     """Set if the client's address was near its connection limit, so that this connection is not kept alive."""
     SESS_CONNECTIONS = "sess.connections"
     """The number of the client's open connections."""
+    SESS_BAN_END = "sess.ban_end"
+    """The end of the address's last ban, in seconds since 1970."""
+    SESS_REFUSED = "sess.refused"
+    """Set if the client's address may not have this connection."""
+
+    # Limits on open requests (`firewall.open_requests`), and waiting for bodies (`firewall.uploads`).
+    RECEIVED = "txn.received"
+    """Bytes of the body that had arrived when a rule last looked."""
+    UPLOAD = "txn.upload"
+    """Set if the rest of the body may still be on its way."""
+    HOLDER = "txn.holder"
+    """The client's IPv4 address or IPv6 /64, if the request counts for its open requests."""
+    HELD = "txn.held"
+    """The number of the holder's open requests."""
+    UPLOAD_ENTRY = "txn.upload_entry"
+    """The stick table key by which the daemon finds an upload (`protocol.uploads`)."""
+    POSTPONED = "txn.postponed"
+    """Set if the body is awaited only after the client has been identified, because it may be banned or denied."""
+    UNWELCOME = "txn.unwelcome"
+    """Set if the request is refused whatever its body says."""
 
     # Validation and rate limits (`firewall.rules`).
     DECISION = "txn.decision"

@@ -151,8 +151,16 @@ def _connection_of(text: str) -> Connection | None:
     return Connection(int(descriptor["descriptor"]), int(address["port"] or 0))
 
 
+def show_stream(name: str) -> str:
+    return f"show sess {name}"
+
+
+def shut_down(name: str) -> str:
+    return f"shutdown session {name}"
+
+
 def end_stream(stream: Stream) -> str:
-    return f"shutdown session {stream.id}"
+    return shut_down(stream.id)
 
 
 def move_request(stream: Stream, version: str) -> str | None:

@@ -40,6 +40,7 @@ _WARNING_SEVERITY = 4
 _UNWRITABLE = re.compile(r"[\x00-\x1f\x7f]|<<")
 _MAP_WORD = re.compile(r"[!-~]+")
 _MAP_VALUE = re.compile(r"[!-~]+(?: [!-~]+)*")
+_FOUND_VALUE = re.compile(r' found=yes,.* value="([^"]*)"')
 _TABLE = re.compile(r"([a-z]+/)?[a-z0-9_]+")
 
 
@@ -130,6 +131,16 @@ def worker_command(pid: int, command: str) -> str:
 
 def show_map(name: str) -> str:
     return f"show map {command_word(map_reference(name))}"
+
+
+def get_map(name: str, key: str) -> str:
+    return f"get map {command_word(map_reference(name))} {command_word(key)}"
+
+
+def map_value(reply: str) -> str | None:
+    """Return the value in the reply to `get map`, or None if no entry matches."""
+    match = _FOUND_VALUE.search(check_reply(reply))
+    return match[1] if match else None
 
 
 def prepare_map(name: str) -> str:

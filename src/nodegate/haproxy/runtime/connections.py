@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.firewall.connections import kept_of, kept_per_address
 from nodegate.haproxy.config.firewall.counters import CONNECTIONS, REFUSED_CONNECTIONS
-from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.firewall.crowding import FEW
+from nodegate.haproxy.config.firewall.policies import policy_map
 from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
-from nodegate.haproxy.protocol import idle_connections, wire
-from nodegate.haproxy.protocol.idle_connections import IdleConnection
+from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.protocol import client_sockets, wire
+from nodegate.haproxy.protocol.client_sockets import ClientSocket
+from nodegate.haproxy.protocol.streams import Connection
+from nodegate.haproxy.protocol.uploads import Exclusion
+from nodegate.haproxy.runtime.exclusions import bans_of, exclusions_of
 from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_counter
@@ -21,16 +26,20 @@ from nodegate.haproxy.runtime.tables import read_counter
 class ClientConnections:
     """Reads and closes clients' connections in HAProxy. All methods raise NodegateError.
 
-    - `guarded`: a function that returns the pools that have a policy."""
+    - `static`: a function that returns HAProxy's current configuration."""
 
-    def __init__(self, runtime: RuntimeSocket, guarded: Callable[[], GuardedPools]) -> None:
+    def __init__(self, runtime: RuntimeSocket, static: Callable[[], StaticConfig]) -> None:
         self._runtime = runtime
-        self._guarded = guarded
+        self._static = static
+        self._expelled: set[str] = set()
+        """The banned addresses whose connections have been closed."""
+        self._applied_networks: list[Mapping[str, str]] = []
+        """The policies' lists of networks when connections were last checked against them."""
 
     async def refused(self) -> dict[str, int]:
-        """Return the number of refused connections by client address. HAProxy forgets an address a minute after its
+        """Return the number of refused connections and open requests by client address. HAProxy forgets an address a minute after its
         last refusal."""
-        if not self._guarded().used:
+        if not self._static().guarded.used:
             return {}
         (reply,) = await self._runtime.send([wire.show_table(REFUSED_CONNECTIONS)])
         return read_counter(reply, "conn_cnt")
@@ -38,7 +47,7 @@ class ClientConnections:
     async def close_idle(self, options: GatewaySettings) -> int:
         """Close idle HTTP/2 connections while the gateway or one address has too many, and return how many were closed.
         HTTP/1 needs no such help, because HAProxy itself turns keep-alive off at the same connection counts."""
-        if not self._guarded().used:
+        if not self._static().guarded.used:
             return 0
         (reply,) = await self._runtime.send([wire.SHOW_INFO])
         info = read_info(reply)
@@ -49,27 +58,58 @@ class ClientConnections:
         by_address = await self._excess_by_address(info.connections, maxconn)
         if excess <= 0 and not by_address:
             return 0
-        chosen = idle_connections.to_close(
+        chosen = client_sockets.to_close(
             await self._idle(), excess=excess, excess_by_address=by_address, balancers=options.proxy_protocol
         )
-        commands = [idle_connections.close(each) for each in chosen]
+        commands = [client_sockets.close(each) for each in chosen]
         await self._runtime.send(commands)
         return len(commands)
 
+    async def expel_excluded(self) -> int:
+        """Close the connections of each address that has more than a few, although an operator has banned it or every
+        policy denies it. Return their number. HAProxy refuses further ones itself, so this is needed once per change."""
+        static = self._static()
+        guarded = static.guarded
+        if not guarded.used or not guarded.names.keys() >= set(static.pools):
+            return 0
+        holders = await self._holding_more_than(FEW)
+        bans = await bans_of(self._runtime, holders)
+        banned = {address for address, exclusion in bans.items() if exclusion is Exclusion.ALL}
+        networks = [policy.maps[policy_map("networks", policy.name)] for policy in guarded.used]
+        may_be_denied = bool(holders) and all(networks) and networks != self._applied_networks
+        commands = []
+        if may_be_denied or banned - self._expelled:
+            (listing,) = await self._runtime.send([client_sockets.SHOW_DESCRIPTORS])
+            connections = await asyncio.to_thread(client_sockets.parse_all_descriptors, listing)
+            held = [each for each in await self._sockets(connections) if each.network in holders]
+            exclusions = await exclusions_of(self._runtime, guarded, {str(each.peer) for each in held})
+            excluded = [each for each in held if exclusions.get(str(each.peer)) is Exclusion.ALL]
+            commands = [client_sockets.expel(each) for each in excluded]
+            await self._runtime.send(commands)
+        self._expelled = banned
+        self._applied_networks = networks
+        return len(commands)
+
     async def _excess_by_address(self, total: int, maxconn: int) -> dict[str, int]:
-        kept = kept_per_address(self._guarded().max_connections, total, maxconn)
+        kept = kept_per_address(self._static().guarded.max_connections, total, maxconn)
         if kept is None or total <= kept:
             return {}
-        (reply,) = await self._runtime.send([f"{wire.show_table(CONNECTIONS)} data.conn_cur gt {kept}"])
-        return {address: count - kept for address, count in read_counter(reply, "conn_cur").items()}
+        return {address: count - kept for address, count in (await self._holding_more_than(kept)).items()}
 
-    async def _idle(self) -> list[IdleConnection]:
+    async def _holding_more_than(self, count: int) -> dict[str, int]:
+        (reply,) = await self._runtime.send([f"{wire.show_table(CONNECTIONS)} data.conn_cur gt {count}"])
+        return read_counter(reply, "conn_cur")
+
+    async def _idle(self) -> list[ClientSocket]:
         start = time.monotonic()
-        (listing,) = await self._runtime.send([idle_connections.SHOW_DESCRIPTORS])
-        connections = await asyncio.to_thread(idle_connections.parse_descriptors, listing)
-        replies = await self._runtime.send([idle_connections.show_socket(each) for each in connections])
+        (listing,) = await self._runtime.send([client_sockets.SHOW_DESCRIPTORS])
+        found = await self._sockets(await asyncio.to_thread(client_sockets.parse_idle_descriptors, listing))
         # A connection that HAProxy listed as idle may have received a request since. So it counts as idle only if its
         # last traffic was before this function started.
-        min_silence_ms = max(idle_connections.MIN_SILENCE_MS, (time.monotonic() - start) * 1000)
-        found = map(idle_connections.parse_socket, connections, replies)
-        return [each for each in found if each is not None and each.silent_ms > min_silence_ms]
+        min_silence_ms = max(client_sockets.MIN_SILENCE_MS, (time.monotonic() - start) * 1000)
+        return [each for each in found if each.silent_ms > min_silence_ms]
+
+    async def _sockets(self, connections: Sequence[Connection]) -> list[ClientSocket]:
+        replies = await self._runtime.send([client_sockets.show_socket(each) for each in connections])
+        found = map(client_sockets.parse_socket, connections, replies)
+        return [each for each in found if each is not None]

@@ -70,6 +70,7 @@ from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.release import StreamReleaser
 from nodegate.haproxy.runtime.retention import Access
 from nodegate.haproxy.runtime.store import Store, make_private
+from nodegate.haproxy.runtime.uploads import ClientUploads
 
 log = logging.getLogger("nodegate.dataplane")
 
@@ -110,7 +111,8 @@ class HaproxyDriver:
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
         self.streams = StreamReleaser(self._process.runtime, settings)
-        self.connections = ClientConnections(self._process.runtime, lambda: self._static.guarded)
+        self.connections = ClientConnections(self._process.runtime, lambda: self._static)
+        self.uploads = ClientUploads(self._process.runtime, lambda: self._static)
         self.old_workers = OldWorkers(self._process.master)
         self._users = users
         self._access: tuple[StaticConfig, Access] | None = None

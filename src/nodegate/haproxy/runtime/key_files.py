@@ -37,7 +37,7 @@ from nodegate.common.systemfile.reserve import Purpose
 from nodegate.haproxy.config.firewall.counters import TUNNELS
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol import wire
-from nodegate.haproxy.protocol.streams import SHOW_STREAMS
+from nodegate.haproxy.protocol.streams import SHOW_STREAMS, shut_down
 from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 from nodegate.haproxy.runtime.store import make_private
 from nodegate.haproxy.runtime.tables import read_counter
@@ -149,7 +149,7 @@ async def _close_tunnels(worker: RuntimeSocket | WorkerSocket, names: Collection
     if numbers := {number for name, _, number in entries if name in names}:
         (streams,) = await worker.send([SHOW_STREAMS])
         ids = [stream for stream, number in _STREAM.findall(streams) if number in numbers]
-        await worker.send([f"shutdown session {stream}" for stream in ids])
+        await worker.send([shut_down(stream) for stream in ids])
 
 
 def _line(key: EnforcedKey, others: CallTotals) -> str:

@@ -174,7 +174,7 @@ class Kind(StrEnum):
     DOMINANT_CLIENT = "dominant-client", _W
     """Nearly all requests come from one private address, which is probably [a proxy](guides/behind-a-proxy.md)."""
     CONNECTIONS_REFUSED = "connections-refused", _W
-    """An address has reached its [connection limit](concepts/firewall.md#connections)."""
+    """An address has reached its limit of [connections](concepts/firewall.md#connections) or open requests."""
     PEER_LOST = "peer-lost", _W, "peer"
     """Another gateway of the cluster is unreachable."""
     PEER_BACK = "peer-back", _I, "peer"

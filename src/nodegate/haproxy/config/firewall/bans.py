@@ -56,6 +56,23 @@ def if_address_banned(gateway: GatewaySpec) -> Words:
     return (*_if_banned(f"var({gateway.client_network})", BANS), *if_guard(Part.ACCOUNT), _APPLIES)
 
 
+def if_ever_banned(network: str) -> Words:
+    """Return the condition that the address in the sample `network` has a ban, which may have ended."""
+    return cond(f"{network},in_table({BANS})")
+
+
+def if_banned_by_operator(network: str) -> Words:
+    """Return the condition that an operator has banned the address in the sample `network`. Such a ban applies to all
+    requests, so this needs none, but `Var.SESS_BAN_END` must be set from `ban_end`."""
+    is_running = cond(f"date,sub({Var.SESS_BAN_END})", "lt", 0)
+    return (*if_found(Var.SESS_BAN_END), *is_running, *cond(f"{network},table_gpc0({BANS})", "eq", 0))
+
+
+def ban_end(network: str) -> str:
+    """Return the sample for the end of an address's last ban, in seconds since 1970."""
+    return f"{network},table_gpt0({BANS})"
+
+
 def key_ban_conditions() -> Iterator[Words]:
     """Yield conditions, any of which means that the request's API key is banned. They come late in a frontend's rules,
     so that most requests without a key skip them."""

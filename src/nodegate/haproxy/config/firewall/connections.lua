@@ -1,6 +1,7 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: the commands with which the daemon closes clients' idle connections (runtime/connections.py).
+-- Appended to guard.lua: the commands with which the daemon closes clients' connections (runtime/connections.py), and a short
+-- wait for the body of a refused request.
 
 core.register_cli({ "nodegate", "socket" }, "nodegate socket FD: show a connection's address and its ms of silence", function(applet, ...)
   local descriptor = select(-1, ...)
@@ -13,4 +14,22 @@ end)
 core.register_cli({ "nodegate", "close" }, "nodegate close FD PORT MS: end a connection that has been silent for so long", function(_, ...)
   local descriptor, port, silence = select(-3, ...)
   if (guard.silent_ms(descriptor) or 0) >= tonumber(silence) then guard.disconnect(descriptor, port) end
+end)
+
+-- Closes a client's connection if it still comes from ADDRESS, in hex. A dual-stack socket has a prefix before an IPv4 address.
+core.register_cli({ "nodegate", "expel" }, "nodegate expel FD PORT ADDRESS: end a connection from this address", function(_, ...)
+  local descriptor, port, address = select(-3, ...)
+  if string.sub(guard.peer_address(descriptor) or "", -#address) == address then guard.disconnect(descriptor, port) end
+end)
+
+local BRIEF_WAITS, BRIEF_WAIT_MS = 10, 50
+
+-- Gives the body of a request that will be refused half a second to arrive (firewall/uploads.py). Many clients send it in a
+-- packet of its own. A response before that would lack the call's id, and the late packet could reset the connection.
+core.register_action("nodegate_await_briefly", { "http-req" }, function(txn)
+  local expected = txn.f:req_hdr_val("content-length")
+  for _ = 1, BRIEF_WAITS do
+    if txn.f:req_body_len() == expected then return end
+    core.msleep(BRIEF_WAIT_MS)
+  end
 end)

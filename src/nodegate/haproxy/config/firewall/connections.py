@@ -3,22 +3,33 @@
 An address may be a NAT with thousands of clients. So near its limit, HAProxy only disables keep-alive for it, which
 costs each request a handshake. At the limit, HAProxy refuses its new connections. HTTP/2 has no `Connection: close`, so
 the daemon closes idle HTTP/2 connections instead (`runtime.connections`).
+
+`crowding` says whom a nearly full gateway refuses.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nodegate.haproxy.config.firewall import bans
 from nodegate.haproxy.config.firewall.counters import (
     CONNECTIONS,
     REFUSED_CONNECTIONS,
     TRACK_CONNECTIONS,
     TRACK_REFUSED_CONNECTION,
 )
-from nodegate.haproxy.config.firewall.policies import LIMITS, PROXY, UNLIMITED, policy_map
+from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE, if_crowding_out
+from nodegate.haproxy.config.firewall.policies import (
+    CLOSED_NETWORKS,
+    LIMITS,
+    PROXY,
+    UNLIMITED,
+    EnforcedPolicy,
+    policy_map,
+)
 from nodegate.haproxy.config.frontend.client_address import connection_rule, is_trusted_proxy
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import any_of, cond, if_found
+from nodegate.haproxy.config.language.conditions import any_of, cond, if_found, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -27,15 +38,11 @@ KEPT_PERCENT = 75
 """The percentage of a connection limit up to which connections are kept alive. Above it, HAProxy closes connections
 after each response, so that idle ones cannot lock out new clients."""
 
-GUARANTEED_CONNECTIONS = 300
-"""The number of connections that one address may have even on a nearly full gateway, if no policy sets a limit."""
+USUAL_CONNECTIONS = 300
+"""The number of connections that one address may have until the gateway is nearly full, if no policy sets a limit."""
 
 ADDRESS_SHARE = 1 / 2
-"""The share of `gateway.maxconn` that one address may have at most."""
-
-FULL_SHARE = 7 / 8
-"""The share of `gateway.maxconn` above which the gateway counts as full. It then refuses new connections from addresses
-that already have their guaranteed minimum."""
+"""The share of `gateway.maxconn` that one address may have at most, if that is more."""
 
 _LIMIT = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
 """The sample for the connection limit of one address. It is the highest limit of all policies, because a new
@@ -59,27 +66,46 @@ def kept_per_address(limit: int, total: int, maxconn: int) -> int | None:
     if limit < UNLIMITED:
         return (limit * KEPT_PERCENT + 99) // 100
     if total > kept_of(maxconn * ADDRESS_SHARE):
-        return kept_of(GUARANTEED_CONNECTIONS)
+        return kept_of(USUAL_CONNECTIONS)
     return None
 
 
 def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that count a new connection, and reject it if its address is over the limit. Most addresses are
-    far below the limit, and are accepted early."""
+    """Yield the rules that count a new connection, and reject it if its address is over a limit. Most addresses are
+    far below all limits, and are accepted early."""
     if not gateway.policies:
         return
     options = gateway.settings.gateway
     rule = connection_rule(options)
     address = f"var({Var.SESS_CLIENT_NETWORK})"
-    for is_exempt in _exemptions(gateway):
+    is_near_limit = _is_near_limit(options.maxconn)
+    for is_exempt in exemptions(gateway, _source(gateway)):
         yield words(*rule, "accept", "if", *is_exempt)
     yield words(*rule, f"track-sc{TRACK_CONNECTIONS}", address, "table", CONNECTIONS)
     yield words(*rule, f"set-var({Var.SESS_CONNECTIONS})", f"sc_conn_cur({TRACK_CONNECTIONS})")
-    yield words(*rule, "accept", "unless", *_is_near_limit(options.maxconn))
-    yield words(*rule, f"set-var({Var.SESS_CROWDED})", "bool(1)")
-    yield words(*rule, "accept", "unless", *_is_over_limit(options.maxconn))
+    yield words(*rule, "accept", "unless", *any_of([_has_more_than(FEW), is_near_limit]))
+    yield words(*rule, f"set-var({Var.SESS_CROWDED})", "bool(1)", "if", *is_near_limit)
+    refuse = (*rule, f"set-var({Var.SESS_REFUSED})", "bool(1)", "if")
+    for is_over_limit in _limit_conditions(options.maxconn):
+        yield words(*refuse, *is_over_limit)
+    # Bans and denylists do not apply to a pool without a policy, and a connection may be for any pool.
+    if gateway.all_guarded:
+        yield words(*rule, f"set-var({Var.SESS_BAN_END})", bans.ban_end(address))
+        yield words(*refuse, *_has_more_than(FEW), *bans.if_banned_by_operator(address))
+        yield from _denial_lines(gateway)
+    yield words(*rule, "accept", "unless", *if_found(Var.SESS_REFUSED))
     yield words(*rule, f"track-sc{TRACK_REFUSED_CONNECTION}", address, "table", REFUSED_CONNECTIONS)
     yield words(*rule, "reject")
+
+
+def _denial_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that refuse an address more than a few connections, if every policy denies it. Each policy has a
+    rule of its own, because one line cannot test many."""
+    rule = connection_rule(gateway.settings.gateway)
+    is_undecided = unless_found(Var.SESS_REFUSED)
+    for policy in gateway.policies:
+        yield words(*rule, "accept", "if", *is_undecided, "!", *if_denied(policy, _source(gateway)))
+    yield words(*rule, f"set-var({Var.SESS_REFUSED})", "bool(1)", "if", *_has_more_than(FEW))
 
 
 def closing_line(gateway: GatewaySpec) -> Words:
@@ -92,28 +118,51 @@ def closing_line(gateway: GatewaySpec) -> Words:
     return words("http-after-response", "set-header", "Connection", "close", "if", *closes)
 
 
-def _exemptions(gateway: GatewaySpec) -> Iterator[Words]:
-    source = f"var({Var.SESS_CLIENT})" if gateway.has_ipv6 else "src"
+def exemptions(gateway: GatewaySpec, address: str) -> Iterator[Words]:
+    """Yield conditions, any of which frees the sample `address` from the limits on what an address holds."""
     for policy in gateway.policies:
-        for name, value in (("networks", "trusted"), ("proxies", PROXY)):
-            yield cond(f"{source},map_ip({map_reference(policy_map(name, policy.name))})", "-m", "str", value)
+        yield _is_listed(address, "networks", policy, "trusted")
+        yield if_policys_proxy(policy, address)
     if gateway.settings.gateway.trusted_proxies:
-        yield is_trusted_proxy(source)
+        yield is_trusted_proxy(address)
+
+
+def if_denied(policy: EnforcedPolicy, address: str) -> Words:
+    """Return the condition that the policy's denylist or allowlist excludes the sample `address`."""
+    return _is_listed(address, "networks", policy, *CLOSED_NETWORKS)
+
+
+def if_policys_proxy(policy: EnforcedPolicy, address: str) -> Words:
+    """Return the condition that the sample `address` is among the policy's own trusted proxies."""
+    return _is_listed(address, "proxies", policy, PROXY)
+
+
+def _is_listed(address: str, name: str, policy: EnforcedPolicy, *values: str) -> Words:
+    return cond(f"{address},map_ip({map_reference(policy_map(name, policy.name))})", "-m", "str", *values)
+
+
+def _source(gateway: GatewaySpec) -> str:
+    return f"var({Var.SESS_CLIENT})" if gateway.has_ipv6 else "src"
 
 
 def _is_near_limit(maxconn: int) -> Words:
     # Adding 99 rounds the division up.
     kept = f"{_LIMIT},mul({KEPT_PERCENT}),add(99),div(100)"
     is_busy = cond("fe_conn", "gt", kept_of(maxconn * ADDRESS_SHARE))
-    by_default = (*_has_more_than(kept_of(GUARANTEED_CONNECTIONS)), *is_busy, *_HAS_NO_LIMIT)
+    by_default = (*_has_more_than(kept_of(USUAL_CONNECTIONS)), *is_busy, *_HAS_NO_LIMIT)
     return any_of([_exceeds(kept), by_default])
 
 
-def _is_over_limit(maxconn: int) -> Words:
-    is_extra = (*_has_more_than(GUARANTEED_CONNECTIONS), *_HAS_NO_LIMIT)
-    is_full = cond("fe_conn", "gt", int(maxconn * FULL_SHARE))
-    is_over_share = _has_more_than(int(maxconn * ADDRESS_SHARE))
-    return any_of([_exceeds(_LIMIT), (*is_extra, *is_full), (*is_extra, *is_over_share)])
+def _limit_conditions(maxconn: int) -> Iterator[Words]:
+    """Yield conditions, any of which means that the address has too many connections."""
+    share = int(maxconn * ADDRESS_SHARE)
+    yield _exceeds(_LIMIT)
+    yield (*_has_more_than(max(share, USUAL_CONNECTIONS)), *_HAS_NO_LIMIT)
+    # On a small gateway, or with a higher limit in a policy, the operator lets one address have most connections.
+    if maxconn * FULL_SHARE > USUAL_CONNECTIONS:
+        is_crowding_out = if_crowding_out(Var.SESS_CONNECTIONS, "fe_conn", maxconn)
+        yield (*is_crowding_out, *_HAS_NO_LIMIT)
+        yield (*is_crowding_out, *cond(_LIMIT, "le", share))
 
 
 def _has_more_than(count: int) -> Words:

@@ -9,9 +9,10 @@ from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table
 
-COUNTERS = 8
+COUNTERS = 12
 """The number of stick counter slots that a request has. They track its connection, its client in two time windows, its
-method, the method's rate per client and overall, the refusing rule, and a ban."""
+method, the method's rate per client and overall, the refusing rule, a ban, the open requests of its address and of all
+addresses, its upload, and all uploads that exceed HAProxy's buffer."""
 (
     TRACK_CONNECTIONS,
     TRACK_SHORT,
@@ -21,6 +22,10 @@ method, the method's rate per client and overall, the refusing rule, and a ban."
     TRACK_RATE_ALL,
     TRACK_RULE,
     TRACK_BAN,
+    TRACK_OPEN,
+    TRACK_OPEN_ALL,
+    TRACK_UPLOAD,
+    TRACK_UNBUFFERED,
 ) = range(COUNTERS)
 
 CLUSTER_COUNTERS = COUNTERS + 2
@@ -49,14 +54,16 @@ TRACK_STRIKES = TRACK_METHOD
 request does not count for its method."""
 
 TRACK_REFUSED_CONNECTION = TRACK_RULE
-"""The stick counter slot that counts refused connections by address. It reuses the slot that counts refused requests,
-because a refused connection has no requests."""
+"""The stick counter slot that counts by address what is refused because the address holds too much. It reuses the slot
+that counts a policy's refusals, which such a connection or request never reaches."""
 
 THROUGHPUT_SECONDS = 3
 """Seconds over which load shedding counts a lane's completed requests."""
 
 CONNECTIONS = "st_connections"
 REFUSED_CONNECTIONS = "st_refused_connections"
+OPEN_REQUESTS = "st_open_requests"
+UPLOADS = "st_uploads"
 CLIENTS = "st_clients"
 CLIENTS_1M = "st_clients_1m"
 METHODS = "st_methods"
@@ -73,6 +80,8 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     # name: (key length, entries, expiry, counters)
     CONNECTIONS: (48, "200k", "10s", "conn_cur"),
     REFUSED_CONNECTIONS: (48, "1k", "1m", "conn_cnt"),
+    OPEN_REQUESTS: (48, "200k", "1s", "conn_cur,gpc0,gpc0_rate(10s)"),
+    UPLOADS: (80, "200k", "1s", "conn_cur"),
     CLIENTS: (112, "200k", "10m", "conn_cur,http_req_cnt,http_req_rate(10s),gpc(1),gpc_rate(1,10s),gpt0"),
     CLIENTS_1M: (112, "200k", "10m", "http_req_rate(1m),gpc(3),gpc_rate(3,1m)"),
     METHODS: (
@@ -93,7 +102,8 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
 """The definitions of the firewall's stick tables, by name.
 
 All are created even if unused, so that any limit can change at run time. An entry takes about 200 bytes. `CLIENTS_1M`
-counts an account's compute units, the refusals that count towards a ban, and all its refusals.
+counts an account's compute units, the refusals that count towards a ban, and all its refusals. `OPEN_REQUESTS` counts in
+`gpc0` the uploads that the relay has given up.
 
 A ban has its end in `gpt0`. Its `gpc0` is 0 if an operator has set it, `BY_NODE` if a node has, and otherwise counts
 the automatic bans. Entries expire after 595 hours, which is longer than the longest ban (24 days), and just below
@@ -104,7 +114,16 @@ key length is unchanged.
 BY_NODE = 1_000_000_000
 """The value of a ban's `gpc0` which says that a node has requested the ban."""
 
-PER_PROCESS_TABLES = (CONNECTIONS, REFUSED_CONNECTIONS, FIRST, TUNNELS, STREAMED, BACKLOGS)
+PER_PROCESS_TABLES = (
+    CONNECTIONS,
+    REFUSED_CONNECTIONS,
+    OPEN_REQUESTS,
+    UPLOADS,
+    FIRST,
+    TUNNELS,
+    STREAMED,
+    BACKLOGS,
+)
 """The stick tables that count one HAProxy worker's in-flight work, and so are not handed over at a reload."""
 
 RATE_LIMIT_TABLES = (CLIENTS, CLIENTS_1M, RATES)

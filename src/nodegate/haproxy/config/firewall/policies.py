@@ -33,6 +33,9 @@ SHARED_MAPS = (GUARD, LIMITS, MESSAGES)
 
 POLICY_MAPS = ("networks", "proxies", "cors")
 
+CLOSED_NETWORKS = ("denied", "closed")
+"""The values in a policy's `networks` map for addresses that are on its denylist, or not on its allowlist."""
+
 PROXY = "1"
 """The value that marks a trusted proxy in a policy's `proxies` map. The map also has entries with another value, which
 keep IPv6 addresses that embed a proxy's IPv4 address from matching."""

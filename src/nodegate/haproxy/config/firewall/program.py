@@ -13,9 +13,8 @@ from nodegate.haproxy.contract.paths import GUARD, map_reference
 from nodegate.haproxy.guard import library
 
 MAX_STREAMS = 20
-"""Concurrent requests per HTTP/2 connection. It is low to bound memory: each request holds a buffer while its body
-arrives, and the client's concurrency limit applies only after that. With HAProxy's default of 100, one client's
-connections held 250 MB."""
+"""Concurrent requests per HTTP/2 connection. It is low to bound memory: HAProxy allocates a buffer for each request
+before any rule can refuse it."""
 
 BEFORE_LUA = (
     words(".if", "version_atleast(3.1)"),

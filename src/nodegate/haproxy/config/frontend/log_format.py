@@ -116,8 +116,8 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
       connected, and the id of the WebSocket that carried the call.
     """
     options = gateway.settings.gateway
+    yield from arrival_lines(gateway)
     if options.access_log or gateway.policies:
-        yield set_var(Var.ARRIVAL, "date(0,ms)")
         # Any response from a server is logged as "served", unless a later rule overrides the verdict.
         yield words("http-response", f"set-var({Var.VERDICT})", "str(served)")
     if not options.access_log:
@@ -129,9 +129,6 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         fields["websocket"] = _unescaped(f"var({Var.CONNECTION})")
     if bodies:
         fields["body"] = f'"%[{_BODY}]"'
-        # Runs of 27 or more trytes (IOTA's encoding of addresses and hashes) reveal who owns what, so they are
-        # redacted.
-        yield set_var(Var.BODY, f"req.body,bytes(0,{bodies}),regsub([A-Z9]{{27}}[A-Z9]*,~,g)")
     path = "path,lua.nodegate_logged_path" if gateway.policies else "path,bytes(0,256)"
     yield set_var(Var.PATH, path)
     if gateway.policies and not gateway.all_guarded:
@@ -149,6 +146,19 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     if options.proxy_protocol:
         error_fields |= _FORGED_PROXY_HEADER
     yield words("error-log-format", _line(error_fields))
+
+
+def arrival_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
+    """Yield the rules that save the arrival time and the start of the body. They are repeated after a wait for the
+    body, so that an upload does not use up its method's timeout."""
+    options = gateway.settings.gateway
+    if options.access_log or gateway.policies:
+        yield set_var(Var.ARRIVAL, "date(0,ms)", *when)
+    if options.access_log and options.log_bodies:
+        # Runs of 27 or more trytes (IOTA's encoding of addresses and hashes) reveal who owns what, so they are
+        # redacted.
+        start = f"req.body,bytes(0,{options.log_bodies})"
+        yield set_var(Var.BODY, f"{start},regsub([A-Z9]{{27}}[A-Z9]*,~,g)", *when)
 
 
 def _call(gateway: GatewaySpec) -> dict[str, str]:

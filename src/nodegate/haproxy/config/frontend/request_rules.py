@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend import credentials
 from nodegate.haproxy.config.cluster import forwarding
-from nodegate.haproxy.config.firewall import api_keys, rules
+from nodegate.haproxy.config.firewall import api_keys, open_requests, rules, uploads
 from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -18,21 +18,16 @@ from nodegate.haproxy.config.language.conditions import (
     IS_GRPC_POOL,
     cond,
     if_equals,
+    if_found,
     pools_acl_lines,
     set_var,
+    unless_found,
 )
-from nodegate.haproxy.config.language.syntax import Words, milliseconds, words
-from nodegate.haproxy.config.relay import events, grpc
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.relay import events, grpc, unbuffered
 from nodegate.haproxy.config.retries import failover
 from nodegate.haproxy.config.service_routes.rules import forwarding_lines
 from nodegate.haproxy.contract.variables import Var
-
-FIRST_BODY_BYTES = 1024
-"""Bytes of a request's body that must arrive within `gateway.client_timeout`."""
-
-BODY_TIMEOUTS = 10
-"""The time in which the rest of a request's body must arrive or fill HAProxy's buffer, as a multiple of
-`gateway.client_timeout`."""
 
 
 def request_rules(
@@ -47,15 +42,13 @@ def request_rules(
     is_routed = returned or forwarded
     settings = gateway.settings
     options = gateway.settings.gateway
-    # HAProxy waits for the body before it notes the arrival time, so that an upload does not use up its method's
-    # timeout.
-    yield from _body_lines(gateway) if _buffers_first(gateway, speaks_grpc=speaks_grpc) else ()
-    # The log's rules come early, so that the request is logged whichever rule ends it.
-    yield from log_format.log_lines(gateway, returned=is_routed)
     if gateway.proxied and (
         is_routed or not options.trusted_proxies
     ):  # Default to the connection's client, unless it has already been read from a trusted proxy's header.
         yield set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})")
+    # The log's rules come early, so that the request is logged whichever rule ends it.
+    yield from log_format.log_lines(gateway, returned=is_routed)
+    yield from _upload_lines(gateway, speaks_grpc=speaks_grpc, is_routed=is_routed)
     if not gateway.all_guarded:
         yield words("http-request", "deny", "deny_status", 405, "if", *cond("method", "CONNECT", "TRACE"))
     # ACME challenges and the registration page have no pool and no policy.
@@ -91,6 +84,23 @@ def request_rules(
     yield from destination_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
 
 
+def _upload_lines(gateway: GatewaySpec, *, speaks_grpc: bool, is_routed: bool) -> Iterator[Words]:
+    """Limit the open requests of the client's address, and wait for the body if that comes before the pool lookup.
+
+    - `is_routed`: requests come from the relay or another gateway, and have already passed those limits.
+    """
+    is_limited = bool(gateway.policies) and not is_routed
+    if is_limited:
+        yield from uploads.detection_lines(gateway)
+        yield from open_requests.limit_lines(gateway)
+    if _buffers_first(gateway, speaks_grpc=speaks_grpc):
+        yield from uploads.wait_lines(gateway, *unless_found(Var.POSTPONED))
+        yield from log_format.arrival_lines(gateway, *if_found(Var.UPLOAD) if is_limited else ())
+    # The registration page has few connections, so it never gets a request whose body is still awaited.
+    if is_limited and registration.is_enabled(gateway.settings):
+        yield from uploads.wait_lines(gateway, *registration.matches(gateway.settings))
+
+
 def _buffers_first(gateway: GatewaySpec, *, speaks_grpc: bool) -> bool:
     """Whether the frontend waits for every request's body before it runs any other rule. It does if the guard must
     validate bodies, or the access log includes them.
@@ -104,31 +114,20 @@ def _buffers_first(gateway: GatewaySpec, *, speaks_grpc: bool) -> bool:
     return bool(gateway.policies) and not speaks_grpc
 
 
-def _body_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
-    """Yield the rules that wait until the request's body is complete or fills HAProxy's buffer. Its first bytes have a
-    shorter timeout, which ends a trickling upload early."""
-    timeout = gateway.settings.gateway.client_timeout
-    wait = ("http-request", "wait-for-body", "time")
-    yield words(*wait, milliseconds(timeout), "at-least", FIRST_BODY_BYTES, *when)
-    yield words(*wait, milliseconds(timeout * BODY_TIMEOUTS), *when)
-
-
 def _admission_lines(
     gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool, forwarded: bool
 ) -> Iterator[Words]:
     """Wait for the body, validate the request, and apply the client's limits."""
     late = bool(gateway.policies) and not _buffers_first(gateway, speaks_grpc=speaks_grpc)
     if late:
-        yield from _body_lines(gateway, "unless", IS_GRPC_POOL)
+        yield from uploads.wait_lines(gateway, "!", IS_GRPC_POOL, *unless_found(Var.POSTPONED))
     if gateway.policies:
         yield from rules.validation_lines(gateway, returned=returned)
+        if not (returned or forwarded):
+            yield from uploads.postponed_lines(gateway)
+            yield from log_format.arrival_lines(gateway, *if_found(Var.UPLOAD if late else Var.POSTPONED))
         yield from events.handover_lines(gateway, returned=returned)
-        if returned:
-            yield failover.free_repeat_line()
-        elif forwarded:
-            yield from forwarding.receiver_lines(gateway)
-        else:
-            yield from forwarding.sender_lines(gateway)
+        yield from _origin_lines(gateway, returned=returned, forwarded=forwarded)
     if speaks_grpc and not returned:
         yield from api_keys.moving_lines() if gateway.policies else ()
         # A gRPC call that needs the relay goes there before the client's rate limits are checked. It is counted and
@@ -138,12 +137,24 @@ def _admission_lines(
         yield from rules.limit_lines(gateway)
         yield from credentials.trust_lines(gateway)
     if late:
-        yield from _body_lines(gateway, "if", IS_GRPC_POOL, *grpc.if_admitted())
+        yield from uploads.wait_lines(gateway, IS_GRPC_POOL, *grpc.if_admitted())
+    if not returned:
+        yield from unbuffered.handover_lines(gateway)
+
+
+def _origin_lines(gateway: GatewaySpec, *, returned: bool, forwarded: bool) -> Iterator[Words]:
+    """Yield the rules for a validated request that depend on where it comes from: the relay, a gateway or a client."""
+    if returned:
+        yield failover.free_repeat_line()
+    elif forwarded:
+        yield from forwarding.receiver_lines(gateway)
+    else:
+        yield from forwarding.sender_lines(gateway)
 
 
 def _method_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Extract the method from the JSON body, in pools that have no policy but choose a lane by method."""
     for pool, key in gateway.method_keys.items():
         here = if_equals(Var.POOL, pool)
-        yield from _body_lines(gateway, "if", *here)
+        yield from uploads.wait_lines(gateway, *here)
         yield set_var(Var.METHOD, f"req.body,json_query('$.{key}')", *here)

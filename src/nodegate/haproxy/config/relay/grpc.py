@@ -112,8 +112,18 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield words(*keep, *bans.if_address_banned(gateway))
         for is_banned in bans.key_ban_conditions():
             yield words(*keep, *is_banned)
-    yield words("http-request", "set-log-level", "silent", "if", *handed)
-    yield words("http-request", "allow", "if", *handed)
+    yield from _handover_lines()
+
+
+def late_relay_lines(*when: str) -> Iterator[Words]:
+    """Yield the rules that send an admitted call through the relay after all."""
+    yield set_var(Var.GRPC, f"str({CALL})", *when)
+    yield from _handover_lines()
+
+
+def _handover_lines() -> Iterator[Words]:
+    yield words("http-request", "set-log-level", "silent", "if", *if_found(Var.GRPC))
+    yield words("http-request", "allow", "if", *if_found(Var.GRPC))
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:

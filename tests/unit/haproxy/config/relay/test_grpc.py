@@ -52,8 +52,8 @@ def test_bodies_of_other_pools_are_still_buffered_before_validation() -> None:
     waits = [place for place, line in enumerate(clients.lines) if "wait-for-body" in line]
     guard_line = next(place for place, line in enumerate(clients.lines) if "NODEGATE_GUARD" in " ".join(line))
     assert waits[1] < guard_line < waits[2]
-    lines = [clients.lines[place] for place in waits]
-    assert [line[line.index("grpc_pool") - 1] for line in lines] == ["unless", "unless", "if", "if"]
+    lines = [clients.lines[place] for place in (*waits[:2], *waits[-2:])]
+    assert [line[line.index("grpc_pool") - 1] for line in lines] == ["!", "!", "if", "if"]
     assert ("acl", "grpc_pool", "var(txn.pool)", "-m", "str", "rebased-grpc") in clients.lines[: waits[0]]
 
 

@@ -6,12 +6,12 @@ from ipaddress import ip_address
 
 import pytest
 
-from nodegate.haproxy.protocol.idle_connections import IdleConnection, parse_socket, to_close
+from nodegate.haproxy.protocol.client_sockets import ClientSocket, parse_socket, to_close
 from nodegate.haproxy.protocol.streams import Connection
 
 PEERS = ("192.0.2.1", "192.0.2.1", "2001:db8::5", "10.0.0.1", "192.0.2.2")
 IDLE = [
-    IdleConnection(Connection(index, 80), ip_address(peer), 1000 + index) for index, peer in enumerate(PEERS)
+    ClientSocket(Connection(index, 80), ip_address(peer), 1000 + index) for index, peer in enumerate(PEERS)
 ]
 
 

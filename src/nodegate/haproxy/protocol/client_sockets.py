@@ -1,14 +1,15 @@
-"""Clients' idle HTTP/2 connections: how HAProxy lists them, and which of them are closed. No I/O."""
+"""Clients' connections: how HAProxy lists them, and which idle HTTP/2 ones are closed. No I/O."""
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import NamedTuple
 
 from nodegate.common.addresses import limit_key_of
+from nodegate.haproxy.config.firewall.crowding import FEW
 from nodegate.haproxy.protocol.streams import Connection
 
 SHOW_DESCRIPTORS = "show fd"
@@ -21,11 +22,13 @@ _IDLE = re.compile(r" *(\d+) : .* lport=(\d+) .* \.maxid=[1-9].* \.nbst=0 .* \.d
 """Matches the `show fd` line of an idle HTTP/2 connection: it has had a stream, has none now, and its buffers are
 empty."""
 
+_ANY = re.compile(r" *(\d+) : .* lport=(\d+) ")
+
 _SOCKET = re.compile(r"([0-9a-f]{8}|[0-9a-f]{32}) (\d+)")
 
 
-class IdleConnection(NamedTuple):
-    """A client's HTTP/2 connection that has no request in flight."""
+class ClientSocket(NamedTuple):
+    """A client's connection, as the kernel sees it."""
 
     connection: Connection
     peer: IPv4Address | IPv6Address
@@ -33,10 +36,21 @@ class IdleConnection(NamedTuple):
     silent_ms: int
     """Milliseconds since data was last sent or received."""
 
+    @property
+    def network(self) -> str:
+        """The key under which HAProxy counts the peer's connections."""
+        return limit_key_of(str(self.peer)).removesuffix("/64")
 
-def parse_descriptors(reply: str) -> list[Connection]:
+
+def parse_idle_descriptors(reply: str) -> list[Connection]:
     """Return the clients' idle HTTP/2 connections from HAProxy's reply to `show fd`."""
     matches = (_IDLE.match(line) for line in reply.splitlines() if " fe=clients mux=H2 " in line)
+    return [Connection(int(match[1]), int(match[2])) for match in matches if match]
+
+
+def parse_all_descriptors(reply: str) -> list[Connection]:
+    """Return all of the clients' connections from HAProxy's reply to `show fd`."""
+    matches = (_ANY.match(line) for line in reply.splitlines() if " fe=clients " in line)
     return [Connection(int(match[1]), int(match[2])) for match in matches if match]
 
 
@@ -45,7 +59,7 @@ def show_socket(connection: Connection) -> str:
     return f"nodegate socket {connection.descriptor}"
 
 
-def parse_socket(connection: Connection, reply: str) -> IdleConnection | None:
+def parse_socket(connection: Connection, reply: str) -> ClientSocket | None:
     """Parse the guard's reply with a connection's peer address and idle time. Return None if the connection has
     ended."""
     match = _SOCKET.fullmatch(reply.strip())
@@ -54,21 +68,27 @@ def parse_socket(connection: Connection, reply: str) -> IdleConnection | None:
     peer = ip_address(bytes.fromhex(match[1]))
     if isinstance(peer, IPv6Address):
         peer = peer.ipv4_mapped or peer
-    return IdleConnection(connection, peer, int(match[2]))
+    return ClientSocket(connection, peer, int(match[2]))
 
 
-def close(idle: IdleConnection) -> str:
+def close(idle: ClientSocket) -> str:
     return f"nodegate close {idle.connection.descriptor} {idle.connection.local_port} {idle.silent_ms}"
 
 
+def expel(socket: ClientSocket) -> str:
+    """The command that closes a connection, even if it is in use."""
+    connection = socket.connection
+    return f"nodegate expel {connection.descriptor} {connection.local_port} {socket.peer.packed.hex()}"
+
+
 def to_close(
-    idle: Iterable[IdleConnection],
+    idle: Collection[ClientSocket],
     *,
     excess: int,
     excess_by_address: Mapping[str, int],
     balancers: Sequence[str],
-) -> Iterator[IdleConnection]:
-    """Choose the idle connections to close, longest idle first.
+) -> Iterator[ClientSocket]:
+    """Choose the idle connections to close: first those of addresses with many, and among them the longest idle.
 
     - `excess`: how many connections the whole gateway has too many.
     - `excess_by_address`: how many connections each client address has too many.
@@ -77,8 +97,9 @@ def to_close(
     remaining = Counter(excess_by_address)
     unattributed = remaining.total()
     networks = [ip_network(each, strict=False) for each in balancers]
-    for each in sorted(idle, key=lambda each: each.silent_ms, reverse=True):
-        address = limit_key_of(str(each.peer)).removesuffix("/64")
+    held = Counter(each.network for each in idle)
+    for each in sorted(idle, key=lambda each: (held[each.network] > FEW, each.silent_ms), reverse=True):
+        address = each.network
         may_be_crowded = unattributed > 0 and any(each.peer in network for network in networks)
         if excess > 0 or remaining[address] > 0 or may_be_crowded:
             excess -= 1

@@ -1,0 +1,34 @@
+"""Whom a nearly full gateway refuses: the addresses that hold most. The rule serves for connections and requests alike.
+
+An address may hold only a fraction of what is still free. Each greedy address thus leaves most of the rest to the next,
+and a newcomer always finds room.
+"""
+
+from __future__ import annotations
+
+from nodegate.haproxy.config.language.conditions import cond
+from nodegate.haproxy.config.language.syntax import Words
+from nodegate.haproxy.contract.variables import Var
+
+FULL_SHARE = 7 / 8
+"""The share of a capacity above which the gateway counts as nearly full."""
+
+FREE_PARTS = 8
+"""On a nearly full gateway, an address may hold one of this many parts of what is free."""
+
+FEW = 16
+"""The connections or requests that an address may have in any case. That is enough for a browser or a wallet."""
+
+
+def if_crowding_out(held: Var, total: str, capacity: int) -> Words:
+    """Return the condition that the gateway is nearly full, and the client's address holds too much of it.
+
+    - `held`: the variable with the number that the address holds.
+    - `total`: the sample for the number that all addresses hold.
+    """
+    return (
+        *cond(f"var({held})", "gt", FEW),
+        *cond(total, "gt", int(capacity * FULL_SHARE)),
+        # This is `held > (capacity - total) / FREE_PARTS`, arranged for HAProxy's converters.
+        *cond(f"{total},div({FREE_PARTS}),add({held})", "gt", capacity // FREE_PARTS),
+    )

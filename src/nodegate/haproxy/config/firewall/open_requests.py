@@ -1,0 +1,129 @@
+"""The limits on the requests that an address has open, checked as soon as a request's headers have arrived.
+
+A policy's limits apply only to complete requests, but an incomplete one already holds buffers. Two kinds of request
+count here: uploads, whose body has not arrived with the headers, and all HTTP/2 requests, because one connection
+carries many. Other requests are bounded by the limits on connections. A request counts until its response is sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
+from nodegate.haproxy.config import buffers
+from nodegate.haproxy.config.firewall import connections
+from nodegate.haproxy.config.firewall.counters import (
+    OPEN_REQUESTS,
+    REFUSED_CONNECTIONS,
+    TRACK_OPEN,
+    TRACK_OPEN_ALL,
+    TRACK_REFUSED_CONNECTION,
+    TRACK_UPLOAD,
+    UPLOADS,
+)
+from nodegate.haproxy.config.firewall.crowding import FEW, if_crowding_out
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import (
+    any_of,
+    cond,
+    if_found,
+    set_var,
+    set_var_fmt,
+    unless_found,
+)
+from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract import errors, headers
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.contract.variables import Var
+
+ALL_ADDRESSES = "all"
+"""The key in `OPEN_REQUESTS` under which the requests of all addresses are counted."""
+
+MIN_UPLOADS = 2 * DEFAULT_MAX_CONCURRENT
+"""The open requests above which an address may begin no upload, unless `gateway.maxconn` is higher."""
+
+OVERFULL_FACTOR = 2
+"""Very many addresses with few requests each can exceed the capacity. At this multiple, each may have only one."""
+
+IS_HTTP2 = cond("fc_http_major", "eq", 2)
+
+_UPLOAD_ENTRY = (
+    f"%rt|%[var({Var.POSTPONED},0)]|%[req.fhdr_cnt(x-api-key)]|%[req.fhdr_cnt(authorization)]|%[pathq,length]"
+)
+"""What follows the client's address in the key of an upload. `protocol.uploads` parses it."""
+
+
+def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that count a request for its address, and refuse it if that has too many open. They must follow
+    `uploads.detection_lines`, and precede every other rule that responds or waits."""
+    is_counted = if_found(Var.HOLDER)
+    yield from _holder_lines(gateway)
+    yield _track(TRACK_OPEN, f"var({Var.HOLDER})", OPEN_REQUESTS, *is_counted)
+    yield _track(TRACK_OPEN_ALL, f"str({ALL_ADDRESSES})", OPEN_REQUESTS, *is_counted)
+    yield set_var(Var.HELD, f"sc_conn_cur({TRACK_OPEN})", *is_counted)
+    for is_over_limit in _limit_conditions(gateway):
+        yield set_var(Var.RULE, f"str({errors.OPEN_REQUESTS_RULE})", *is_over_limit)
+    yield from _refusal_lines()
+    is_given_up = cond(f"res.hdr({headers.RULE})", "-m", "str", *errors.LARGE_BODY_ERRORS)
+    yield words("http-after-response", f"sc-inc-gpc0({TRACK_OPEN})", "if", *is_counted, *is_given_up)
+    entry = f"%[var({_address(gateway)})]|{_UPLOAD_ENTRY}"
+    yield set_var_fmt(Var.UPLOAD_ENTRY, entry, *is_counted, *if_found(Var.UPLOAD))
+    yield _track(TRACK_UPLOAD, f"var({Var.UPLOAD_ENTRY})", UPLOADS, *if_found(Var.UPLOAD_ENTRY))
+
+
+def _address(gateway: GatewaySpec) -> Var:
+    """Return the variable with the client's address. A policy's own proxies are not known yet."""
+    return Var.CLIENT if gateway.settings.gateway.trusted_proxies else Var.SESS_CLIENT
+
+
+def _holder_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that set `Var.HOLDER` if the request counts. Exempt addresses are the same as for connections."""
+    kinds = (if_found(Var.UPLOAD), IS_HTTP2)
+    if not gateway.settings.gateway.trusted_proxies:
+        is_limited = any_of((*kind, *if_found(Var.SESS_CONNECTIONS)) for kind in kinds)
+        yield set_var(Var.HOLDER, f"var({Var.SESS_CLIENT_NETWORK})", *is_limited)
+        return
+    client = f"var({Var.CLIENT})"
+    yield set_var(Var.HOLDER, f"{client},ipmask(32,64),concat()", *any_of(kinds))
+    for is_exempt in connections.exemptions(gateway, client):
+        yield words("http-request", f"unset-var({Var.HOLDER})", "if", *if_found(Var.HOLDER), *is_exempt)
+
+
+def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield conditions, any of which means that the address has too many open requests."""
+    options = gateway.settings.gateway
+    capacity = buffers.request_capacity(gateway)
+    held = f"var({Var.HELD})"
+    total = f"sc_conn_cur({TRACK_OPEN_ALL})"
+    yield (*cond(held, "gt", max(options.maxconn, MIN_UPLOADS)), *if_found(Var.UPLOAD))
+    yield if_crowding_out(Var.HELD, total, capacity)
+    yield (*cond(held, "gt", 1), *cond(total, "gt", capacity * OVERFULL_FACTOR))
+    # The relay has no memory for this address's large uploads. Refusing each of them there would take its CPU too.
+    is_large = (
+        *if_found(Var.UPLOAD),
+        "!",
+        *cond("req.hdr_val(content-length)", "le", MAX_BUFFERED_BODY_BYTES),
+    )
+    yield (*cond(held, "gt", FEW), *cond(f"sc_gpc0_rate({TRACK_OPEN})", "gt", FEW), *is_large)
+    # Each upload through an HTTP/1 proxy takes one of the proxy's connections, which have no limit of their own.
+    if options.trusted_proxies:
+        is_proxied = (*unless_found(Var.SESS_CONNECTIONS), "!", *IS_HTTP2)
+        yield (*if_crowding_out(Var.HELD, "fe_conn", options.maxconn), *is_proxied)
+
+
+def _refusal_lines() -> Iterator[Words]:
+    rule, reason = errors.OPEN_REQUESTS_RULE, errors.OPEN_REQUESTS_REASON
+    refused = if_found(Var.RULE)
+    fields = UNCACHED | {headers.RULE: rule, "Retry-After": "1"}
+    body = errors.body(errors.Style.PLAIN, 429, f"{reason} (rule {rule})")
+    yield set_var_fmt(Var.REASON, reason, *refused)
+    yield set_var(Var.VERDICT, "str(refused)", *refused)
+    yield _track(TRACK_REFUSED_CONNECTION, f"var({Var.HOLDER})", REFUSED_CONNECTIONS, *refused)
+    # An HTTP/2 client could keep a response with a body in HAProxy's memory, by not opening its flow control window.
+    yield words("http-request", *return_action(429, fields), "if", *refused, *IS_HTTP2)
+    yield words("http-request", *return_action(429, fields, JSON, "string", body), "if", *refused)
+
+
+def _track(slot: int, key: str, table: str, *when: str) -> Words:
+    return words("http-request", f"track-sc{slot}", key, "table", table, "if", *when)

@@ -1,0 +1,98 @@
+"""Waiting for a request's body, which a banned or denied client is not granted.
+
+HAProxy normally waits before its other rules. But whether a client is welcome depends on the pool and the API key. So
+for an address that may be unwelcome, the wait is postponed until the guard has seen the headers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.haproxy.config.firewall import bans, connections
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import (
+    IS_GRPC_POOL,
+    cond,
+    if_clause,
+    if_found,
+    if_outcome,
+    set_var,
+    unless_found,
+)
+from nodegate.haproxy.config.language.syntax import GUARD, Words, milliseconds, words
+from nodegate.haproxy.contract.decision import Outcome, RefusalField
+from nodegate.haproxy.contract.variables import Var
+
+FIRST_BODY_BYTES = 1024
+"""Bytes of a request's body that must arrive within `gateway.client_timeout`."""
+
+BODY_TIMEOUTS = 10
+"""The time in which the rest of a request's body must arrive or fill HAProxy's buffer, as a multiple of
+`gateway.client_timeout`."""
+
+CLIENT_RULES = ("network-denied", "network-not-allowed", "key-required", "key-unknown")
+"""The guard's rules that refuse a request for who sends it. Their response does not depend on the body."""
+
+_MAY_HAVE_BODY = "may_have_body"
+"""The ACL for requests whose headers do not rule out a body. With HTTP/2, they never do."""
+
+
+def wait_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
+    """Yield the rules that wait until the request's body is complete or fills HAProxy's buffer. Its first bytes have a
+    shorter timeout, which ends a trickling upload early."""
+    timeout = gateway.settings.gateway.client_timeout
+    wait = ("http-request", "wait-for-body", "time")
+    yield words(*wait, milliseconds(timeout), "at-least", FIRST_BODY_BYTES, *if_clause(when))
+    yield words(*wait, milliseconds(timeout * BODY_TIMEOUTS), *if_clause(when))
+
+
+def detection_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that set `Var.UPLOAD` unless the body is known to be complete, and `Var.POSTPONED` if the
+    upload's address may be unwelcome."""
+    for header in ("content-length", "transfer-encoding"):
+        yield words("acl", _MAY_HAVE_BODY, f"req.hdr({header})", "-m", "found")
+    yield words("acl", _MAY_HAVE_BODY, "fc_http_major", "eq", 2)
+    yield set_var(Var.RECEIVED, "req.body_len")
+    is_complete = cond(f"req.hdr_val(content-length),sub({Var.RECEIVED})", "eq", 0)
+    yield set_var(Var.UPLOAD, "bool(1)", "!", *is_complete, _MAY_HAVE_BODY)
+    for is_suspect in _suspect_conditions(gateway):
+        yield set_var(Var.POSTPONED, "int(1)", *if_found(Var.UPLOAD), *is_suspect)
+
+
+def _suspect_conditions(gateway: GatewaySpec) -> Iterator[Words]:
+    address = f"var({gateway.client})"
+    yield bans.if_ever_banned(f"{address},ipmask(32,64),concat()")
+    for policy in gateway.policies:
+        yield connections.if_denied(policy, address)
+        # Only the guard finds the client behind a policy's own proxy.
+        if policy.proxied:
+            yield connections.if_policys_proxy(policy, address)
+
+
+def postponed_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that wait for a postponed body if its client is welcome, and then validate the request again.
+    They must follow the first validation."""
+    postponed = if_found(Var.POSTPONED)
+    # A gRPC call is validated by its path alone, and its body is awaited only once it has been admitted.
+    if gateway.grpc:
+        yield words("http-request", f"unset-var({Var.POSTPONED})", "if", *postponed, IS_GRPC_POOL)
+    rule = f"var({Var.DECISION}),field({RefusalField.RULE},|)"
+    is_refused = (*if_outcome(Outcome.REFUSED), *cond(rule, "-m", "str", *CLIENT_RULES))
+    yield set_var(Var.UNWELCOME, "bool(1)", *postponed, *is_refused)
+    # The ban is recorded at once, so that an incomplete request is refused even if the ban ends meanwhile.
+    yield set_var(Var.RULE, "str(banned)", *postponed, *bans.if_address_banned(gateway))
+    yield words(
+        "http-request",
+        "lua.nodegate_await_briefly",
+        "if",
+        *if_found(Var.UNWELCOME),
+        "or",
+        *if_found(Var.RULE),
+    )
+    is_welcome = (*postponed, *unless_found(Var.UNWELCOME), *unless_found(Var.RULE))
+    yield from wait_lines(gateway, *is_welcome)
+    has_grown = cond(f"req.body_len,sub({Var.RECEIVED})", "gt", 0)
+    is_outdated = (*postponed, *unless_found(Var.UNWELCOME), *has_grown)
+    # If the guard fails, no decision on a part of the body may remain.
+    yield words("http-request", f"unset-var({Var.DECISION})", "if", *is_outdated)
+    yield set_var(Var.DECISION, GUARD, *is_outdated, *gateway.under_any)

@@ -1,0 +1,120 @@
+"""Clients' unfinished uploads: how HAProxy lists them, and which of them are ended. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Container, Iterable, Mapping
+from enum import Enum, auto
+from typing import NamedTuple
+
+from nodegate.common.addresses import limit_key_of
+from nodegate.common.errors import Malformed
+from nodegate.haproxy.config.firewall.api_keys import MIN_TARGET_WITH_KEY
+from nodegate.haproxy.config.firewall.connections import kept_of
+from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE
+
+SLOW_SECONDS = 10.0
+"""The age from which an upload counts as slow."""
+
+SLOW_SHARE = 1 / 4
+"""The share of a capacity that slow uploads may keep until the gateway is nearly full."""
+
+_ENTRY = re.compile(r"([0-9a-f.:]+)\|(\d+)\|([01])\|(\d+)\|(\d+)\|(\d*)")
+_DETAILS = re.compile(
+    rb"^(?P<stream>0x[0-9a-f]+): \[[^]]*\] id=(?P<number>\d+) "
+    rb"|^  backend=(?P<backend>\S+)"
+    rb"|^  txn=.* req\.st=(?P<request>\w+) rsp\.st=(?P<response>\w+)",
+    re.MULTILINE,
+)
+
+
+class Exclusion(Enum):
+    """Which of an address's requests the gateway refuses."""
+
+    ALL = auto()
+    """An operator has banned the address, or every policy denies it."""
+    WITHOUT_KEY = auto()
+    """The address is banned automatically or by a node, which spares valid API keys."""
+
+
+class Upload(NamedTuple):
+    """A request whose body did not arrive with its headers."""
+
+    address: str
+    number: int
+    """HAProxy's number for the request."""
+    is_checked: bool
+    """Whether HAProxy knew of a ban or denial when the upload began, and so has decided on it itself."""
+    may_have_key: bool
+
+    @property
+    def network(self) -> str:
+        return limit_key_of(self.address).removesuffix("/64")
+
+    def falls_under(self, exclusion: Exclusion | None) -> bool:
+        is_spared = exclusion is Exclusion.WITHOUT_KEY and self.may_have_key
+        return exclusion is not None and not is_spared
+
+
+def parse_entry(key: str) -> Upload:
+    """Parse a key of the stick table of uploads (`config.firewall.open_requests`). Raises Malformed."""
+    match = _ENTRY.fullmatch(key)
+    if match is None:
+        raise Malformed(f"cannot parse an entry of HAProxy's uploads: {key!r}")
+    postponed, key_headers, authorization_headers, target_length = (
+        int(each or 0) for each in match.groups()[2:]
+    )
+    may_have_key = key_headers > 0 or authorization_headers > 0 or target_length >= MIN_TARGET_WITH_KEY
+    return Upload(match[1], int(match[2]), is_checked=bool(postponed), may_have_key=may_have_key)
+
+
+def excess(used: int, capacity: int, slow: int) -> int:
+    """Return how many of the `slow` uploads must end, if clients use `used` of `capacity` connections or requests."""
+    beyond_full = used - int(capacity * FULL_SHARE)
+    # Other clients lose keep-alive earlier. Slow uploads end for that only if they are a large part of the cause.
+    beyond_kept = min(used - kept_of(capacity), slow - int(capacity * SLOW_SHARE))
+    return max(0, beyond_full, beyond_kept)
+
+
+def giving_way(slow: Iterable[Upload], count: int) -> list[Upload]:
+    """Choose up to `count` slow uploads to end, always from the address that has most left. Each address keeps a few.
+    Its newest end first, because they have made the least progress."""
+    by_network: Mapping[str, list[Upload]] = defaultdict(list)
+    for upload in sorted(slow, key=lambda each: each.number):
+        by_network[upload.network].append(upload)
+    ranked = [
+        (position, upload)
+        for uploads in by_network.values()
+        for position, upload in enumerate(uploads)
+        if position >= FEW
+    ]
+    return [upload for _, upload in sorted(ranked, reverse=True)[:count]]
+
+
+class UnfinishedStreams:
+    """Reads HAProxy's detailed listing of streams in pieces, and finds those that still await their request's body.
+
+    - `wanted`: the numbers of the requests that are of interest.
+    """
+
+    def __init__(self, wanted: Container[int]) -> None:
+        self._wanted = wanted
+        self._stream = ""
+        self._number = -1
+        self._has_backend = False
+        self.found: dict[int, str] = {}
+        """By the request's number, the stream's name for runtime commands."""
+
+    def read(self, lines: bytes) -> None:
+        for match in _DETAILS.finditer(lines):
+            if match["stream"]:
+                self._stream = match["stream"].decode()
+                self._number = int(match["number"])
+            elif match["backend"]:
+                self._has_backend = match["backend"] != b"<NONE>"
+            elif self._number in self._wanted and match["response"] == b"MSG_RPBEFORE":
+                # A body that exceeds HAProxy's buffer is awaited while it is forwarded to the relay or a node.
+                is_forwarding = match["request"] == b"MSG_DATA"
+                if is_forwarding or not self._has_backend:
+                    self.found[self._number] = self._stream

@@ -1,0 +1,92 @@
+"""Ends clients' unfinished uploads in the running HAProxy. `protocol.uploads` decides which."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from nodegate.haproxy.config.firewall.counters import OPEN_REQUESTS, UPLOADS
+from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES
+from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
+from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.protocol import streams, uploads, wire
+from nodegate.haproxy.protocol.uploads import UnfinishedStreams, Upload
+from nodegate.haproxy.runtime.exclusions import exclusions_of
+from nodegate.haproxy.runtime.lifecycle import read_info
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.haproxy.runtime.tables import read_counter
+
+BATCH_SIZE = 100
+"""The streams that are confirmed and ended together."""
+
+
+class ClientUploads:
+    """Ends the uploads of banned and denied addresses, and slow ones on a crowded gateway.
+
+    - `static`: a function that returns HAProxy's current configuration."""
+
+    def __init__(self, runtime: RuntimeSocket, static: Callable[[], StaticConfig]) -> None:
+        self._runtime = runtime
+        self._static = static
+        self._first_seen: dict[str, float] = {}
+        """By its key in HAProxy's table, when each upload was first listed."""
+        self._settled: set[str] = set()
+        """The keys of the uploads that have been ended, or found to be complete. HAProxy lists them until their
+        response is sent."""
+
+    @property
+    def are_open(self) -> bool:
+        """Whether the last call of `end_unwelcome` has found an upload that may be unfinished."""
+        return len(self._first_seen) > len(self._settled)
+
+    async def end_unwelcome(self, now: float) -> int:
+        """End the uploads that must give way, and return their number. Raises NodegateError.
+
+        - `now`: a monotonic time in seconds. An upload is considered from the second call that finds it."""
+        static = self._static()
+        if not static.guarded.used:
+            return 0
+        (reply,) = await self._runtime.send([f"{wire.show_table(UPLOADS)} data.conn_cur gt 0"])
+        self._first_seen = {key: self._first_seen.get(key, now) for key in read_counter(reply, "conn_cur")}
+        self._settled &= self._first_seen.keys()
+        lasting = {
+            uploads.parse_entry(key): key
+            for key, since in self._first_seen.items()
+            if since < now and key not in self._settled
+        }
+        slow = [each for each, key in lasting.items() if now - self._first_seen[key] >= uploads.SLOW_SECONDS]
+        chosen = {*await self._excluded(static, lasting), *await self._crowding(static, slow)}
+        ended = await self._end({each.number for each in chosen}) if chosen else 0
+        self._settled.update(lasting[each] for each in chosen)
+        return ended
+
+    async def _excluded(self, static: StaticConfig, lasting: Collection[Upload]) -> list[Upload]:
+        unchecked = [each for each in lasting if not each.is_checked]
+        exclusions = await exclusions_of(self._runtime, static.guarded, {each.address for each in unchecked})
+        return [each for each in unchecked if each.falls_under(exclusions.get(each.address))]
+
+    async def _crowding(self, static: StaticConfig, slow: Collection[Upload]) -> list[Upload]:
+        if not slow:
+            return []
+        replies = await self._runtime.send([wire.SHOW_INFO, wire.show_entry(OPEN_REQUESTS, ALL_ADDRESSES)])
+        info = read_info(replies[0])
+        requests = read_counter(replies[1], "conn_cur").get(ALL_ADDRESSES, 0)
+        count = max(
+            uploads.excess(info.connections, info.max_connections - RESERVED_CONNECTIONS, len(slow)),
+            uploads.excess(requests, static.request_capacity, len(slow)),
+        )
+        return uploads.giving_way(slow, count)
+
+    async def _end(self, numbers: Collection[int]) -> int:
+        listing = UnfinishedStreams(numbers)
+        await self._runtime.scan(streams.SHOW_STREAMS, listing.read)
+        names = list(listing.found.values())
+        ended = 0
+        # HAProxy gives the name of a finished stream to the next one. So each is confirmed just before it is ended.
+        for start in range(0, len(names), BATCH_SIZE):
+            confirmed = UnfinishedStreams(numbers)
+            batch = names[start : start + BATCH_SIZE]
+            for reply in await self._runtime.send([streams.show_stream(name) for name in batch]):
+                confirmed.read(reply.encode())
+            await self._runtime.send([streams.shut_down(name) for name in confirmed.found.values()])
+            ended += len(confirmed.found)
+        return ended
