@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from nodegate.haproxy.contract.map_files import parse_map_file
 from nodegate.haproxy.contract.paths import POOL_KEY
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.haproxy.guard.library import Guard
@@ -95,8 +96,7 @@ class Guards:
 
     def _refresh(self) -> None:
         if (modified := self._file.stat().st_mtime_ns) != self._read_at:
-            lines = self._file.read_text(encoding="utf-8").splitlines()
-            self._entries = {key: text for key, _, text in (line.partition(" ") for line in lines)}
+            self._entries = parse_map_file(self._file.read_text(encoding="utf-8"))
             self._read_at = modified
 
 

@@ -8,6 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from nodegate.haproxy.contract.map_files import parse_map_file
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreviousPolicies:
@@ -32,8 +34,7 @@ def read_previous_policies(file: Path) -> PreviousPolicies:
     entries = {}
     keyless_pools = {}
     try:
-        for line in file.read_text(encoding="utf-8").splitlines():
-            key, _, text = line.partition(" ")
+        for key, text in parse_map_file(file.read_text(encoding="utf-8")).items():
             if not text.startswith("{"):
                 entries[key] = text
             elif '"keyless_pools":' in text:

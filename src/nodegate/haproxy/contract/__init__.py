@@ -6,6 +6,7 @@
 - `headers`: the internal headers between HAProxy and the relay
 - `variables`: HAProxy's variables, which its rules, Lua and Zig share
 - `paths`: the sockets and files
+- `map_files`: the format of HAProxy's map files
 - `errors`: the gateway's own error responses
 - `limits`: sizes, prices and timeouts
 """

@@ -26,6 +26,7 @@ from nodegate.haproxy.config.rendering import parse_config_hash, parse_node_map
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import Users
 from nodegate.haproxy.config.sizing import with_lenient_limits
+from nodegate.haproxy.contract.map_files import parse_map_file
 from nodegate.haproxy.contract.paths import HUNG_SERVERS, MAPS, NODES, Paths
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.protocol import wire
@@ -255,13 +256,14 @@ def _read_config(path: Path) -> str | None:
 
 def _read_map(path: Path) -> dict[str, str] | None:
     """Read a map file's entries: empty if the file is missing, None if it is damaged."""
-    *lines, rest = (read_text(path) or "").split("\n")
-    entries = {key: value for key, _, value in (line.partition(" ") for line in lines)}
+    text = read_text(path) or ""
+    entries = parse_map_file(text)
     try:
         wire.map_lines(entries)
     except Unsafe:
         return None
-    return None if rest else entries
+    is_cut_off = bool(text) and not text.endswith("\n")
+    return None if is_cut_off else entries
 
 
 def _delete(path: Path) -> None:
