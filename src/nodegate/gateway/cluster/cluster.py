@@ -344,8 +344,14 @@ class Cluster:
         )
 
     def document(self) -> GatewaysDocument:
-        me = replace(self._describe(), alive=False, why="not registered yet", since=self._started_at)
-        rows = tuple(self._row(each) for _, each in sorted({self.me: me, **self._gateways.members}.items()))
+        own = self._describe()
+        unregistered = replace(own, alive=False, why="not registered yet", since=self._started_at)
+        members = {self.me: unregistered, **self._gateways.members}
+        earlier = {kind: policy.earlier_version for kind, policy in self._policies_by_kind().items()}
+        rows = tuple(
+            self._row(member, differing_policies(own, member, earlier))
+            for _, member in sorted(members.items())
+        )
         skipped = None if self.shared_probes is None else self.shared_probes.skipped
         warning = self.firewall.warning if self._replica is None else self._replica.warning
         return GatewaysDocument(
@@ -486,9 +492,9 @@ class Cluster:
             self.shared_probes.not_up[name] = report.not_up
         self.shared_probes.retain(nodes.keys())
 
-    def _row(self, member: Member) -> GatewayRow:
+    def _row(self, member: Member, differs: tuple[str, ...]) -> GatewayRow:
+        """Describe a gateway. `differs` has the kinds whose policy is another there."""
         name = member.id
-        earlier = {kind: policy.earlier_version for kind, policy in self._policies_by_kind().items()}
         disagrees = None
         if self.shared_probes is not None and name != self.me:
             not_up = self.shared_probes.not_up.get(name)
@@ -507,7 +513,7 @@ class Cluster:
             version=member.version,
             started_at=iso(member.started_at) if member.started_at is not None else None,
             policies=dict(member.policies),
-            differs=differing_policies(self._describe(), member, earlier),
+            differs=differs,
             kind_files_differ=differing_digests(_kind_files(), member.kind_files),
             fault=member.fault or None,
             disagrees=disagrees,
