@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Set
+from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -216,15 +216,25 @@ class Policies(active.Policies):
         gateway = self._settings.gateway
         keyless_pools = gateway.keyless_pools if gateway.key_required else None
         compiled = compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
+        return replace(compiled, identity=self._identify(compiled, keyless_pools, operator, path))
+
+    def _identify(
+        self,
+        compiled: EnforcedPolicy,
+        keyless_pools: Sequence[str] | None,
+        operator: Document | None,
+        path: Path | None,
+    ) -> PolicyIdentity:
+        """Return what identifies a compiled policy to gateways of other releases."""
+        name = compiled.name
         kind_files = active_kind_files()
         kind_file = kind_files.digests.get(compiled.kind, "")
         document = document_digest(compiled.kind, operator.data if operator else {}, kind_file, keyless_pools)
         files = [kind_files.folder / f"{compiled.kind}.toml"] if kind_file and kind_files.folder else []
         is_edited = path is None or self._previous.differs(name, keyless_pools, [path, *files])
-        identity = recalled_identity(
+        return recalled_identity(
             self._previous.entries, name, compiled.map_entry, document, is_edited=is_edited
         )
-        return replace(compiled, identity=identity)
 
     def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
         """An invalid document falls back to the shipped policy: usually stricter, and always better than none."""
