@@ -25,6 +25,9 @@ T = TypeVar("T")
 
 _HARMLESS = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL}
 """Errors that leave the connection usable."""
+_READ_WRITE, _IMMUTABLE = "mode=rw", "immutable=1"
+"""Options in SQLite's URIs, neither of which creates a missing database."""
+
 _DISK_FULL = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN}
 """Errors that SQLite reports when it cannot create its files."""
 
@@ -83,12 +86,16 @@ class SqliteFile:
             if write:
                 raise
             try:
-                with self._alone(
-                    "mode=rw" if sqlite_journal.has_commits(self._path) else "immutable=1"
-                ) as db:
-                    return work(db)
+                return self._read_without_space(work)
             except sqlite3.Error:
                 raise error from None
+
+    def _read_without_space(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        """Run `work` on a connection that creates no files. Raises sqlite3.Error."""
+        # An immutable connection ignores the WAL, so it is right only if the main file has all commits.
+        options = _READ_WRITE if sqlite_journal.has_commits(self._path) else _IMMUTABLE
+        with self._alone(options) as db:
+            return work(db)
 
     def _transact(
         self, work: Callable[[sqlite3.Connection], T], *, write: bool, may_enter_wal: bool = True
@@ -120,7 +127,7 @@ class SqliteFile:
         self.close()
         reserve.release_inodes(self._path, 1)  # SQLite creates the WAL's file even to leave it
         try:
-            with self._alone("mode=rw") as db:
+            with self._alone(_READ_WRITE) as db:
                 _verify(db, self._form)
                 sqlite_journal.use_rollback_journal(db)
         except (sqlite3.Error, UnicodeDecodeError) as error:

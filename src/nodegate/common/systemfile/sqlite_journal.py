@@ -63,7 +63,7 @@ class Journal:
         later checkpoint, and thereby also the changes that need no space."""
         if self._has_reserve:
             is_full = _is_wal(db) and reserve.shortage(self._path.parent) == "space"
-            db.execute(f"PRAGMA max_page_count = {_pragma(db, 'page_count') if is_full else _MAX_PAGES}")
+            db.execute(f"PRAGMA max_page_count = {pragma(db, 'page_count') if is_full else _MAX_PAGES}")
 
     def maintain(self, db: sqlite3.Connection, *, has_written: bool) -> bool:
         """Checkpoint the WAL and restore the reserve, as far as possible. Returns True if that may have written to the
@@ -71,15 +71,18 @@ class Journal:
         if not self._has_reserve:
             return False
         is_changed = False
-        with suppress(OSError, sqlite3.Error), _busy_timeout(db, CHECKPOINT_TIMEOUT_MS if has_written else 0):
+        timeout_ms = CHECKPOINT_TIMEOUT_MS if has_written else 0
+        with suppress(OSError, sqlite3.Error):
             if self._lacks_pages(db) and self.has_room():
                 is_changed = True
-                _add_free_pages(db)
+                with _busy_timeout(db, timeout_ms):
+                    _add_free_pages(db)
             if has_commits(self._path):
                 is_changed = True
                 # Truncation frees the WAL's space, which a node on a full disk would take at once.
                 mode = "TRUNCATE" if self.has_room() else "RESTART"
-                db.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
+                with _busy_timeout(db, timeout_ms):
+                    db.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
             self.allocate()
         return is_changed
 
@@ -95,7 +98,7 @@ class Journal:
                 _allocate_beyond_end(handle, RESERVED_WAL_BYTES)
 
     def _lacks_pages(self, db: sqlite3.Connection) -> bool:
-        return self._is_in_state_directory() and _pragma(db, "freelist_count") < RESERVED_PAGES
+        return self._is_in_state_directory() and pragma(db, "freelist_count") < RESERVED_PAGES
 
     def _is_in_state_directory(self) -> bool:
         return self._path.with_name(reserve.FOLDER).exists()
@@ -128,12 +131,12 @@ def use_rollback_journal(db: sqlite3.Connection) -> None:
 
 
 def _is_wal(db: sqlite3.Connection) -> bool:
-    return bool(_pragma(db, "journal_mode") == "wal")
+    return bool(pragma(db, "journal_mode") == "wal")
 
 
 def _add_free_pages(db: sqlite3.Connection) -> None:
     # Pages that are freed in the transaction that has added them might never be allocated.
-    size = 2 * RESERVED_PAGES * _pragma(db, "page_size")
+    size = 2 * RESERVED_PAGES * pragma(db, "page_size")
     db.execute(f"PRAGMA max_page_count = {_MAX_PAGES}")
     db.execute(f"CREATE TABLE IF NOT EXISTS reserve AS SELECT zeroblob({size})")
     db.execute("DROP TABLE IF EXISTS reserve")
@@ -164,7 +167,7 @@ def _opened(journal: Path) -> Iterator[int]:
 
 @contextmanager
 def _busy_timeout(db: sqlite3.Connection, milliseconds: int) -> Iterator[None]:
-    usual = _pragma(db, "busy_timeout")
+    usual = pragma(db, "busy_timeout")
     db.execute(f"PRAGMA busy_timeout = {milliseconds}")
     try:
         yield
@@ -172,5 +175,6 @@ def _busy_timeout(db: sqlite3.Connection, milliseconds: int) -> Iterator[None]:
         db.execute(f"PRAGMA busy_timeout = {usual}")
 
 
-def _pragma(db: sqlite3.Connection, name: str) -> Any:
+def pragma(db: sqlite3.Connection, name: str) -> Any:
+    """Return the current value of one of SQLite's pragmas."""
     return db.execute(f"PRAGMA {name}").fetchall()[0][0]

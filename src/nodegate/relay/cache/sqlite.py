@@ -24,6 +24,7 @@ import msgspec
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile.sqlite import code_of
+from nodegate.common.systemfile.sqlite_journal import pragma
 from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored, Usage
 from nodegate.relay.cache.state import prepare_directory
 
@@ -237,15 +238,15 @@ class SqliteBackend:
         while True:
             with self._connection() as db:
                 limit = self._limit()
-                pages = _pragma(db, "page_count")
+                pages = pragma(db, "page_count")
                 # The file may exceed the limit by 1%, because pages split when entries are added.
-                if pages * _pragma(db, "page_size") <= limit * 1.01:
+                if pages * pragma(db, "page_size") <= limit * 1.01:
                     return
             with self._transaction() as db:
                 _evict(db, limit)
             with self._connection() as db:
                 db.executescript("PRAGMA incremental_vacuum(1000);")
-                if _pragma(db, "page_count") >= pages:
+                if pragma(db, "page_count") >= pages:
                     return
 
     def close(self) -> None:
@@ -332,7 +333,7 @@ class SqliteBackend:
             self._threads_in_wal_mode.add(thread)
         # Commits skip fsync, because they block readers. A power failure may therefore destroy the cache.
         db.execute("PRAGMA synchronous = OFF")
-        if not _pragma(db, "user_version"):
+        if not pragma(db, "user_version"):
             db.executescript(_SCHEMA)
         # Some builds of SQLite overwrite deleted data by default, which costs extra writes.
         db.execute("PRAGMA secure_delete = OFF")
@@ -483,16 +484,12 @@ def _origin(columns: Sequence[Any]) -> Origin:
     )
 
 
-def _pragma(db: sqlite3.Connection, name: str) -> int:
-    return int(db.execute(f"PRAGMA {name}").fetchone()[0])
-
-
 def _evict(db: sqlite3.Connection, limit: int) -> bool:
     """Evict entries until the pages in use take at most `limit` bytes. Return False if the cache is still too large, as
     when this transaction has reached its limit on evictions."""
-    page_bytes = _pragma(db, "page_size")
+    page_bytes = pragma(db, "page_size")
     evicted = 0
-    while (excess := (_pragma(db, "page_count") - _pragma(db, "freelist_count")) * page_bytes - limit) > 0:
+    while (excess := (pragma(db, "page_count") - pragma(db, "freelist_count")) * page_bytes - limit) > 0:
         if evicted >= MAX_EVICTIONS or not (
             count := db.execute(_EVICT, (ROWS_PER_STATEMENT, excess)).rowcount
         ):
