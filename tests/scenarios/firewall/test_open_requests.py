@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from hashlib import sha256
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,11 +17,13 @@ from h2.connection import H2Connection
 from h2.events import ResponseReceived
 
 from nodegate.common.model.resources import Resources
+from nodegate.haproxy.config.buffers import HANDSHAKE_BYTES
 from nodegate.haproxy.config.firewall.counters import UPLOADS
 from nodegate.haproxy.config.firewall.crowding import FEW
 from nodegate.haproxy.protocol.uploads import SLOW_SECONDS
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import TEST_TIMEOUT, until
+from support.certificates import Authority
 from support.dataplane.dataplane_support import Client, call, http
 from support.dataplane.policy_rig import BEHIND, VERSION, PolicyRig, rule
 
@@ -326,3 +330,19 @@ async def test_slow_uploads_take_at_most_one_slot_of_a_node(
         (node,) = clients.rig.nodes
         assert {each.body for each in node.requests} == {body.ljust(size)}
         assert not any("x-api-key" in each.headers for each in node.requests)
+
+
+async def test_unfinished_handshakes_follow_the_memory_and_finished_ones_do_not_count(tmp_path: Path) -> None:
+    authority = Authority()
+    (tmp_path / "certificate.pem").write_text(authority.issue("localhost"))
+    tls = ssl.create_default_context(cadata=authority.pem)
+    async with crowd(tls_certificate=str(tmp_path / "certificate.pem")) as clients:
+        clients.rig.driver._builder.set_resources(Resources(memory=2 * 160 * HANDSHAKE_BYTES))
+        await clients.rig.pass_()
+        assert len(await clients.fill(ABUSER, 200)) == 140
+        for client in clients.clients:
+            client.writer.transport.abort()
+        for _ in range(200):
+            client = await clients.connect(OTHER)
+            await client.writer.start_tls(tls, server_hostname="localhost")
+        assert (await client.send("POST", "/", call("getNodeInfo"), VERSION)).status == 200

@@ -1,4 +1,4 @@
-"""The size of HAProxy's buffers, and the number of requests that its memory has buffers for."""
+"""The size of HAProxy's buffers, and the number of requests and TLS handshakes that its memory has buffers for."""
 
 from __future__ import annotations
 
@@ -17,6 +17,13 @@ BUFFERS_PER_REQUEST = 2
 REQUESTS_SHARE = 1 / 8
 """The share of the granted memory that the buffers of clients' open requests may take."""
 
+HANDSHAKE_BYTES = 230_000
+"""The memory that a client can occupy with an unfinished TLS handshake. OpenSSL accepts a ClientHello of 128 KiB."""
+
+HANDSHAKES_SHARE = 1 / 2
+"""The share of the granted memory that unfinished TLS handshakes may take. With 1 GiB, it lets 2,000 devices behind one
+address connect at the same moment."""
+
 
 def buffer_size(gateway: GatewaySpec) -> int:
     """Return `tune.bufsize` in bytes. One size applies to all of HAProxy, so it suits both the pools and the service
@@ -29,6 +36,11 @@ def request_capacity(gateway: GatewaySpec) -> int:
     usable_bytes = int(gateway.resources.memory * REQUESTS_SHARE)
     fitting = usable_bytes // (BUFFERS_PER_REQUEST * buffer_size(gateway))
     return max(fitting, gateway.settings.gateway.maxconn)
+
+
+def handshake_capacity(gateway: GatewaySpec) -> int:
+    """Return the number of unfinished TLS handshakes for which HAProxy has memory."""
+    return int(gateway.resources.memory * HANDSHAKES_SHARE) // HANDSHAKE_BYTES
 
 
 def _size_for_pools(gateway: GatewaySpec) -> int:

@@ -55,6 +55,8 @@ class Var(StrEnum):
     """Set if the client's address was near its connection limit, so that this connection is not kept alive."""
     SESS_CONNECTIONS = "sess.connections"
     """The number of the client's open connections."""
+    SESS_ESTABLISHED = "sess.established"
+    """The number of all clients' connections that are past their TLS handshake."""
     SESS_BAN_END = "sess.ban_end"
     """The end of the address's last ban, in seconds since 1970."""
     SESS_REFUSED = "sess.refused"

@@ -66,6 +66,7 @@ local Var = {
   PROTO = "txn.proto",
   SESS_CROWDED = "sess.crowded",
   SESS_CONNECTIONS = "sess.connections",
+  SESS_ESTABLISHED = "sess.established",
   SESS_BAN_END = "sess.ban_end",
   SESS_REFUSED = "sess.refused",
   RECEIVED = "txn.received",

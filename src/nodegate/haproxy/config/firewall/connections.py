@@ -11,11 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nodegate.haproxy.config import buffers
 from nodegate.haproxy.config.firewall import bans
 from nodegate.haproxy.config.firewall.counters import (
     CONNECTIONS,
+    OPEN_REQUESTS,
     REFUSED_CONNECTIONS,
     TRACK_CONNECTIONS,
+    TRACK_ESTABLISHED,
     TRACK_REFUSED_CONNECTION,
 )
 from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE, if_crowding_out
@@ -49,6 +52,9 @@ _LIMIT = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
 connection's policy and API key are still unknown."""
 
 _HAS_NO_LIMIT = cond(_LIMIT, "ge", UNLIMITED)
+
+_ESTABLISHED = "str(established)"
+"""The key under which connections are counted once their TLS handshake is done. HAProxy does not count handshakes."""
 
 
 def kept_of(limit: float) -> int:
@@ -88,6 +94,8 @@ def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
     refuse = (*rule, f"set-var({Var.SESS_REFUSED})", "bool(1)", "if")
     for is_over_limit in _limit_conditions(options.maxconn):
         yield words(*refuse, *is_over_limit)
+    if _limits_handshakes(gateway):
+        yield from _handshake_lines(gateway)
     # Bans and denylists do not apply to a pool without a policy, and a connection may be for any pool.
     if gateway.all_guarded:
         yield words(*rule, f"set-var({Var.SESS_BAN_END})", bans.ban_end(address))
@@ -96,6 +104,27 @@ def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield words(*rule, "accept", "unless", *if_found(Var.SESS_REFUSED))
     yield words(*rule, f"track-sc{TRACK_REFUSED_CONNECTION}", address, "table", REFUSED_CONNECTIONS)
     yield words(*rule, "reject")
+    if _limits_handshakes(gateway):
+        yield words(
+            "tcp-request", "session", f"track-sc{TRACK_ESTABLISHED}", _ESTABLISHED, "table", OPEN_REQUESTS
+        )
+
+
+def _limits_handshakes(gateway: GatewaySpec) -> bool:
+    """Whether unfinished TLS handshakes could exceed their memory, and can be limited. Behind the PROXY protocol, a
+    client's address is known only after its handshake."""
+    options = gateway.settings.gateway
+    has_tls = bool(options.https_addresses) and not options.proxy_protocol
+    return has_tls and buffers.handshake_capacity(gateway) < options.maxconn
+
+
+def _handshake_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that refuse those who hold most while unfinished TLS handshakes nearly fill their memory."""
+    rule = connection_rule(gateway.settings.gateway)
+    yield words(*rule, f"set-var({Var.SESS_ESTABLISHED})", f"{_ESTABLISHED},table_conn_cur({OPEN_REQUESTS})")
+    handshakes = f"fe_conn,sub({Var.SESS_ESTABLISHED})"
+    is_crowding_out = if_crowding_out(Var.SESS_CONNECTIONS, handshakes, buffers.handshake_capacity(gateway))
+    yield words(*rule, f"set-var({Var.SESS_REFUSED})", "bool(1)", "if", *is_crowding_out)
 
 
 def _denial_lines(gateway: GatewaySpec) -> Iterator[Words]:

@@ -9,10 +9,10 @@ from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table
 
-COUNTERS = 12
+COUNTERS = 13
 """The number of stick counter slots that a request has. They track its connection, its client in two time windows, its
 method, the method's rate per client and overall, the refusing rule, a ban, the open requests of its address and of all
-addresses, its upload, and all uploads that exceed HAProxy's buffer."""
+addresses, its upload, all uploads that exceed HAProxy's buffer, and all connections that are past their handshake."""
 (
     TRACK_CONNECTIONS,
     TRACK_SHORT,
@@ -26,6 +26,7 @@ addresses, its upload, and all uploads that exceed HAProxy's buffer."""
     TRACK_OPEN_ALL,
     TRACK_UPLOAD,
     TRACK_UNBUFFERED,
+    TRACK_ESTABLISHED,
 ) = range(COUNTERS)
 
 CLUSTER_COUNTERS = COUNTERS + 2
