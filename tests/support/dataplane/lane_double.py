@@ -71,6 +71,7 @@ class LaneDouble:
 
     nodes: list[SimulatedNode]
     floor: int = HEAD
+    is_floor_unconfirmed: bool = False
     open_reads: set[str] = field(default_factory=set)
     is_writing: bool = False
     required: int = 0
@@ -154,6 +155,7 @@ class LaneDouble:
             lane_size=len(self.nodes),
             home_id=1,
             has_third_parties=not all(node.is_trusted for node in self.nodes),
+            is_floor_unconfirmed=self.is_floor_unconfirmed and self.floor > HEAD,
             learned=learned,
         )
 

@@ -99,6 +99,8 @@ class RecordText(Struct, frozen=True, kw_only=True):
     lane_size: int = 0
     home_id: int = 0
     has_third_parties: bool = False
+    is_floor_unconfirmed: bool = False
+    """True if the pool has third parties, and the newest block that the client has seen may not exist."""
     seen: int = 0
     """The newest block that the client is known to have seen, if the request reads logs."""
     has_late_nodes: bool = False

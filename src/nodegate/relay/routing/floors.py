@@ -138,11 +138,14 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
     During the first two seconds, the guard may lower the requirement to an older block if no node has the client's.
     After that it does not, so a long wait ends in an error rather than a stale result. The relay then also accepts a
     node that has already failed this request, and keeps waiting only if the client saw its block within the last few
-    seconds."""
+    seconds.
+
+    A block that only a third party has shown is given up after two seconds at the latest. The guard alone would insist
+    on it for as long as that node keeps serving the client's other calls."""
     short_end = ctx.gateway.now() + SHORT_WAIT
     node = None
     for look, delay in enumerate(ctx.delays(seconds)):
-        may_release = look >= _PATIENT_LOOKS and ctx.gateway.now() < short_end
+        is_early = look >= _PATIENT_LOOKS and ctx.gateway.now() < short_end
         await ctx.pause(delay)
         is_overdue = ctx.gateway.now() >= short_end
         needs_home = not is_overdue and _needs_home(ctx)
@@ -156,8 +159,7 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
             servers += _absent_holders(ctx)
         await _probe_all(ctx, servers, None if asks_for_head else ctx.record.height)
         node = await _best_after_closing(ctx)
-        if may_release:
-            node = node or await _best_after_release(ctx)
+        node = node or await _best_after_release(ctx, is_early=is_early, is_overdue=is_overdue)
         if node and (is_overdue or _is_final(ctx, node, needs_home=needs_home)):
             break
         if is_overdue and not (ctx.record.is_held and usable_nodes(ctx)):
@@ -253,16 +255,21 @@ async def _best_after_closing(ctx: RoutingContext) -> Node | None:
     return node
 
 
-async def _best_after_release(ctx: RoutingContext) -> Node | None:
+async def _best_after_release(ctx: RoutingContext, *, is_early: bool, is_overdue: bool) -> Node | None:
     """Find a node although none has the newest block that the client has seen, by having the guard relax that
-    requirement step by step. Return None if the guard still insists on the block, or no node qualifies."""
+    requirement step by step. Return None if the block must still be awaited, or no node qualifies.
+
+    - `is_early`: a block may be given up if the guard no longer insists on it.
+    - `is_overdue`: an unconfirmed block is given up in any case."""
     # Keep requiring the newest block that the client has seen if a trusted node has it, and is unusable only because it
     # lacks an optional index that this method needs. Relaxing the requirement would allow stale results for all of the
     # client's other calls.
     if any(node.is_up and node.is_trusted and ctx.lacks_state(node.server) for node in _holders(ctx)):
         return None
     for _ in range(RELEASE_STEPS):
-        if ctx.record.is_held:
+        has_expired = is_early and not ctx.record.is_held
+        is_abandoned = is_overdue and ctx.record.text.is_floor_unconfirmed
+        if not (has_expired or is_abandoned):
             break
         await ctx.refresh(release=True)
         if node := best_node(ctx):

@@ -46,6 +46,18 @@ async def test_a_wait_that_outlasts_the_hold_ends_there_and_never_in_an_older_re
     assert HOLD_SECONDS <= lane.time <= HOLD_SECONDS + max(LOOK_DELAYS)
 
 
+@given(st.sampled_from([0, 0.3, 1.2, 3, NEVER]), st.integers(0, 2))
+async def test_an_unconfirmed_block_delays_a_request_but_never_fails_it(lag: float, hung: int) -> None:
+    """The guard keeps insisting on the block, as it does while the third party serves the client's other calls."""
+    lane = lane_of(lag, *[NEVER] * hung, floor=HEAD + 1, is_floor_unconfirmed=True)
+    for node in lane.nodes[1:]:
+        node.hangs = True
+        lane.open_reads.add(node.name)
+    assert not (await lane.refer(Cause.UNDECIDED)).refusal
+    assert lane.floor == (HEAD + 1 if lag < SHORT_WAIT else HEAD)
+    assert lane.time <= SHORT_WAIT + max(LOOK_DELAYS)
+
+
 async def test_the_long_wait_is_not_spent_on_nodes_that_are_dead() -> None:
     lane = lane_of(NEVER, floor=HEAD + 1)
     lane.nodes[0].is_dead = True

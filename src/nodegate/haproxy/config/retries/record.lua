@@ -122,6 +122,7 @@ do
     out.stamp = guard.stamp(pool)
     out.lane_size = f:nbsrv(backend)
     out.has_third_parties = not guard.is_trusted(pool, 0)
+    if out.has_third_parties and query.ticket then out.is_floor_unconfirmed = guard.floor_is_unconfirmed(query.ticket) end
     if not query.logs_method then return end
     out.seen = guard.floor_for_relay(pool .. "|" .. query.decision)
     out.has_late_nodes, out.has_checked_logs = guard.log_checks(pool)

@@ -104,6 +104,12 @@ pub const Branches = struct {
         return .{ .height = height, .hash = rivals.winner() };
     }
 
+    /// True if the block has been recorded, whether it counts as canonical or as an orphan.
+    pub fn contains(self: *const Branches, block: Block) bool {
+        const rivals = self.find(block.height) orelse return false;
+        return rivals.indexOf(block.hash) != null;
+    }
+
     pub fn isWinner(self: *const Branches, block: Block) bool {
         return block.hash != 0 and self.winnerAt(block.height).hash == block.hash;
     }

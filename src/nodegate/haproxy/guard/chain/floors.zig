@@ -77,12 +77,20 @@ pub const Floor = struct {
         }
     }
 
-    /// True if the chain is known to have reached the greatest height that the client has seen. False if only a third
-    /// party has claimed that height, or if the nodes may have gone back below it.
+    /// True if the newest block that the client has seen is known to exist. False if only a third party has claimed its
+    /// hash or its height, or if the nodes may have gone back below it.
     pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
+        if (self.hasUnconfirmedHash(pool)) return false;
         if (self.mayPredateRewind(pool, now)) return pool.greatestReachableHeight(now) >= self.block.height;
         if (pool.trust.includes(self.node)) return true;
         return self.block.height <= (pool.height orelse 0) or pool.hasReached(self.block.height, now);
+    }
+
+    /// True if the hash of the client's newest block comes from a third party, and no trusted node has returned it.
+    /// Other third parties cannot confirm it, because the guard does not know which of them have the same owner.
+    fn hasUnconfirmedHash(self: Floor, pool: *const Pool) bool {
+        const is_from_third_party = self.node != 0 and !pool.trust.includes(self.node);
+        return is_from_third_party and self.block.hash != 0 and !pool.branches.contains(self.block);
     }
 
     /// True if the chain has recently gone back, and may have lost the newest block that the client has seen. This

@@ -1034,6 +1034,20 @@ fn luaState(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(writeState, .{ api.toString(lua, 1), api.toBoolean(lua, 2), query }));
 }
 
+fn writeIfUnconfirmed(text: []const u8, now: i64, out: *Writer) !void {
+    const ticket = lines.parseFields(Ticket, text) orelse return;
+    defer node_heights.unlock();
+    const pool = node_heights.lock(ticket.pool) orelse return;
+    const client = node_heights.client(pool, ticket.client, now);
+    if (!client.floor.isConfirmed(pool, now)) try out.writeAll("1");
+}
+
+/// floor_is_unconfirmed(TICKET): return "1" if the newest block that the request's client has seen may not exist, and
+/// nil otherwise. See `Floor.isConfirmed`.
+fn luaIsUnconfirmed(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, protect(writeIfUnconfirmed, .{api.toString(lua, 1)}));
+}
+
 /// Write the greatest height that the client is known to have seen. `input` is POOL|DECISION.
 fn writeFloorForRelay(input: []const u8, now: i64, out: *Writer) !void {
     const Input = struct { pool: []const u8, decision: []const u8 };
@@ -1164,6 +1178,7 @@ pub const functions = .{
     .{ "floor_route", luaRoute },
     .{ "floor_check", luaCheck },
     .{ "floor_state", luaState },
+    .{ "floor_is_unconfirmed", luaIsUnconfirmed },
     .{ "floor_for_relay", luaFloorForRelay },
     .{ "stamp", luaStamp },
     .{ "learn_block", luaLearnBlock },
