@@ -138,7 +138,7 @@ def test_a_repeated_call_is_a_confirmation_unless_an_own_node_served_it(node: st
 
 def test_errors_count_unless_every_honest_node_returns_them() -> None:
     error = call("own", "http", error="status 503")
-    assert list(verdict_of(*[error] * 3).failures()) == ["errors"]
+    assert list(verdict_of(error).failures()) == ["errors"]
     assert not verdict_of(replace(error, able_nodes=frozenset())).errors
 
 

@@ -22,7 +22,6 @@ MIN_HONEST_FACTOR = 0.5
 MAX_PROBATION_SHARE = 0.26
 """A quarter, and a point for the rounding of weights."""
 MAX_CONFIRMATION_SHARE = 0.05
-MAX_ERROR_SHARE = 0.05
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +94,7 @@ class Verdict:
             yield "the liar's share"
         if self.plan.shape is not Shape.FIRST_DAY and self.probation.served > MAX_PROBATION_SHARE:
             yield "the share on probation"
-        if len(self.errors) > MAX_ERROR_SHARE * self.honest_calls:
+        if self.errors:
             yield "errors"
 
 
