@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from nodegate.relay.audits import backlog, retries
+from nodegate.relay.audits.messages import BLOCKS
 from nodegate.tools.lab.rebased.transaction import digest_of
 from support import until
 from support.daemon.audits import Pool, sample
@@ -58,6 +59,30 @@ async def test_the_result_is_compared_with_the_sent_transaction(
 
 async def test_a_pruned_witness_would_know_a_transaction_that_was_just_sent() -> None:
     pool = Pool("rebased", own=witness).rank(own=1, own_archive=0)
+    assert await pool.outcome((EXECUTE, [UNSENT, []]), OTHER) == "unverifiable"
+
+
+@pytest.mark.parametrize(
+    ("archives", "result", "outcome"),
+    [
+        (["ann", "bob"], FAILED, "confirmed"),
+        (["ann", "bob"], FORGED, "lie"),
+        (["ann"], FORGED, "unverifiable"),
+        (["ann"], FAILED, "unverifiable"),  # Ann could be an accomplice
+    ],
+)
+async def test_two_owners_decide_about_an_old_transaction_that_the_own_node_has_pruned(
+    archives: list[str], result: Any, outcome: str
+) -> None:
+    def pruned(method: str, params: Any) -> Any:
+        return witness(method, params) if method == "iota_getCheckpoint" else None
+
+    pool = Pool("rebased", own=pruned, **dict.fromkeys(archives, witness))
+    assert await pool.outcome((EXECUTE, [SENT, []]), result) == outcome
+
+
+async def test_two_owners_count_an_unknown_transaction_without_a_trusted_node() -> None:
+    pool = Pool("rebased", ann=witness, bob=witness).cover(starts={BLOCKS: 0})
     assert await pool.outcome((EXECUTE, [UNSENT, []]), OTHER) == "unverifiable"
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from nodegate.common.model import BlockParameter, Consensus, Intent, Node, Snapshot
+from nodegate.common.model import BlockParameter, Consensus, Intent, Node, Reading, Snapshot
 from nodegate.common.model.inventory import by_pool
 from nodegate.common.model.suspensions import Lie
 from nodegate.common.model.trust import is_on_probation, owner_of
@@ -18,7 +18,7 @@ from nodegate.core.health.audit_doubts import AuditDoubts
 from nodegate.core.views.nodes import status_of, suspension_of
 from nodegate.nodes.kinds import adapter_of, conventions_of
 from nodegate.nodes.kinds.audits import audits_of
-from nodegate.relay.audits.messages import STATE_PATH, AuditedPool, Coverage, Findings
+from nodegate.relay.audits.messages import BLOCKS, STATE_PATH, AuditedPool, Coverage, Findings
 from nodegate.relay.http.client import Client
 
 POLL_INTERVAL = 0.2
@@ -104,14 +104,30 @@ def _coverage(node: Node, consensus: Consensus, snapshot: Snapshot) -> Coverage:
     last_final = -1
     if height is not None and consensus.finalized and node.id in consensus.verified:
         last_final = min(height, consensus.finalized.height)
-    pruned = None
+    reading = Reading()
     if (observation := snapshot.observations.get(node.id)) and observation.reading:
-        pruned = observation.reading.pruned
+        reading = observation.reading
     return Coverage(
         height=height,
         last_final=last_final,
         honours_block=consensus.block_parameter.get(node.id) is BlockParameter.HONOURED,
         ignores_block=consensus.ignores_block(node.id),
-        pruned=pruned,
+        pruned=reading.pruned,
+        starts=_starts(reading),
         is_provider=node.is_provider,
     )
+
+
+def _starts(reading: Reading) -> dict[str, int]:
+    """Empty until the probes have found where the node's history begins, because it may have more than they show."""
+    first_block = reading.pruned if reading.first_block is None else reading.first_block
+    if first_block is None or reading.may_have_more or reading.history_failed:
+        return {}
+    starts = {
+        BLOCKS: first_block,
+        "state": reading.pruned,
+        "receipts": reading.first_receipt,
+        "indexes": reading.first_indexed,
+        "objects": reading.first_object,
+    }
+    return {data: start for data, start in starts.items() if start is not None}

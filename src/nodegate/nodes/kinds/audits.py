@@ -86,6 +86,8 @@ class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An item that names no block may be known to one node only."""
     may_be_unknown: bool = False
     """So may any item, because the client can ask for an orphaned or pending block."""
+    outlives_blocks: bool = False
+    """A node may keep an item after it has pruned the item's block."""
     sources: tuple[Source, ...] = ()
     """They are tried in turn for an item that the witness has not returned."""
 

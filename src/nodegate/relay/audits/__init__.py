@@ -6,6 +6,7 @@ The audited node is the *suspect*, its result for one call is a *claim*, and a n
 - `auditor`: receives samples from HAProxy, and keeps audits within their limits. Start reading here.
 - `samples`: parses a sample into claims.
 - `audit`: asks the witnesses about one claim, and reaches a verdict.
+- `witnesses`: chooses them.
 - `examination`: checks a claim against one witness, using `items` to read results and `comparison` to compare them.
 - `pruning`: recognises differences that a node's pruning may explain.
 - `retries`: the second attempt at an inconclusive audit.

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-from nodegate.common.model.holdings import Availability, Need, availability
 from nodegate.common.model.suspensions import Lie
 from nodegate.common.model.trust import MIN_OWNERS
 from nodegate.common.offload import offload
@@ -19,14 +18,9 @@ from nodegate.relay.audits.examination import Examination, Party, Testimony, che
 from nodegate.relay.audits.items import query_of
 from nodegate.relay.audits.messages import AuditedPool, Coverage, Outcome
 from nodegate.relay.audits.samples import Claim
+from nodegate.relay.audits.witnesses import Witnesses
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.members import Members
-
-MAX_TRUSTED_WITNESSES = 3
-
-MAX_OWNER_WITNESSES = 15
-"""The most third parties on which one audit repeats a call, so that they can vote on its result. They are chosen at
-random, and with this many, a few colluding owners cannot be the majority by chance."""
 
 Ask = Callable[[str, Query], Awaitable[Any]]
 """Sends a query to the node with the given id. Returns the node's result, or None after any error."""
@@ -72,9 +66,9 @@ class Audit:
         witness = Coverage(last_final=last_final, honours_block=True)
         return bool(checks_of(claim, self.pool, self.pool.coverage(self.node), witness))
 
-    def witnesses(self) -> list[str]:
-        """Choose the nodes that repeat the call: trusted ones or, if none is available, those of other owners."""
-        return self._trusted_witnesses() or self._third_party_witnesses()
+    @property
+    def witnesses(self) -> Witnesses:
+        return Witnesses(suspect=self.node, pool=self.pool, members=self.members, random=self.random)
 
     async def run(self, claim: Claim, choice: float) -> Verdict:
         """Repeat an audited call on other nodes, and decide whether the audited node's result is confirmed, a lie, or
@@ -82,13 +76,65 @@ class Audit:
 
         `choice` is a random number from 0 to 1. If the audited result has items, such as logs, that another node's
         result lacks, the audit searches that node for just one of them with extra calls. `choice` picks that item."""
-        witnesses = self.witnesses()
-        first = await self._consult(witnesses[0], claim, choice) if witnesses else None
-        if first and first.needs and not self._has_data(first.needs, witnesses[0]):
-            witnesses = [each for each in witnesses if self._has_data(first.needs, each)]
-            first = await self._consult(witnesses[0], claim, choice) if witnesses else None
-        if first is None:
+        witnesses = self.witnesses.first()
+        if not witnesses:
             return Verdict(Outcome.INCONCLUSIVE)
+        first = await self._consult(witnesses[0], claim, choice)
+        if first and not self._lacks_data(witnesses[0], first):
+            return await self._judge(witnesses, first, claim, choice)
+        # Other nodes decide only after the first has had the time to catch up.
+        if not self.last_attempt:
+            return Verdict(Outcome.INCONCLUSIVE, first)
+        return await self._search(witnesses[0], first, claim, choice)
+
+    def _lacks_data(self, witness: str, found: Testimony) -> bool:
+        """Whether another node may be able to verify what this witness could not."""
+        if found.needs:
+            return not self.witnesses.has_data(witness, found.needs)
+        return found.is_absent
+
+    async def _search(self, asked: str, first: Testimony | None, claim: Claim, choice: float) -> Verdict:
+        """Have other nodes decide an audit, because the node `asked` lacks the data. `first` is what it has found.
+
+        If none of them has the data either, the result is unverifiable if a trusted node or two owners should have
+        had it. Otherwise the audited node may be the pool's only archive, and is not to blame."""
+        trust = self.members.trust
+        candidates = self.witnesses.further(asked, first.needs if first else None)
+        missed = {asked: first} if first and first.is_absent else {}
+        # A broken node lacks everything. That must neither count against anybody, nor hand its vote to third parties.
+        if not (candidates or missed) or not await self._responds(asked):
+            return Verdict(Outcome.INCONCLUSIVE, first)
+        doubts: dict[str, Testimony] = {}
+        supporters: list[str] = []
+        for witness in candidates:
+            found = await self._consult(witness, claim, choice)
+            if found is None:
+                continue
+            if found.status < CheckStatus.UNVERIFIABLE:
+                supporters.append(witness)
+                # An execution is rarely too old for a pruned node, so one accomplice must not be able to cover it.
+                if not claim.is_submission or trust.confirms(supporters):
+                    return Verdict(Outcome.CONFIRMED)
+            elif found.status is CheckStatus.CONTRADICTED:
+                verdict = await self._judge(self.witnesses.panel_of(witness), found, claim, choice)
+                if verdict.outcome is not Outcome.DISPUTED or first is None or trust.is_trusted(witness):
+                    return verdict
+                doubts[witness] = found
+            elif await self._should_know(witness, found):
+                doubts[witness] = found
+            if trust.confirms(doubts):
+                break
+        doubts |= missed
+        # One volunteer alone cannot discredit another, unless a trusted node has missed the item too.
+        is_seconded = first is not None and trust.is_trusted(asked)
+        if doubts and (is_seconded or trust.confirms(doubts)):
+            return Verdict(Outcome.UNVERIFIABLE, next(iter(doubts.values())))
+        return Verdict(Outcome.INCONCLUSIVE, first)
+
+    async def _judge(self, witnesses: list[str], first: Testimony, claim: Claim, choice: float) -> Verdict:
+        """Reach a verdict from what the node `witnesses[0]` has found, and from the other witnesses if it has not
+        confirmed the result. The witnesses are either all trusted, or all third parties."""
+        trust = self.members.trust
         if first.status < CheckStatus.UNVERIFIABLE:
             return Verdict(Outcome.CONFIRMED)
         if first.status is CheckStatus.UNVERIFIABLE:
@@ -96,16 +142,17 @@ class Audit:
             return Verdict(Outcome.UNVERIFIABLE if is_unverifiable else Outcome.INCONCLUSIVE, first)
         heard = {witnesses[0]: first} | await self._consult_all(witnesses[1:], claim, choice)
         accusers, supporters = _sides(heard)
-        if not self.members.trust.is_trusted(witnesses[0]):
-            votes = {name: name in accusers for name in witnesses}
-            if self.members.trust.elect(votes) is not True or self.members.trust.confirms(supporters):
-                return Verdict(Outcome.DISPUTED)
+        if not trust.is_trusted(witnesses[0]):
+            if not self._is_proven_by_owners(witnesses, accusers, supporters):
+                # A disputed execution is audited again later, which may still prove the lie.
+                is_unverifiable = trust.confirms(accusers) and not supporters and not claim.is_submission
+                return Verdict(Outcome.UNVERIFIABLE, first) if is_unverifiable else Verdict(Outcome.DISPUTED)
         elif supporters:
             return Verdict(Outcome.DISPUTED)
         elif await self._is_contested(len(accusers), claim, choice):
             return Verdict(Outcome.DISPUTED, first, contested=accusers)
         lie = Lie(
-            owner=self.members.trust.owners[self.node],
+            owner=trust.owners[self.node],
             node=self.node,
             witnesses=accusers,
             request=excerpt(claim.call),
@@ -115,18 +162,30 @@ class Audit:
         )
         return Verdict(Outcome.LIE, lie=lie)
 
+    def _is_proven_by_owners(
+        self, asked: list[str], accusers: tuple[str, ...], supporters: tuple[str, ...]
+    ) -> bool:
+        """Whether the third parties that contradict the audited result prove a lie.
+
+        The `asked` owners who lack the data count against the accusers. Otherwise two owners could suspend any archive
+        by claiming to be the only other ones. Owners prove nothing if a trusted node keeps as much as they do."""
+        trust = self.members.trust
+        if trust.elect({name: name in accusers for name in asked}) is not True or trust.confirms(supporters):
+            return False
+        return not self.witnesses.has_trusted_equal(accusers)
+
     async def _is_contested(self, trusted_accusers: int, claim: Claim, choice: float) -> bool:
         """Repeat an audited call on other volunteers' nodes, after trusted nodes have contradicted its result. Return
         True if so many confirm the result that the trusted nodes may be the faulty ones."""
         trust = self.members.trust
-        asked = self._third_party_witnesses()
+        asked = self.witnesses.third_parties()
         accusers, supporters = _sides(await self._consult_all(asked, claim, choice))
         if not supporters:
             return False
         if trusted_accusers == 1 and trust.confirms(supporters) and len(supporters) > len(accusers):
             return True
         share = len(supporters) / len(asked)
-        agreeing = share * len(self._nodes_of_other_owners()) + trust.has_vote(self.node)
+        agreeing = share * len(self.witnesses.by_owner()) + trust.has_vote(self.node)
         all_owners = max(self.pool.established, len(trust.by_owner(trust.voters)))
         return agreeing >= MIN_OWNERS and 2 * agreeing > all_owners
 
@@ -143,31 +202,13 @@ class Audit:
         heard = await self._consult_all(witnesses[1:MIN_OWNERS], claim, choice)
         return any(each.status >= CheckStatus.UNVERIFIABLE for each in heard.values())
 
-    def _has_data(self, need: Need, witness: str) -> bool:
-        return availability(need, [self.members.servers[witness]], self.members.holdings) is Availability.HAS
-
-    def _is_available(self, node: str) -> bool:
-        return node in self.members.servers and node in self.pool.nodes
-
-    def _trusted_witnesses(self) -> list[str]:
-        """Choose a few available trusted nodes at random. Providers come last, because they may bill the call."""
-        nodes = sorted(filter(self._is_available, self.members.trust.trusted))
-        self.random.shuffle(nodes)
-        nodes.sort(key=lambda node: self.pool.coverage(node).is_provider)
-        return nodes[:MAX_TRUSTED_WITNESSES]
-
-    def _nodes_of_other_owners(self) -> list[list[str]]:
-        trust = self.members.trust
-        groups = trust.by_owner(filter(self._is_available, trust.owners))
-        groups.pop(trust.owners[self.node], None)
-        return list(groups.values())
-
-    def _third_party_witnesses(self) -> list[str]:
-        """Choose third parties to repeat the audited call: one node each from a random set of other owners. Owners on
-        probation are left out, unless the pool has too few others."""
-        groups = self._nodes_of_other_owners()
-        chosen = self.random.sample(groups, min(len(groups), MAX_OWNER_WITNESSES))
-        return [self.random.choice(nodes) for nodes in chosen]
+    async def _should_know(self, witness: str, found: Testimony) -> bool:
+        """Whether it is suspicious that a further witness could not verify the audited result."""
+        if self.members.trust.is_trusted(witness):
+            return await self._responds(witness)
+        if found.needs:
+            return self.witnesses.has_data(witness, found.needs)
+        return found.is_absent or self.witnesses.keeps_all_of(witness, self.node)
 
     async def _consult_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:
         """Repeat an audited call on each of these nodes, and return how the results compare, by node id. Nodes that
@@ -219,7 +260,7 @@ class Audit:
 
     async def _responds(self, witness: str) -> bool:
         # This method tests that a node works by asking it for a block's hash. A kind of node that has no such call
-        # passes untested: its audits only get here after the node has returned a result.
+        # passes untested.
         if audits_of(self.pool.kind).block is None:
             return True
         return await self._block_hash(witness, max(0, self.pool.coverage(witness).last_final)) is not None

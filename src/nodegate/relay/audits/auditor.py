@@ -166,9 +166,7 @@ class Auditor:
             return
         retry = await retries.wait_for_retry(audit, lambda: self._pools.get(sample.pool, audit.pool))
         for claim, choice, first in postponed:
-            verdict = Verdict(Outcome.INCONCLUSIVE)
-            if first or self._credits.get(owner, 0) > 0:
-                verdict = await retry.run(claim, choice)
+            verdict = await retry.run(claim, choice)
             last = verdict.testimony if verdict.outcome is Outcome.UNVERIFIABLE else None
             if last and self._exemptions.covers(audit, first, last):
                 verdict = Verdict(Outcome.INCONCLUSIVE)
@@ -211,7 +209,7 @@ class Auditor:
     async def _should_be_small(self, sample: Sample, owner: str, audit: Audit, claims: list[Claim]) -> bool:
         """Whether a response that was too large to audit should have been small, judging by a trusted node's response
         to the same calls. If so, it counts against the audited node, which may have padded it to evade the audit."""
-        trusted = list(filter(audit.members.trust.is_trusted, audit.witnesses()))
+        trusted = list(filter(audit.members.trust.is_trusted, audit.witnesses.first()))
         calls = len(json.loads(sample.request)) if sample.request.lstrip().startswith(b"[") else 1
         if not trusted or len(claims) != calls or not all(map(audit.can_check, claims)):
             return False
@@ -232,15 +230,13 @@ class Auditor:
         return True
 
     def _may_retry(self, owner: str, verdict: Verdict) -> bool:
-        """Whether to retry an audit: it was inconclusive, and the audits of this owner's nodes are within their limits
-        on calls and memory.
+        """Whether to retry an audit: it was inconclusive, and the audits of this owner's nodes are within their limit
+        on memory. That limit is lower for retries, so that new audits take precedence.
 
-        The memory limit is lower for retries, so that new audits take precedence. The limit on calls is waived for a
-        suspicious result, which another node should have been able to confirm but could not. Otherwise a liar could
-        escape by being costly to check."""
-        has_credit = verdict.testimony is not None or self._credits.get(owner, 0) > 0
+        A retry may overdraw the limit on calls, and later audits are skipped instead. Otherwise a liar could escape by
+        being costly to check."""
         has_memory = self._held_bytes[owner] < (MAX_HELD_BYTES // 2 - self._held_bytes.total()) // 2
-        return verdict.outcome is Outcome.INCONCLUSIVE and has_credit and has_memory
+        return verdict.outcome is Outcome.INCONCLUSIVE and has_memory
 
     def _add_credit(self, owner: str, calls: float) -> None:
         """Add `calls` to the token bucket that limits how many calls the audits of this owner's nodes may make. A

@@ -9,7 +9,8 @@ fail it too:
 - the last page of a list of blocks, if the suspect may have pruned one of them;
 - a result with nothing to compare, such as `null`.
 
-An item that the witness cannot find also stays undecided if it may be pending, orphaned or pruned."""
+An item that the witness cannot find also stays undecided if it may be pending or orphaned, or if the suspect may
+keep it for longer than the witness."""
 
 from __future__ import annotations
 
@@ -60,6 +61,9 @@ class Testimony:
     needs: Need | None = None
     """The block history that a node needs to verify the audited result, such as all blocks for a transaction of unknown
     age. If the node that repeated the call lacks this history, the audit asks another node."""
+    is_absent: bool = False
+    """Whether the witness lacks an item that a node with a longer history might have. The result counts against the
+    audited node only if no such node confirms it."""
 
 
 Examination = Generator[Query, Any, Testimony | None]
@@ -72,6 +76,9 @@ _MAY_BE_LISTED = Testimony(CheckStatus.PARTLY_CONFIRMED)
 If another node cannot find a receipt, the audit fetches the receipt's block from that node. A block that omits the
 transaction contradicts the receipt. This sentinel means that the block lists the transaction, or that its list is
 pruned, which says nothing about the receipt's content."""
+
+_UNKNOWN_HISTORY = Coverage()
+"""A node that may have any old data, so that only an archive keeps as much."""
 
 
 def checks_of(claim: Claim, pool: AuditedPool, suspect: Coverage, witness: Coverage) -> list[Check]:
@@ -232,9 +239,12 @@ class Check:
         for source in usable:
             if testimony := (yield from self._look_up(item, source)):
                 return None if testimony is _MAY_BE_LISTED else testimony
-        if len(usable) < len(sources) or self._may_be_unknown(item, other):
+        if len(usable) < len(sources):
             return None
         finding = Finding(CheckStatus.UNVERIFIABLE, "the witness does not know it")
+        if self._may_be_unknown(item, other):
+            is_absent = self._items.content(other) is None and self._is_unexplained(item)
+            return Testimony(finding.status, finding.text, is_absent=True) if is_absent else None
         if (theirs := self._items.content(other)) is not None:
             finding = self._comparison.compare(self._items.content(item), theirs)
         if finding.status < CheckStatus.UNVERIFIABLE:
@@ -245,7 +255,11 @@ class Check:
             # height. So if the node that repeated the call cannot find it, the audit asks a node that has all blocks.
             may_be_old = self._rule.height and height is None and not self._claim.is_submission
             needs = Need((Data.BLOCKS,)) if may_be_old and theirs is None else None
-            return Testimony(CheckStatus.UNVERIFIABLE, finding.text, height=height, needs=needs)
+            # A client may have sent an old transaction again, which only an archive still knows.
+            is_absent = self._claim.is_submission and theirs is None
+            return Testimony(
+                CheckStatus.UNVERIFIABLE, finding.text, height=height, needs=needs, is_absent=is_absent
+            )
         return Testimony(CheckStatus.UNVERIFIABLE, finding.text, version=compact(self._items.anchor(other)))
 
     def _may_be_unknown(self, item: Any, other: Any) -> bool:
@@ -262,6 +276,19 @@ class Check:
         # The audited node is not blamed for an item that names a finalized block, because the node that failed to find
         # the item may have pruned that block.
         return can_be_looked_up and height is not None and height <= self._witness.last_final
+
+    def _is_unexplained(self, item: Any) -> bool:
+        """Whether an item that the witness cannot find is suspicious, although it passes `_may_be_unknown`. It is if
+        it cannot be pending or orphaned, and the audited node keeps no history that would explain it."""
+        rule = self._rule
+        if rule.may_be_unknown or rule.reads_state:
+            return False
+        height = self._items.height_of(item)
+        if height is not None:
+            return pruning.is_before_history(height, self._suspect)
+        if rule.anchor and self._items.anchor(item) is None:
+            return False
+        return self._witness.keeps_all_of(_UNKNOWN_HISTORY if rule.outlives_blocks else self._suspect)
 
     def _query(self, item: Any, source: Source) -> Query | None:
         if not isinstance(item, dict) or (source.member and not isinstance(dig(item, source.member), str)):

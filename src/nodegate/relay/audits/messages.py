@@ -10,6 +10,9 @@ from nodegate.common.model.suspensions import Lie, Tally
 
 STATE_PATH = "/audits-1"
 
+BLOCKS = "blocks"
+"""The key of `Coverage.starts` for a node's oldest block."""
+
 
 class Outcome(StrEnum):
     CONFIRMED = "confirmed"
@@ -41,7 +44,17 @@ class Coverage(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether a probe has shown that the node ignores the block parameter. False until it is probed."""
     pruned: int | None = None
     """The height up to which the node has pruned its state; None if unknown."""
+    starts: dict[str, int] = {}
+    """The height at which each type of the node's history begins, such as its `BLOCKS`. A type is absent if that is
+    unknown."""
     is_provider: bool = False
+
+    def keeps_all_of(self, other: Coverage) -> bool:
+        """Whether this node is known to keep all the history that the `other` node may have."""
+        if not self.starts or not self.starts.keys() >= other.starts.keys():
+            return False
+        # Some chains begin at height 1, so a node whose history begins there is an archive too.
+        return all(start <= max(1, other.starts.get(data, 0)) for data, start in self.starts.items())
 
     def has_final(self, height: int) -> bool:
         """Whether the node has the finalized block at this height. False for block 0, which some nodes read as their

@@ -7,7 +7,7 @@ from typing import Any
 
 from nodegate.common.placeholders import dig
 from nodegate.relay.audits.items import Items
-from nodegate.relay.audits.messages import Coverage
+from nodegate.relay.audits.messages import BLOCKS, Coverage
 
 PRUNING_MARGIN = 32
 """The number of further blocks that a node may have pruned since it was probed."""
@@ -40,6 +40,14 @@ def may_be_pruned(items: Items, result: Any, node: Coverage) -> bool:
     if not looks_pruned(items, result) or node.pruned == 0:
         return False
     return node.pruned is None or (items.height or 0) <= node.pruned + PRUNING_MARGIN
+
+
+def is_before_history(height: int, node: Coverage) -> bool:
+    """Whether a block is far older than the node's oldest one. The margin is a tenth of the node's history, because
+    nodes prune in batches."""
+    first = node.starts.get(BLOCKS, 0)
+    kept = max(0, (node.height or node.last_final) - first)
+    return height < first - max(PRUNING_MARGIN, kept // 10)
 
 
 def is_last_page(items: Items, result: Any) -> bool:

@@ -31,7 +31,7 @@ async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Au
     the audited node.
 
     `current` returns the daemon's latest data about the pool, which includes the nodes' heights."""
-    witnesses = audit.witnesses()
+    witnesses = audit.witnesses.first()
 
     def lowest(pool: AuditedPool) -> int:
         return min((pool.coverage(each).height or 0 for each in witnesses), default=0)
@@ -47,9 +47,10 @@ async def wait_for_retry(audit: Audit, current: Callable[[], AuditedPool]) -> Au
     # or have at least advanced since the previous attempt. Insisting on that height would let the audited node evade
     # audits by claiming to be far ahead.
     has_caught_up = target is None or lowest(pool) >= target or lowest(pool) > lowest(audit.pool)
-    # The audited node may have responded from a block that a reorg has since replaced. The retry treats none of its
-    # blocks as finalized, so that a difference from the now finalized block is not taken for a lie.
-    coverage = structs.replace(pool.coverage(audit.node), last_final=-1)
+    # The audited node may have responded from a block that a reorg has since replaced. So the retry treats only those
+    # of its blocks as finalized that already were at the first attempt.
+    last_final = min(each.coverage(audit.node).last_final for each in (audit.pool, pool))
+    coverage = structs.replace(pool.coverage(audit.node), last_final=last_final)
     pool = structs.replace(pool, nodes={**pool.nodes, audit.node: coverage})
     return replace(audit, pool=pool, last_attempt=has_caught_up)
 
