@@ -19,24 +19,29 @@ from support.gateway import ROUND_ROBIN, Gateway, declared, quick_lab
 from support.nodes.volunteer import CLIENT, Volunteer
 
 WITHOUT_CACHE = "[cache]\nenabled = false\n" + ROUND_ROBIN
+KEPT_BLOCKS = 500
 
 
 @asynccontextmanager
-async def pool(kind: Any) -> AsyncIterator[tuple[Gateway, Volunteer]]:
-    """An own node, Ann's honest one, and two of Eve's."""
+async def pool(kind: Any, *, is_own_pruned: bool = False) -> AsyncIterator[tuple[Gateway, Volunteer]]:
+    """An own node, Ann's honest one, and two of Eve's. Beside a pruned own node, Bob has an honest one too."""
     async with quick_lab(interval=Seconds(2)) as lab, aiohttp.ClientSession() as session:
         own, honest, sibling, hidden = [
             await lab.add(kind=kind, name=name) for name in ("own", "ann-1", "eve-2", "hidden")
         ]
         liar = Volunteer("eve-1", kind, hidden.url, session)
+        volunteers = [honest, liar, sibling]
+        if is_own_pruned:
+            await lab.fault("own", "pruned", milestones=KEPT_BLOCKS)
+            volunteers.append(await lab.add(kind=kind, name="bob-1"))
         async with RawTestServer(liar.handle) as server:
             liar.url = f"http://127.0.0.1:{server.port}"
             toml = WITHOUT_CACHE
-            for node in (honest, liar, sibling):
+            for node in volunteers:
                 toml += declared([node]) + 'ownership = "third-party"\n'
                 toml += f'labels = {{ volunteer = "{node.id[:3]}", probation = "passed" }}\n'
             async with Gateway([own], toml=toml, trusted=True) as gateway:
-                await gateway.until_serving("own", "ann-1", "eve-1", "eve-2")
+                await gateway.until_serving("own", *(node.id for node in volunteers))
                 yield gateway, liar
 
 
@@ -117,3 +122,16 @@ async def test_a_compressed_lie_of_an_iota_node_is_caught(kind: str, field: str)
         evidence = (await gateway.api("GET", "/api/v1/nodes/eve-1"))["suspension"]
         assert evidence["difference"].startswith(f"result.{field}")
         assert evidence["witnesses"] == ["own"]
+
+
+async def test_other_owners_prove_a_lie_about_a_checkpoint_that_the_own_node_has_pruned() -> None:
+    async with pool("rebased", is_own_pruned=True) as (gateway, liar):
+        for name in ("own", "ann-1", "bob-1"):
+            await gateway.until_node(name, lambda row: row["first_block"] is not None, "has a known history")
+        old = rpc("iota_getCheckpoint", str((await gateway.nodes())["own"]["height"] - 2 * KEPT_BLOCKS))
+        await call_until("confirmed", gateway, "/", old)
+        liar.falsify = lambda text: re.sub(r'("timestampMs":\D*)', r"\g<1>7", text)
+        await call_until("lie", gateway, "/", old)
+        await until_suspended(gateway)
+        evidence = (await gateway.api("GET", "/api/v1/nodes/eve-1"))["suspension"]
+        assert sorted(evidence["witnesses"]) == ["ann-1", "bob-1"]
