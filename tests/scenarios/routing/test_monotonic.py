@@ -15,7 +15,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
+from nodegate.common.model import ChangeKind, Heights, Instant, PoolView, ServerState
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.config.backend.affinity import MAX_IN_FLIGHT, MAX_REQUESTS_10S
@@ -25,8 +25,9 @@ from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
 from nodegate.relay.requests.batches.splitting import MAX_CONCURRENT_PARTS
+from nodegate.relay.routing.context import SHORT_WAIT
 from nodegate.relay.routing.gateway import HaproxyGateway
-from support import until
+from support import running, until
 from support.dataplane.dataplane_support import Answer, CutOff, Node, Request, Response, drained, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
 from support.dataplane.rpc_nodes import MISSING, encoded, gzipped, responding, rpc
@@ -657,6 +658,67 @@ async def test_a_client_leaves_the_branch_of_a_node_that_was_ejected_for_its_for
         report = PoolHeights(height=5, block_time=None, nodes=(other,), forked=(server(pool.own_node),))
         await pool.rig.driver.set_node_heights({"main": report})
         assert await pool.read(*NONCE) == "5a"
+
+
+async def show_false_block(pool: Pool, *, is_other_trusted: bool) -> None:
+    """Make the client's node a third party's, and have it show the client another hash for the pool's head."""
+    owners = {pool.own_node.name: "eve"}
+    if not is_other_trusted:
+        owners[pool.other_node.name] = "ann"
+    await pool.rig.set_owners(**owners)
+    await pool.probe()
+    pool.own.branch = "b"
+    assert (await pool.read(*LATEST))["hash"] == pool.own.hash(pool.own.height)
+
+
+@pytest.mark.parametrize("is_other_trusted", [True, False])
+@pytest.mark.parametrize(
+    "body",
+    [
+        rpc(*NONCE),
+        [rpc(*NONCE), rpc(*CALL, call_id=2)],
+        rpc("eth_call", {"to": ADDRESS, "data": "0x" + "ab" * 50_000}, "latest"),
+    ],
+    ids=["call", "batch", "through the relay"],
+)
+async def test_a_client_that_leaves_a_liar_gives_up_its_false_hash(body: Any, is_other_trusted: bool) -> None:
+    async with two_nodes() as pool:
+        await show_false_block(pool, is_other_trusted=is_other_trusted)
+        await pool.move_client()
+        response = (await pool.rig.ask(encoded(body))).json
+        replies = response if isinstance(body, list) else [response]
+        assert {each.get("result") for each in replies} == {"5a"}
+
+
+async def test_a_client_that_gives_up_a_false_hash_still_needs_its_confirmed_height() -> None:
+    async with two_nodes() as pool:
+        await show_false_block(pool, is_other_trusted=False)
+        pool.own.height = 6
+        await pool.read(*LATEST)
+        other = NodeHeight(server=server(pool.other_node), height=5, preferred=True)
+        liar = NodeHeight(server=server(pool.own_node), height=6, preferred=True)
+        report = PoolHeights(height=6, block_time=None, nodes=(liar, other))
+        await pool.rig.driver.set_node_heights({"main": report})
+        await pool.move_client()
+        asyncio.get_running_loop().call_later(SHORT_WAIT + 1, setattr, pool.other, "height", 6)
+        assert await pool.read(*NONCE) == "6a"
+
+
+async def test_a_false_block_that_is_shown_again_and_again_fails_no_call_in_another_lane() -> None:
+    policy = f'{POLICY}[methods.eth_gasPrice]\nclass = "read"\nfeature = "rare"\n'
+    async with two_nodes(policy=policy) as pool:
+        await show_false_block(pool, is_other_trusted=True)
+        lanes = [name for name, config in pool.rig.lanes.items() if config.feature == "rare"]
+        servers = (pool.rig.wanted[backend_name("main", lane), pool.own_node.name] for lane in lanes)
+        await pool.rig.do(ChangeKind.SET_STATE, *(replace(each, state=ServerState.MAINT) for each in servers))
+
+        async def poll() -> None:
+            while True:
+                assert (await pool.read(*LATEST))["hash"] == pool.own.hash(5)
+                await asyncio.sleep(0.2)
+
+        async with running(poll()):
+            assert await pool.read("eth_gasPrice") == "5a"
 
 
 async def test_a_client_whose_block_no_node_has_keeps_the_newest_one_that_it_has_seen_since() -> None:
