@@ -94,10 +94,7 @@ class Audit:
         return found.is_absent
 
     async def _search(self, asked: str, first: Testimony | None, claim: Claim, choice: float) -> Verdict:
-        """Have other nodes decide an audit, because the node `asked` lacks the data. `first` is what it has found.
-
-        If none of them has the data either, the result is unverifiable if a trusted node or two owners should have
-        had it. Otherwise the audited node may be the pool's only archive, and is not to blame."""
+        """Have other nodes decide an audit, because the node `asked` lacks the data. `first` is what it has found."""
         trust = self.members.trust
         candidates = self.witnesses.further(asked, first.needs if first else None)
         missed = {asked: first} if first and first.is_absent else {}
@@ -124,8 +121,15 @@ class Audit:
                 doubts[witness] = found
             if trust.confirms(doubts):
                 break
-        doubts |= missed
-        # One volunteer alone cannot discredit another, unless a trusted node has missed the item too.
+        return self._without_decision(asked, first, doubts | missed)
+
+    def _without_decision(self, asked: str, first: Testimony | None, doubts: dict[str, Testimony]) -> Verdict:
+        """Reach a verdict on a result that no node has confirmed or disproved. `doubts` has what those nodes have found
+        that should have had the data.
+
+        Without such nodes, the audited one may be the pool's only archive, and is not to blame. One volunteer alone
+        cannot discredit another either, unless `asked` is a trusted node that has missed the item too."""
+        trust = self.members.trust
         is_seconded = first is not None and trust.is_trusted(asked)
         if doubts and (is_seconded or trust.confirms(doubts)):
             return Verdict(Outcome.UNVERIFIABLE, next(iter(doubts.values())))

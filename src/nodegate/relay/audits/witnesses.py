@@ -16,8 +16,8 @@ from nodegate.relay.members import Members
 MAX_TRUSTED_WITNESSES = 3
 
 MAX_OWNER_WITNESSES = 15
-"""The most third parties on which one audit repeats a call, so that they can vote on its result. They are chosen at
-random, and with this many, a few colluding owners cannot be the majority by chance."""
+"""The most third parties on which one audit repeats a call, so that they can vote on its result. With this many, a
+few colluding owners cannot be the majority, either by chance or by claiming the longest history."""
 
 MAX_SEARCHED = 3
 """The most trusted nodes, and the most third parties, that an audit searches for data that its first witness lacks."""
