@@ -4,6 +4,7 @@
 --
 --   lua.nodegate_no_response    an action: retries a request whose node has closed the connection early, or is
 --                               unavailable
+--   lua.nodegate_recall_lost    an action on a large request from the relay: records an earlier attempt that was lost
 --   lua.nodegate_held_back      an action: directs the retry of a request that a node's limits have held back
 --   lua.nodegate_record_invalid a sample: present if a third party's response was discarded as invalid; records that,
 --                               and directs the retry
@@ -120,14 +121,32 @@ do
     return date_ms(txn) - txn:get_var(Var.ARRIVAL) + CLOCK_MARGIN_MS >= tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout"))
   end
 
-  -- End a request from the relay with a 502 that names the failed node, so that the relay retries elsewhere. Without
-  -- this, HAProxy would react to the loss of a reused node connection by closing the relay's connection with no
-  -- response.
-  local function report_to_executor(txn)
-    txn:set_var(Var.REJECTED, 1)
-    end_uncached(txn)
-    end_with(txn, txn:reply({ status = failover.RETRIED_STATUS, headers = { [Header.RULE] = { "node-failed" } } }))
+  -- Identify a request across its trips through HAProxy. It has no unique id if the access log is off.
+  local function request_key(txn)
+    local decision = txn:get_var(Var.DECISION)
+    local parts = { txn.f:unique_id() or "" }
+    for _, part in ipairs({ "client", "method", "id" }) do table.insert(parts, guard.cut(decision, part) or "") end
+    return txn.c:crc32(concat(parts, " "), 1) .. "|" .. txn:get_var(Var.POOL)
   end
+
+  -- Let the relay retry a request that exceeds HAProxy's buffer, after the loss of its node's connection. HAProxy's 502
+  -- then names the failed node. But if the node's connection was a reused one, HAProxy closes the relay's connection
+  -- with no response. So the guard also remembers the node for this request, as it does for a transaction.
+  --
+  -- `txn:done` cannot send the 502: before a node's response has begun, the stream would never end.
+  function failover.leave_to_executor(txn)
+    txn:set_var(Var.REJECTED, 1)
+    guard.record_write(txn.f:srv_id() .. "|" .. request_key(txn))
+  end
+
+  core.register_action("nodegate_recall_lost", { "http-req" }, function(txn)
+    local key = request_key(txn)
+    local id = tonumber(guard.last_write(key) or "") or 0
+    if id == 0 then return end
+    guard.record_write("0|" .. key)
+    local server, _, tried = servers.with_id(txn.f:be_name(), id), attempts.of(txn)
+    if server and not tried[server:get_name()] then attempts.add(txn, server:get_name(), "failed") end
+  end)
 
   core.register_action("nodegate_no_response", { "tcp-res" }, function(txn)
     local current, status = txn.f:srv_name(), txn.f:status()
@@ -159,7 +178,7 @@ do
     attempts.add(txn, current, is_broken and "broken" or "failed")
     txn:unset_var(Var.REPLACED)
     txn:unset_var(Var.STEERED_TO)
-    if not status and txn:get_var(Var.UNBUFFERED) and failover.is_repeatable(txn) then return report_to_executor(txn) end
+    if not status and txn:get_var(Var.UNBUFFERED) and failover.is_repeatable(txn) then return failover.leave_to_executor(txn) end
     if not is_broken then return end
     -- If the request is a transaction, the node may have accepted it before the response broke off.
     txn:set_var(Var.DOUBTFUL, 1)
