@@ -32,6 +32,7 @@ from nodegate.core.views.guarantees import guarantee_notes
 from nodegate.core.views.key_plans import KeyPlanRow
 from nodegate.core.views.key_usage import Dimension, UsageDocument
 from nodegate.core.views.models import MembershipRow, OpenCounts, StatusDocument, SubscriptionsView
+from nodegate.core.views.preferences import preference_notes
 from nodegate.core.views.registrations import (
     RegistrationBanRow,
     RegistrationBansDocument,
@@ -334,6 +335,7 @@ class GatewayContext:
                 *self.access_notes(),
                 *(self.api_keys.notes() if self.api_keys else ()),
                 *trust_notes(self.snapshot().nodes, self.settings.cluster),
+                *preference_notes(self.snapshot().lost_preferences, self.clock.now()),
                 *release_notes(self.outdated_nodes(self.snapshot())),
                 *self.haproxy_notes(),
                 *self.disk_notes(),

@@ -10,6 +10,7 @@ from nodegate.common.model.call_stats import CallStats, Rescues
 from nodegate.common.model.consensus import Consensus
 from nodegate.common.model.holdings import Shortfall
 from nodegate.common.model.inventory import Inventory, Node
+from nodegate.common.model.preferences import LostPreference
 from nodegate.common.model.probing import Observation
 from nodegate.common.model.routing import Plan, Running
 from nodegate.common.model.suspensions import Suspension
@@ -185,6 +186,7 @@ class Snapshot:
     validator_registrations: Mapping[str, NodeRegistrations] = field(default_factory=dict)
     suspensions: Mapping[str, Suspension] = field(default_factory=dict)  # by owner
     shortfalls: Mapping[str, Shortfall] = field(default_factory=dict)  # by pool
+    lost_preferences: tuple[LostPreference, ...] = ()  # also those that have just been regained
     registry_error: str | None = None
     haproxy_error: str | None = None
     refused: tuple[str, ...] = ()

@@ -27,6 +27,7 @@ SIGNALS: Mapping[str, str] = {
     "pool-still": "seconds since a pool's height rose, once that is unusually long",
     "pool-chain": "nodes of a pool that are out because of their chain",
     "pool-untrusted": "trusted nodes of a pool, while all are stalled or down and third parties serve",
+    "pool-preference": "trusted nodes of a pool that have lost the preference for a class of calls",
     "pool-history": "trusted nodes of a pool that are down, and alone have some of its old data",
     "pool-indexes": "1 while no node of a pool has complete indexes of current state",
     "pool-split": "nodes of a pool whose data is disputed, without a majority that shows which is right",

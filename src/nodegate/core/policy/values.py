@@ -356,8 +356,8 @@ class Method(Section):
     trusted_only: bool = False
     """Send the call [only to trusted nodes](concepts/trust.md#trusted-nodes-only), and fail with `no-node` if none serves."""
     prefer_trusted: bool | tuple[FieldName, ...] = False
-    """Send the call [to a trusted node](concepts/trust.md#payments), and to a third party only while none can take it. For
-    a query language, list words instead of `true`: it then applies if the body has one of them. A list is for REST only."""
+    """Send the call [to a trusted node](concepts/trust.md#payments), and to a third party only while none serves it in
+    time. For a query language, list words instead of `true`: it then applies if the body has one of them. A list is for REST only."""
     cache: int = Field(0, ge=0, le=86_400)
     """Seconds for which a response may be served from the [response cache](concepts/caching.md); 0 disables caching."""
     final: bool = False

@@ -1,5 +1,5 @@
 """Collects the outcomes of clients' calls from HAProxy, tests the nodes that fail too many, and reports quorum reads
-that have disagreed. `nodegate.core.health.outliers` has the decisions."""
+that have disagreed. `nodegate.core.health.outliers` and `nodegate.core.health.preferences` have the decisions."""
 
 from __future__ import annotations
 
@@ -28,12 +28,14 @@ from nodegate.common.model import (
     Snapshot,
 )
 from nodegate.common.model.call_stats import CallOutcome, CallStats, Rescues
+from nodegate.common.model.preferences import PreferredOutcome
 from nodegate.common.model.trust import Trust
 from nodegate.common.pace import Sleep
 from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import Settings
 from nodegate.core.health.outliers import Ejection, after_test, suspects, symptoms, with_counts
+from nodegate.core.health.preferences import Standings, losses_of, update_standings
 from nodegate.core.planner.upstream import at_verified_url
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.guard.library import Guard, classify_status
@@ -98,9 +100,9 @@ class _Result(NamedTuple):
 
 @dataclass(eq=False, kw_only=True)
 class Outliers:
-    """`stats`, `rescues` and `ejections` (by node id) are for the reconciler, which `wake` triggers. `take` collects HAProxy's
-    counts, and `spent` is called with a node's id for each call that it gets from here. `guard_of` returns
-    the guard with a pool's error table, and `policy_of` its policy."""
+    """`stats`, `rescues`, `standings` and `ejections` (by node id) are for the reconciler, which `wake` triggers. `take`
+    collects HAProxy's counts, and `spent` is called with a node's id for each call that it gets from here. `guard_of`
+    returns the guard with a pool's error table, and `policy_of` its policy."""
 
     clock: Clock
     snapshot: Callable[[], Snapshot]
@@ -111,9 +113,12 @@ class Outliers:
     spent: Callable[[str], None]
     guard_of: Callable[[str], Guard | None]
     policy_of: Callable[[str], Policy | None]
+    preferred: Callable[[], Sequence[PreferredOutcome]] = tuple
+    """Returns the outcomes of preferred calls that the last `take` has collected."""
     stats: CallStats = field(default_factory=dict)
     rescues: Rescues = field(default_factory=Rescues)
     ejections: dict[str, Ejection] = field(default_factory=dict)
+    standings: Standings = field(default_factory=dict)
     _urls: dict[str, str] = field(default_factory=dict)
     _next_test: dict[str, Instant] = field(default_factory=dict)
     _testing: set[str] = field(default_factory=set)
@@ -124,6 +129,7 @@ class Outliers:
         self.stats = previous.stats
         self.rescues = previous.rescues
         self.ejections = dict(previous.ejections)
+        self.standings = previous.standings
         self._urls = previous._urls
         self._next_test = dict(previous._next_test)
 
@@ -135,7 +141,7 @@ class Outliers:
                 await sleep(POLL_INTERVAL)
 
     async def collect(self) -> list[tuple[Node, Collection[str]]]:
-        """Update `stats` and `rescues`. Returns the nodes to `test` now, each with the methods that it is suspected of failing."""
+        """Update the statistics. Returns the nodes to `test` now, each with the methods that it is suspected of failing."""
         snapshot = self.snapshot()
         if snapshot.running is None:
             return []
@@ -145,6 +151,7 @@ class Outliers:
             return []
         now = self.clock.now()
         self._report(disagreements, now)
+        self._update_standings(self.preferred(), snapshot, now)
         nodes = {node.id: node for node in snapshot.nodes}
         self.rescues = self.rescues.with_counts(rescues, nodes)
         self.stats = with_counts(self.stats, counts, now)
@@ -185,6 +192,15 @@ class Outliers:
         ejection = after_test(last, methods, failure, self.clock.now())
         if ejection is not None and ejection != last and self._urls.get(node.id) == node.url:
             self.ejections[node.id] = ejection
+            self.wake()
+
+    def _update_standings(
+        self, outcomes: Sequence[PreferredOutcome], snapshot: Snapshot, now: Instant
+    ) -> None:
+        before = losses_of(self.standings)
+        pools = {name: view.trust for name, view in snapshot.health.pools.items()}
+        self.standings = update_standings(self.standings, outcomes, pools, now)
+        if losses_of(self.standings) != before:
             self.wake()
 
     async def _failure(self, node: Node, methods: Collection[str]) -> str:

@@ -39,6 +39,7 @@ from nodegate.core.health.activity import Activity
 from nodegate.core.health.audit_doubts import AuditDoubts, with_audit_doubts
 from nodegate.core.health.memory import with_memory_rules
 from nodegate.core.health.outliers import Ejection, with_ejections
+from nodegate.core.health.preferences import Standings, losses_of, strains_of
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.features import heights_of_pools
 from nodegate.core.planner.holdings import holdings_of_pools, readings_of_pools
@@ -72,6 +73,7 @@ from nodegate.haproxy.config.caching.generations import cacheable_of
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.haproxy.runtime.preferences import preference_entries
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.logs import LogEvent, log_reconciliation, record
 from nodegate.nodes.consul.budget import CpuBudget
@@ -118,6 +120,7 @@ class Reconciler:
     cached_inventory: Callable[[], Inventory | None] = lambda: None
     storage_faults: Callable[[], tuple[str, ...]] = lambda: ()
     ejections: Callable[[], Mapping[str, Ejection]] = dict
+    standings: Callable[[], Standings] = dict
     call_stats: Callable[[], CallStats] = dict
     rescues: Callable[[], Rescues] = Rescues
     validator_registrations: Callable[[], Mapping[str, NodeRegistrations]] = dict
@@ -390,7 +393,13 @@ class Reconciler:
         holdings = holdings_of_pools(facts, readings, outcome)
         await self.members.publish(facts, outcome, holdings)
         refused = await driver.apply(plan, outcome, static_config)
-        await driver.set_trust({name: view.trust for name, view in facts.health.pools.items()}, outcome)
+        trust = {name: view.trust for name, view in facts.health.pools.items()}
+        await driver.set_trust(trust, outcome)
+        lost_preferences = losses_of(self.standings())
+        strains = strains_of(self.standings(), trust)
+        await driver.set_preferences(
+            preference_entries(lost_preferences, strains, outcome, facts.clock_error)
+        )
         websockets = await driver.streams.run(outcome, facts.health, static_config, facts.now)
         heights = heights_of_pools(facts, static_config.lanes, outcome, readings)
         await driver.set_heights(await self.cache.update(facts, heights))
@@ -405,6 +414,7 @@ class Reconciler:
             plan=plan,
             running=running,
             websockets=websockets,
+            lost_preferences=lost_preferences,
             shortfalls=shortfalls_of_pools(facts, static_config.lanes, outcome, heights, readings, holdings),
             usage=granted.usage,
             usage_rates=granted.rates,

@@ -216,6 +216,7 @@ class Daemon:
             clock=self.clock,
             snapshot=self.context.snapshot,
             take=self.driver.outcomes.take,
+            preferred=lambda: self.driver.outcomes.preferred,
             send=self._send,
             emit=self.alerting.emit,
             wake=self.context.wake,
@@ -226,6 +227,7 @@ class Daemon:
         return Reconciler(
             histories=self.histories,
             ejections=lambda: self.outliers.ejections,
+            standings=lambda: self.outliers.standings,
             call_stats=lambda: self.outliers.stats,
             rescues=lambda: self.outliers.rescues,
             validator_registrations=lambda: self.replay.states,

@@ -19,6 +19,9 @@ NODES = "nodes"
 HUNG_SERVERS = "silent"
 """The map of servers whose nodes hang (`retries.hedging`). It is empty when HAProxy starts."""
 
+LOST_PREFERENCES = "unpreferred"
+"""The map of trusted nodes that have lost the preference (`retries.preference`). It is empty when HAProxy starts."""
+
 GUARD = "guard"
 """The name of the map with the compiled policies that the guard loads."""
 

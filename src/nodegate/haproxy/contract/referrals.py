@@ -126,6 +126,8 @@ class Flag(StrEnum):
     UP = "u"
     """The server is up in the request's lane."""
     TRUSTED = "t"
+    LOST_PREFERENCE = "l"
+    """The trusted server has lost the preference for the request's class of calls, and its trial has not begun."""
     HAS_BLOCK = "k"
     BALANCED = "b"
     """Load balancing may choose the server in the request's lane."""
@@ -199,6 +201,7 @@ class Referral(RecordText, frozen=True, kw_only=True):
     doubtful: bool = False
     resent: str = ""
     waited: int = 0
+    diverted: str = ""
 
     # The node's response, if an attempt has been made.
     server: str = ""

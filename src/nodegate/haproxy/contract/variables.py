@@ -126,6 +126,13 @@ class Var(StrEnum):
     OWN_KEY = "txn.own_key"
     """A copy of the client's sticky session key, for a call that prefers trusted nodes. Steering a retry overwrites the
     original, and this copy lets the call fall back to the client's sticky node (`retries.preference`)."""
+    DIVERTED = "txn.diverted"
+    """Set if the request prefers trusted nodes, or follows such a transaction to its node. It is `movable` if the
+    request may leave a node that keeps it waiting, `streamed` if only its size prevents that, and otherwise `once`."""
+    WATCHED = "txn.watched"
+    """For a diverted request: the current attempt's server, its start, and how long a trusted node may take, in ms."""
+    ABANDONED = "txn.abandoned"
+    """The retry reason with which a diverted request leaves the trusted node that has kept it waiting."""
 
     # Requests that return from the relay (`relay.handover`).
     PEER = "txn.peer"

@@ -65,6 +65,7 @@ from nodegate.haproxy.runtime.logpipe import AccessLog
 from nodegate.haproxy.runtime.node_heights import NodeHeights
 from nodegate.haproxy.runtime.old_workers import OldWorkers
 from nodegate.haproxy.runtime.outcomes import OutcomeCounters
+from nodegate.haproxy.runtime.preferences import PreferenceMap
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.release import StreamReleaser
@@ -107,6 +108,7 @@ class HaproxyDriver:
         self._process = HaproxyProcess(binary or find_haproxy(settings.gateway.haproxy), self.paths)
         self._servers = ServerChanges(self._process.runtime, self._store.alias_key)
         self._node_heights = NodeHeights(self._process.runtime)
+        self._preferences = PreferenceMap(self._process.runtime)
         self._maps = MapChanges(self._process.runtime)
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
@@ -347,6 +349,11 @@ class HaproxyDriver:
             await self.running()
         with self._tolerating_old_guard():
             await self._node_heights.update_trust(self.pid, guarded, self._servers.ids, routing)
+
+    async def set_preferences(self, entries: Mapping[str, str]) -> None:
+        """Send HAProxy the trusted nodes that have lost the preference (`preference_entries`). Raises Unavailable."""
+        if GUARD in self._static.maps:
+            await self._preferences.update(self.pid, entries)
 
     async def set_node_heights(self, pools: Mapping[str, PoolHeights]) -> None:
         """Send the heights of the pools' nodes to the guard. Raises Refused or Unavailable."""

@@ -6,7 +6,7 @@ import asyncio
 import json
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +17,7 @@ from nodegate.common.model import Instant, Routing, Running
 from nodegate.common.model.call_stats import CallCount, CallOutcome, RescueCount, RetryReason
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.common.model.node_errors import UnmatchedError, UnmatchedErrors, with_occurrences
+from nodegate.common.model.preferences import FailedCall, PreferredOutcome, ServedCalls
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.haproxy.protocol.error_counts import (
     ErrorCount,
@@ -39,6 +40,9 @@ _NO_ERRORS = ErrorCount()
 
 Row = tuple[str, str, str, str]
 """The key of one of the guard's counters: backend, server, outcome, and a detail such as the method's name."""
+
+NodeIds = Mapping[tuple[str, str], str]
+"""By backend and the server's name in HAProxy."""
 
 
 class Collected(NamedTuple):
@@ -66,6 +70,8 @@ class OutcomeCounters:
         self._errors = self._saved = _load(file)
         self._rows = Counter[Row]()
         """The counts that have been read from the guard, but not yet returned by `take`."""
+        self.preferred: tuple[PreferredOutcome, ...] = ()
+        """How trusted nodes have fared with the calls that prefer them, among those that `take` has last returned."""
         # This lock serialises reads of HAProxy's counters, so that older values are never applied after newer ones.
         self._lock = asyncio.Lock()
         self.unmatched: UnmatchedErrors = {}
@@ -83,7 +89,10 @@ class OutcomeCounters:
             await self._poll()
         await self._save()
         rows, self._rows = self._rows, Counter()
-        collected, unmatched = _collect(rows, routing)
+        servers = routing.servers.values() if rows else ()
+        node_ids = {(each.backend, each.host or each.name): each.node_id for each in servers}
+        collected, unmatched = _collect(rows, node_ids)
+        self.preferred = tuple(_preferred_outcomes(rows, node_ids))
         if unmatched:
             self.unmatched = with_occurrences(self.unmatched, unmatched, Instant(time.time()))
         return collected
@@ -155,9 +164,25 @@ def _load(file: Path) -> ErrorCounts:
         return {}
 
 
-def _collect(rows: Mapping[Row, int], routing: Routing) -> tuple[Collected, Counter[UnmatchedError]]:
-    servers = routing.servers.values() if rows else ()
-    node_ids = {(each.backend, each.host or each.name): each.node_id for each in servers}
+def _preferred_outcomes(rows: Mapping[Row, int], node_ids: NodeIds) -> Iterator[PreferredOutcome]:
+    """Parse the counts of `config/retries/preferred_attempts.lua`."""
+    for (backend, server, name, subject), count in rows.items():
+        if (node_id := node_ids.get((backend, server))) is None:
+            continue
+        if name == "preferred-served":
+            yield ServedCalls(node_id=node_id, call_class=subject, count=count)
+        elif name == "preferred-failed":
+            call_class, reason, client, witness = subject.split(" ")
+            yield FailedCall(
+                node_id=node_id,
+                call_class=call_class,
+                reason=RetryReason(reason),
+                client=client,
+                witness=node_ids.get((backend, witness)),
+            )
+
+
+def _collect(rows: Mapping[Row, int], node_ids: NodeIds) -> tuple[Collected, Counter[UnmatchedError]]:
     calls = []
     rescues = []
     disagreements = Counter[tuple[str, str]]()

@@ -27,7 +27,7 @@ from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import Users
 from nodegate.haproxy.config.sizing import with_lenient_limits
 from nodegate.haproxy.contract.map_files import parse_map_file
-from nodegate.haproxy.contract.paths import HUNG_SERVERS, MAPS, NODES, Paths
+from nodegate.haproxy.contract.paths import HUNG_SERVERS, LOST_PREFERENCES, MAPS, NODES, Paths
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.guard_memory import HANDLE_SUFFIX, hand_over_memory
@@ -74,7 +74,8 @@ class Store:
             log.error("%s", error)
 
     def _put_programs(self) -> None:
-        write_text(self.paths.map_file(HUNG_SERVERS), "")
+        for name in (HUNG_SERVERS, LOST_PREFERENCES):
+            write_text(self.paths.map_file(name), "")
         # A new HAProxy counts its calls to providers from 0, so it must start with only the unused part of each quota.
         # The quotas are in the map of secrets, and rewriting that map lowers them to that part.
         self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})

@@ -47,6 +47,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="pool-still", on=("pool-still",), severity=_CRITICAL),
     Rule(name="pool-chain", on=("pool-chain",), hold=Seconds(5.0)),
     Rule(name="pool-untrusted", on=("pool-untrusted",), hold=Seconds(5.0), severity=_CRITICAL),
+    Rule(name="pool-preference", on=("pool-preference",)),
     Rule(name="pool-history", on=("pool-history",), hold=Seconds(5.0), severity=_CRITICAL),
     Rule(name="pool-indexes", on=("pool-indexes",), hold=Seconds(5.0), severity=_CRITICAL),
     Rule(name="pool-split", on=("pool-split",), hold=Seconds(5.0), severity=_CRITICAL),

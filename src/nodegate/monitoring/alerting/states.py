@@ -19,9 +19,11 @@ from nodegate.common.model import (
     Snapshot,
     Status,
 )
+from nodegate.common.model.preferences import LostPreference
 from nodegate.core.health.formats import format_chain, listed
 from nodegate.core.health.rules import CHAIN
 from nodegate.core.views.formats import iso, plural, span
+from nodegate.core.views.preferences import describe_loss
 from nodegate.monitoring.alerting.facts import DAY, AlertFacts, is_new, nodes_with_health, serving
 from nodegate.monitoring.telemetry.events import Kind, Severity
 
@@ -166,6 +168,7 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
     yield from _splits(snapshot)
     yield from _doubts(snapshot)
     yield from _without_trusted_nodes(snapshot)
+    yield from _lost_preferences(snapshot)
     yield from _shortfalls(snapshot)
     for pool, out in _outs(snapshot, now).items():
         text = f"{sum(out)} of {len(out)} nodes of pool {pool} are out"
@@ -240,6 +243,19 @@ def _without_trusted_nodes(snapshot: Snapshot) -> Iterator[State]:
             summary = f"pool {pool} relies on third parties"
             text = f"{summary}: its trusted nodes are stalled or down ({listed(sorted(trusted))})"
             yield State("pool-untrusted", f"pool/{pool}", text, len(trusted), summary=summary)
+
+
+def _lost_preferences(snapshot: Snapshot) -> Iterator[State]:
+    """The pools in which a trusted node fails the calls that prefer it, so that other nodes get them."""
+    found: dict[str, list[LostPreference]] = {}
+    for loss in snapshot.lost_preferences:
+        if loss.regained_at is None:
+            found.setdefault(loss.pool, []).append(loss)
+    for pool, losses in found.items():
+        summary = f"pool {pool} passes over a trusted node"
+        text = f"{summary}: {'; '.join(map(describe_loss, losses))}"
+        nodes = {loss.node_id for loss in losses}
+        yield State("pool-preference", f"pool/{pool}", text, len(nodes), summary=summary)
 
 
 def _shortfalls(snapshot: Snapshot) -> Iterator[State]:

@@ -30,7 +30,7 @@ from nodegate.relay.requests.results.gaps import Query
 from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.expected_errors import is_lack_expected
 from nodegate.relay.routing.ports import Gateway, NodeRequest, Response
-from nodegate.relay.routing.probes import block_requests, evidence_in
+from nodegate.relay.routing.probes import block_requests, evidence_in, form_headers
 from nodegate.relay.routing.record import Node, Record, parse_record
 from nodegate.relay.subscriptions.log_index import NodeIndex
 
@@ -39,6 +39,9 @@ LOOK_DELAYS = (0.0, 0.0, 0.02, 0.05, 0.1, 0.2, 0.3, 0.4, 0.4, 0.5)
 
 SHORT_WAIT = 2.0
 """Seconds to wait for something that may never come, such as a block that no node is known to have."""
+
+HURRIED_WAIT = 0.4
+"""Seconds to wait for a node to catch up, in a lane where HAProxy stops inspecting a response after two seconds."""
 
 MAX_WAIT = 5.0
 """Seconds for all waits of one request together, over all its attempts. Most client libraries give up after ten."""
@@ -248,10 +251,11 @@ class RoutingContext:
         errors = _NODE_ERRORS.intersection((self.referral.fault, *(each.reason for each in self.attempts)))
         if not errors or not self._has_only_third_parties:
             return False
-        return errors.isdisjoint(_LACKING) or not self._is_lack_expected
+        return errors.isdisjoint(_LACKING) or not self.is_lack_expected
 
     @cached_property
-    def _is_lack_expected(self) -> bool:
+    def is_lack_expected(self) -> bool:
+        """True if even a correct node would lack the requested data."""
         return is_lack_expected(self.referral, self.decision, self.gateway)
 
     @cached_property
@@ -406,12 +410,18 @@ class RoutingContext:
         if response:
             self.own = OwnNode(response.server_id, asked.height or 0, response.server)
 
-    async def balanced_server(self) -> str:
-        """Find the server to which load balancing sends the client; "" if unknown. This ignores the temporary
+    async def balanced_node(self) -> OwnNode | None:
+        """Find the node to which load balancing sends the client; None if unknown. This ignores the temporary
         redirection of a client to the node that received its last transaction."""
         client = {CLIENT: self.referral.affinity or str(self.turn), BALANCED: "1"}
-        _, response = await self._ask(client, None, PROBE_TIMEOUT)
-        return response.server if response else ""
+        asked, response = await self._ask(client, None, PROBE_TIMEOUT)
+        if response is None:
+            # Some kinds have no request for the head. Any other response, even an error, names the node too.
+            request = NodeRequest(body=b"{}", headers=form_headers(self.referral))
+            response = await self.gateway.call(self.referral.pool, request, client, PROBE_TIMEOUT)
+        if response is None or not response.server:
+            return None
+        return OwnNode(response.server_id, asked.height or 0, response.server)
 
     async def read(self, node: Mapping[str, str], request: NodeRequest, timeout: float) -> Response | None:
         """Send a cheap read, with retries, to the node that the headers in `node` select. Return None if no attempt

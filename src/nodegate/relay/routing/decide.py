@@ -25,13 +25,10 @@ from nodegate.relay.routing import (
     selection,
     steps,
 )
-from nodegate.relay.routing.context import MAX_WAIT, OwnNode, RoutingContext, Unavailable
+from nodegate.relay.routing.context import HURRIED_WAIT, MAX_WAIT, OwnNode, RoutingContext, Unavailable
 from nodegate.relay.routing.ports import NodeRequest
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
-
-HURRIED_WAIT = 0.4
-"""Seconds to wait for a node to catch up, in a lane where HAProxy stops inspecting a response after two seconds."""
 
 TRANSACTION_TIMEOUT = 10.0
 
@@ -70,7 +67,11 @@ async def _select(ctx: RoutingContext) -> Instruction:
 
 
 async def _find_own_node(ctx: RoutingContext) -> Instruction:
-    await ctx.find_own_node()
+    # A call that passes trusted nodes over does not follow the client's last transaction either.
+    if ctx.referral.diverted:
+        ctx.own = await ctx.balanced_node()
+    else:
+        await ctx.find_own_node()
     return steps.with_variables(ctx, Instruction())
 
 

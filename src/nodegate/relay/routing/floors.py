@@ -152,8 +152,9 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
         # Later polls alternate between asking for the newest block that the client has seen and for the head. If that
         # block was orphaned, no node will return it, and only a higher head proves that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
-        if look == _PATIENT_LOOKS and node is None and _may_have_left_third_party(ctx):
-            ctx.invited = ctx.invited or await ctx.balanced_server()
+        if look == _PATIENT_LOOKS and node is None and _may_have_left_third_party(ctx) and not ctx.invited:
+            balanced = await ctx.balanced_node()
+            ctx.invited = balanced.server if balanced else ""
         servers = _servers_to_ask(ctx, look, only_preferred=look == 0 or needs_home)
         if look >= _PATIENT_LOOKS and node is None:
             servers += _absent_holders(ctx)

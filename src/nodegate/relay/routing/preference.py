@@ -6,19 +6,22 @@ its head, and waits until the trusted node T has that checkpoint. If that takes 
 have invented its lead to attract the call. Only if T is still behind and does not know the coin, or if it fails, V gets
 the call.
 
-`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, and after a lost connection. It also
-replaces a node that has no free slot."""
+`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, after a lost connection, and after too
+long a wait. It also replaces a node that has no free slot."""
 
 from __future__ import annotations
 
 import asyncio
+from http import HTTPStatus
+
+from msgspec.structs import replace
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import TrustNeed
-from nodegate.haproxy.contract.referrals import Cause, Instruction
+from nodegate.haproxy.contract.referrals import Cause, Flag, Instruction
 from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.context import PROBE_INTERVAL, RoutingContext
+from nodegate.relay.routing.context import HURRIED_WAIT, PROBE_INTERVAL, SHORT_WAIT, OwnNode, RoutingContext
 
 CATCH_UP_WAIT = 1.4
 """Seconds that a `prefer_trusted` call waits for a trusted node to get the newest block that the client has seen. This
@@ -28,8 +31,9 @@ _NOT_TAKEN = frozenset(
     {RetryReason.INTERNAL, RetryReason.ELSEWHERE, RetryReason.REFUSED, RetryReason.UNSUPPORTED}
 )
 """Errors of a trusted node after which a `prefer_trusted` call may fall back to a third party. They only mean that this
-node could not process the call. Errors for missing data are excluded, because a third party could then invent the
-data."""
+node could not process the call."""
+
+_LACKING = frozenset({RetryReason.MISSING, RetryReason.PRUNED})
 
 
 async def select_first(ctx: RoutingContext) -> Instruction | None:
@@ -49,21 +53,58 @@ async def select_first(ctx: RoutingContext) -> Instruction | None:
 
 
 async def fall_back(ctx: RoutingContext) -> Instruction | None:
-    """Retry a `prefer_trusted` call at the client's sticky node after the last trusted node has failed it. Return None
-    to pass the error to the client."""
+    """Retry a request at the client's sticky node after the last trusted node has failed it. That applies to a
+    `prefer_trusted` call, and to a request that has followed such a transaction to its node. Return None to pass the
+    error to the client."""
     referral = ctx.referral
-    if referral.fault not in _NOT_TAKEN or not _applies(ctx) or not ctx.responder.is_trusted:
+    if not (_applies(ctx) or referral.diverted) or not ctx.responder.is_trusted or not _is_nodes_fault(ctx):
         return None
-    if len(ctx.attempts) >= referral.retries or faults.candidates(ctx):
+    if len(ctx.attempts) - len(ctx.discarded_as(RetryReason.OLDER)) >= referral.retries:
         return None
-    own = await ctx.balanced_server()
-    # The client's sticky node may be unknown, because finding it takes a request for the head, which some node kinds
-    # lack. If the call searches for data that only some nodes have, such as blobs, take any untried node instead.
-    if not own and referral.fault == RetryReason.ELSEWHERE:
-        own = next((node.server for node in faults.candidates(ctx, takes_third_party=True)), "")
-    if own in {"", referral.server} or ctx.is_tried(own):
+    own = await ctx.balanced_node()
+    if own is None or own.server == referral.server or ctx.has_failed(own.server):
+        own = _stand_in(ctx)
+    if own is None:
         return None
-    return await steps.take(ctx, steps.Step(RetryReason(referral.fault), Advice(own)))
+    await _prepare_attempt(ctx, own)
+    return await steps.take(ctx, steps.Step(RetryReason(referral.fault), Advice(own.server)))
+
+
+def _stand_in(ctx: RoutingContext) -> OwnNode | None:
+    """Choose any untried node for a call whose sticky node is the trusted one, if that has declined it. The preference
+    has given that node other clients' calls, and its own clients must not pay for the overload."""
+    referral = ctx.referral
+    is_declined = referral.fault == RetryReason.REFUSED or referral.status == HTTPStatus.SERVICE_UNAVAILABLE
+    nodes = faults.candidates(ctx, takes_third_party=True) if is_declined and _applies(ctx) else []
+    return OwnNode(nodes[0].id, 0, nodes[0].server) if nodes else None
+
+
+def _is_nodes_fault(ctx: RoutingContext) -> bool:
+    """True if the response is an error that a correct node would not return. After any other, a third party could
+    invent a result."""
+    fault = ctx.referral.fault
+    return fault in _NOT_TAKEN or (fault in _LACKING and not ctx.is_lack_expected)
+
+
+async def _prepare_attempt(ctx: RoutingContext, own: OwnNode) -> None:
+    """Let the client's sticky node catch up with what the client has read and written at trusted nodes. Otherwise the
+    guard would discard its response as stale."""
+    ctx.own = own
+    ctx.keep_in_record([own.server])
+    await ctx.refresh()
+    node = ctx.record.nodes.get(own.server)
+    if node is None or not node.is_up:
+        return
+    # The trusted node may have a transaction of the client that is in no block yet.
+    if ctx.record.is_writing or not _applies(ctx):
+        await ctx.pause(CATCH_UP_WAIT)
+    # In a large pool, HAProxy has listed only a few candidates for its own retry.
+    if node.server not in ctx.members:
+        ctx.members = {**ctx.members, node.server: replace(node, flags=node.flags + Flag.BALANCED)}
+    for delay in ctx.delays(HURRIED_WAIT if ctx.referral.is_hurried else SHORT_WAIT, shortest=PROBE_INTERVAL):
+        await ctx.pause(delay)
+        if await floors.renew_ticket(ctx, own.server):
+            return
 
 
 def _applies(ctx: RoutingContext) -> bool:
@@ -73,9 +114,10 @@ def _applies(ctx: RoutingContext) -> bool:
 
 
 def _trusted(ctx: RoutingContext) -> list[str]:
-    """List a few trusted servers that are neither backups nor deprioritised, beginning with those known to have caught
-    up with the client."""
+    """List a few trusted servers that have the preference and are neither backups nor deprioritised, beginning with
+    those known to have caught up with the client."""
     nodes = [node for node in floors.usable_nodes(ctx) if node.is_trusted and node.is_preferred]
+    nodes = [node for node in nodes if not node.has(Flag.LOST_PREFERENCE)]
     ranked = sorted(ctx.rotated(nodes), key=lambda node: not node.has_floor)
     return [node.server for node in ranked if ctx.offers_method(node.server)][: floors.MAX_ASKS]
 

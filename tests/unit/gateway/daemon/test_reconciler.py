@@ -121,6 +121,9 @@ class Data:
     async def set_trust(self, pools: object, routing: object) -> None:
         pass
 
+    async def set_preferences(self, entries: object) -> None:
+        pass
+
     async def set_node_heights(self, pools: object) -> None:
         pass
 

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.preferences import FailedCall, ServedCalls
 from nodegate.common.settings import Settings
 from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -72,3 +74,20 @@ async def test_known_counts_that_were_read_with_the_errors_are_taken_once(haprox
         ("main", None, "failed", 2),
     ]
     assert await take(driver) == Collected((), {})
+
+
+async def test_the_outcomes_of_preferred_calls_name_their_node_and_witness(haproxy: HaproxyDouble) -> None:
+    driver = new_driver(haproxy)
+    counts = (
+        "4 pool_main a preferred-served write",
+        "2 pool_main a preferred-failed heavy internal 17 a",
+        "1 pool_main a preferred-failed write failed 3 -",
+        "1 pool_main removed preferred-served write",
+    )
+    await errors(haproxy, driver, 1, *counts)
+    await take(driver)
+    assert driver.outcomes.preferred == (
+        ServedCalls(node_id="a", call_class="write", count=4),
+        FailedCall(node_id="a", call_class="heavy", reason=RetryReason.INTERNAL, client="17", witness="a"),
+        FailedCall(node_id="a", call_class="write", reason=RetryReason.FAILED, client="3", witness=None),
+    )

@@ -35,6 +35,7 @@ from nodegate.common.model import (
     Withheld,
 )
 from nodegate.common.model.holdings import Shortfall
+from nodegate.common.model.preferences import LostPreference
 from nodegate.common.model.trust import Trust
 from nodegate.common.settings import AlertsSettings
 from nodegate.monitoring.alerting.condition import (
@@ -104,6 +105,9 @@ HELD = Withheld(
 )
 STANDING = PoolView(pool="main", height=9, height_at=Instant(T0 - 9000), stood_at=T0, step=Seconds(10.0))
 DOUBTED = PoolView(pool="main", consensus=Consensus(doubts={"a": ("different logs",)}))
+UNPREFERRED = LostPreference(
+    node_id="a", pool="main", call_class="write", reason="are refused", since=T0, trial_at=T0, expires_at=T0
+)
 TAKEN_OVER = PoolView(pool="main", trust=Trust(trusted=frozenset("a"), owners={"b": "x"}), by_owners=True)
 BEHIND = Observation(node_id="a", at=T0, duration=Seconds(0.1), outcome=Reading(height=1, claimed_tip=20))
 MUTE = replace(BEHIND, outcome=Reading())
@@ -128,6 +132,7 @@ WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
     ),
     "pool-doubt": (replace(UP, health=replace(UP.health, pools={"main": DOUBTED})), AlertFacts()),
     "pool-untrusted": (replace(UP, health=replace(UP.health, pools={"main": TAKEN_OVER})), AlertFacts()),
+    "pool-preference": (replace(UP, lost_preferences=(UNPREFERRED,)), AlertFacts()),
     "pool-history": (replace(UP, shortfalls={"main": Shortfall(down=("a",))}), AlertFacts()),
     "pool-indexes": (replace(UP, shortfalls={"main": Shortfall(lacks_state=True)}), AlertFacts()),
     "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), AlertFacts()),

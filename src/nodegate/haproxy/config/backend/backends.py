@@ -136,6 +136,7 @@ class _LaneRules:
             is_hurried=bool(self.hedging.check),
         )
         self.queue_timeout = (self.config and self.config.queue_timeout) or self.pool.queue_timeout
+        self.preference = self._preference()
 
     def lines(self) -> Iterator[Words]:
         yield from pruned.request_lines(self.gateway, self.name, self.lane)
@@ -168,8 +169,17 @@ class _LaneRules:
             return ()
         return conditions
 
+    def _preference(self) -> preference.Preference:
+        if self.is_trusted or not self.has_referrals or self.name not in self.gateway.mixed:
+            return preference.Preference()
+        # Moving a request closes its connection, which over HTTP/2 would also end other clients' streams.
+        can_move = self.retries > 0 and not (self.traffic.http2 and self.streams)
+        movable = self.repeatable if can_move else ()
+        return preference.preference_of(self.referrals, movable, is_rest=self.traffic.method_key is None)
+
     def _failover_and_cache(self) -> Iterator[Words]:
         yield from self.hedging.timer
+        yield from self.preference.timer
         if self.resends:
             yield from transactions.attempt_lines()
         by_status = status_retries.rules(self.config, self.referrals)
@@ -182,7 +192,7 @@ class _LaneRules:
             self.referrals,
             slow=self.hedging.check,
             by_status=by_status,
-            last=tuple(self._last_checks()),
+            last=(*self.preference.check, *self._last_checks()),
             streams=self.streams,
         )
         has_delay = any(line[:2] == ("tcp-response", "inspect-delay") for line in checks)
@@ -199,6 +209,7 @@ class _LaneRules:
             yield failover.finishing_line(self.referrals)
         if self.is_monotonic and self.traffic.grpc:
             yield monotonic.grpc_line()
+        yield from self.preference.counting
         yield from cache_store_lines(self.gateway, self.name, self.lane, sticky=self.sticky)
         if tips.are_exchanged(self.gateway, self.name, self.lane):
             yield from tips.publishing_lines(self.gateway, "http-response")
@@ -314,8 +325,7 @@ class _LaneRules:
         if self.history_methods and self.config is not None and self.config.partial:
             undecided.append(if_found(Var.MAY_HIDE_GAP))
         yield from selection_lines(self.gateway, self.name, self.referrals, undecided)
-        if not self.is_trusted:
-            yield from preference.request_lines(self.gateway, self.name)
+        yield from self.preference.request
 
     def _response_headers(self) -> Iterator[Words]:
         # The node's Keep-Alive header (500 s for IOTA's IRI) describes its connection to HAProxy, and would mislead the

@@ -11,6 +11,12 @@ local function date_ms(txn)
   return txn.f:date() * 1000 + txn.f:date_us() // 1000
 end
 
+-- True if a response has begun, but is neither complete nor fills HAProxy's buffer.
+local function is_held_back(txn)
+  local f = txn.f
+  return f:status() and f:internal_htx_has_eom() == 0 and f:internal_htx_free() >= FULL_BUFFER_FREE_BYTES
+end
+
 do
   local GATEWAY_TIMEOUT = 504
   -- The least time that HAProxy waits for the rest of a response's body, even if the request has already used up its
@@ -20,11 +26,6 @@ do
   -- server timeout would close the connection without an error response.
   local MARGIN_MS = 100
   local FIRST_POLL_MS, MAX_POLL_MS = 2, 50
-
-  local function is_held_back(txn)
-    local f = txn.f
-    return f:status() and f:internal_htx_has_eom() == 0 and f:internal_htx_free() >= FULL_BUFFER_FREE_BYTES
-  end
 
   local function time_out(txn, form, problem)
     local _, method = guard.classify(txn:get_var(Var.DECISION), txn.f:be_name(), GATEWAY_TIMEOUT, "")

@@ -8,12 +8,23 @@ from __future__ import annotations
 
 from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, from_guard, if_found, set_var, unless_found
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    if_equals,
+    if_found,
+    set_var,
+    unless_found,
+)
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.contract.decision import Part
+from nodegate.haproxy.contract.decision import Part, TrustNeed
 from nodegate.haproxy.contract.variables import Var
 
 WRITE_LANE = "write"
+
+PREFERRED_WRITE = "+"
+"""The suffix of a client's key under which the guard remembers the node of its last transaction a second time, if that
+call has preferred trusted nodes (`retries.preference`)."""
 
 _LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
 """The lanes in which a client stays with the node that took its transaction: those for transactions, nonces, and
@@ -68,16 +79,18 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
         return (stay,)
     is_write = () if lane == WRITE_LANE else if_found(Var.TRUST)
 
-    def record(client: Var, *when: str) -> Words:
-        sample = f"srv_id,concat(|,{client}),{of_pool},lua.nodegate_record_write"
+    def record(client: Var, *when: str, suffix: str = "") -> Words:
+        sample = f"srv_id,concat(|,{client}),concat({suffix}|,{Var.POOL}),lua.nodegate_record_write"
         # Remember which node took the transaction, unless the relay is broadcasting it: the client would then move to
         # whichever node responds last.
         return words(
             "http-response", f"set-var({Var.STORED})", sample, "if", *is_write, *when, *unless_found(Var.PICK)
         )
 
+    preferred = record(Var.OWN_KEY, *if_equals(Var.TRUST, TrustNeed.PREFERRED), suffix=PREFERRED_WRITE)
     return (
         stay,
+        *((preferred,) if pool in gateway.mixed else ()),
         record(gateway.client_network),
         # Remember the transaction's node under the client's API key as well as its address, because the next request
         # may come from another address.

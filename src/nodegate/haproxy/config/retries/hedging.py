@@ -25,6 +25,14 @@ CHECK_DELAY = "2s"
 This leaves the daemon time to detect a hung node and report it to HAProxy, which takes a second, or two with 1,000
 nodes (`nodegate.gateway.daemon.hanging`)."""
 
+IS_DUE = (
+    *if_found(Var.HEDGE_AT),
+    *cond(f"date(0,ms),sub({Var.HEDGE_AT}),set-var({Var.OVERDUE})", "-m", "found"),
+    *cond(f"var({Var.OVERDUE})", "ge", 0),
+)
+"""The condition that the hedge timer has expired. It stores the time since then in a variable, and tests that. If a
+condition compared `date` directly, HAProxy would delay the response until the condition became true."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hedging:
@@ -75,21 +83,19 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     if gateway.traffic_of(pool).third_parties:
         return Hedging(check=(*wait, *leave_hung), latency=latency)
     hedge = _if_hedged(gateway)
-    # Compute how long ago the hedge timer expired, and store that in a variable for the next condition to test. If a
-    # condition compared `date` directly, HAProxy would delay the response until the condition became true.
-    overdue = cond(f"date(0,ms),sub({Var.HEDGE_AT}),set-var({Var.OVERDUE})", "-m", "found")
-    due = (*if_found(Var.HEDGE_AT), *overdue, *cond(f"var({Var.OVERDUE})", "ge", 0))
-    start = cond(f"date(0,ms),add({Var.HEDGE_DELAY}),set-var({Var.HEDGE_AT})", "-m", "found")
     delay = f"str(),{_request_fields()},lua.nodegate_hedge_delay"
     return Hedging(
-        timer=(
-            _on_response("lua.nodegate_hedge_timer", *if_found(Var.HEDGE_DELAY), *start),
-            _on_response("close", *due, *hedge),
-        ),
+        timer=(timer_line(), _on_response("close", *IS_DUE, *hedge)),
         # When the `inspect-delay` expires, HAProxy may also hedge a read for which the guard had set no hedge delay.
         check=(*wait, _on_response("close", *hedge), *leave_hung),
         latency=(*latency, set_var(Var.HEDGE_DELAY, delay, *if_guard("has_timers"), *if_guard("idempotent"))),
     )
+
+
+def timer_line() -> Words:
+    """Return the rule that starts the hedge timer for a request that has a `Var.HEDGE_DELAY`."""
+    start = cond(f"date(0,ms),add({Var.HEDGE_DELAY}),set-var({Var.HEDGE_AT})", "-m", "found")
+    return _on_response("lua.nodegate_hedge_timer", *if_found(Var.HEDGE_DELAY), *start)
 
 
 def _if_hedged(gateway: GatewaySpec) -> Words:

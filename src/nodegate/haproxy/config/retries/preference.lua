@@ -10,6 +10,35 @@ local preference = {}
 do
   function preference.applies(txn) return txn:get_var(Var.TRUST) == "preferred" end
 
+  -- True if the request may be moved to another node after a node has received it.
+  function preference.is_movable(txn) return txn:get_var(Var.DIVERTED) == "movable" end
+
+  -- The daemon's map from `POOL/SERVER/CLASS/STATE` to the Unix time at which that state ends. Its path must match
+  -- contract/paths.py.
+  local deadlines = Map.new("maps/unpreferred.map", Map._str)
+  local STATES = { "lost", "trial", "strain" }
+
+  -- Return a server's state for the class of calls in `decision`, or nil if it has the full preference:
+  -- - "lost": it gets no preferred calls.
+  -- - "trial": it gets one at a time, to show that it has recovered.
+  -- - "strain": it has lately failed some.
+  function preference.state_of(pool, decision, name)
+    local subject = concat({ pool, name, guard.cut(decision, "class") or "", "" }, "/")
+    for _, state in ipairs(STATES) do
+      local deadline = deadlines:lookup(subject .. state)
+      if deadline and os.time() < tonumber(deadline) then return state end
+    end
+  end
+
+  -- True unless the call must pass this server over. A server in doubt gets only calls that can go on to another node,
+  -- so that it costs no client an error.
+  local function is_eligible(txn, backend, name)
+    local state = preference.applies(txn) and preference.state_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION), name)
+    if not state then return true end
+    if state == "lost" or not preference.is_movable(txn) then return false end
+    return state == "strain" or txn.f:srv_conn(backend .. "/" .. name) == 0
+  end
+
   local function home_id(txn) return guard.home_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION)) end
 
   local function has_free_slot(txn, backend, name)
@@ -25,6 +54,7 @@ do
     return servers.ranked(txn:get_var(Var.POOL), servers.balanced(backend), seed, function(server)
       local name = server.name
       if name == except or tried[name] or not is_trusted(txn, server.id) then return false end
+      if not is_eligible(txn, backend, name) then return false end
       return servers.is_up(txn.f, backend, name) and can_serve(txn, name) and (not accepts or accepts(txn, backend, name))
     end)
   end
@@ -48,9 +78,9 @@ do
     end
   end
 
-  -- Leave the request to load balancing, because no trusted node has a free slot. If earlier rules have chosen a node
-  -- for a special need, such as a required block or a rare method, that choice stays: the client's sticky node may not
-  -- meet the need.
+  -- Leave the request to load balancing, because no trusted node has the preference and a free slot. If earlier rules
+  -- have chosen a node for a special need, such as a required block or a rare method, that choice stays: the client's
+  -- sticky node may not meet the need.
   local function overflow(txn)
     -- Without this flag, the request would go to the node that took the client's last transaction.
     txn:set_var(Var.BALANCED, "1")
@@ -64,7 +94,6 @@ do
   end
 
   core.register_action("nodegate_prefer_trusted", { "http-req" }, function(txn)
-    if txn:get_var(Var.HASH_KEY) then txn:set_var(Var.OWN_KEY, txn:get_var(Var.HASH_KEY)) end
     local list, id, chosen, own = free_servers(txn), home_id(txn), nil, nil
     for _, server in ipairs(list) do
       if server.name == txn:get_var(Var.NEXT_SERVER) then chosen = server end

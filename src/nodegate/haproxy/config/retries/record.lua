@@ -54,14 +54,16 @@ do
   end
 
   -- Create a collector for the servers that are described to the relay. Return an empty list, an empty table of flags
-  -- by server name, and a function `add(id, name)` that enters a server in both. The flags are `u` (up), `t` (trusted)
-  -- and `k` (has `block`).
+  -- by server name, and a function `add(id, name)` that enters a server in both. The flags are `u` (up), `t` (trusted),
+  -- `l` (has lost the preference) and `k` (has `block`).
   local function server_list(f, query, block)
     local list, flags = {}, {}
     local function add(id, name)
       if flags[name] then return end
       table.insert(list, { id = id, name = name })
       flags[name] = (servers.is_up(f, query.backend, name) and "u" or "") .. (guard.is_trusted(query.pool, tonumber(id)) and "t" or "")
+      local is_lost = match(flags[name], "t") and preference.state_of(query.pool, query.decision, name) == "lost"
+      if is_lost then flags[name] = flags[name] .. "l" end
       if block and guard.has_block(query.pool, block, name) then flags[name] = flags[name] .. "k" end
     end
     return list, flags, add

@@ -32,6 +32,7 @@ do
   local SENT = {
     "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
     "has_executor", "may_hide_gap", "referred", "tried", "pinned", "serving", "doubtful", "resent", "waited",
+    "diverted",
   }
 
   function referrals.lane_of(socket, retries, max_bytes, traits)

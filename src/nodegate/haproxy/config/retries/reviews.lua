@@ -105,6 +105,16 @@ do
 
   function checks.elsewhere(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "elsewhere" } end
 
+  -- A trusted node's rate limit or timeout must not reach a client that only the preference has sent there.
+  function checks.declined(txn)
+    if not txn:get_var(Var.DIVERTED) or not failover.is_repeatable(txn) or not is_trusted(txn, txn.f:srv_id()) then return end
+    local fault = has_third_parties(txn) and preference.fault_of(txn)
+    if not fault then return end
+    -- If the request is a transaction, the node may have accepted it before its own timeout.
+    txn:set_var(Var.DOUBTFUL, 1)
+    return { cause = "fault", fault = fault }
+  end
+
   function checks.invalid(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "invalid" } end
 
   -- Check whether a node's response may lack pruned data. Return the fields with which to ask the relay about it, or
@@ -289,7 +299,7 @@ do
     if doubt ~= REFERRED and not is_uninspected then return end
     correct_status(txn)
     if (kept_instruction(txn) or {}).action == "defer" then txn:set_priv(nil) end
-    for _, name in ipairs({ "lookup", "fault", "history", "range", "older" }) do
+    for _, name in ipairs({ "lookup", "fault", "declined", "history", "range", "older" }) do
       if review(txn, lane, name, false, name == "fault" and not is_uninspected) then return end
     end
   end

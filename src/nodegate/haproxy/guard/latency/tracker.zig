@@ -28,6 +28,9 @@ const long_delay_ms = 2000;
 /// Milliseconds after a client's last measured response from a node during which that client still counts when the
 /// gateway judges whether the node is slow.
 const client_ttl_ms = 30_000;
+/// The period, in ms, for which the response times of third parties that stand in for trusted nodes are collected.
+/// Such calls are rare, so newer ones would not displace them. Only the last two periods count.
+const stand_in_period_ms = 120_000;
 /// The most entries in each of two tables: the latency histograms by method, and the clients' slow responses by node. A
 /// full table is cleared.
 const max_entries = 10_000;
@@ -79,6 +82,11 @@ const Histogram = struct {
     fn hedgeDelay(self: *const Histogram) ?i64 {
         return @max(min_delay_ms, delay_factor * (self.percentile(90) orelse return null));
     }
+
+    /// The time above which a response counts as slow.
+    fn slowLimit(self: *const Histogram) ?i64 {
+        return slow_factor * (self.percentile(25) orelse return null) + slow_margin_ms;
+    }
 };
 
 /// Requests that should take about the same time: those with one method, and batch sizes within a factor of two.
@@ -89,6 +97,11 @@ pub const Kind = struct {
 
     fn hash(self: Kind) u64 {
         return std.hash.Wyhash.hash(std.hash.Wyhash.hash(@clz(self.calls), self.pool), self.method);
+    }
+
+    /// The key of the third parties' response times in the period that includes `now`.
+    fn standInHash(self: Kind, now: i64) u64 {
+        return std.hash.Wyhash.hash(self.hash(), std.mem.asBytes(&@divFloor(now, stand_in_period_ms)));
     }
 };
 
@@ -114,15 +127,14 @@ pub const Tracker = struct {
     /// Record a response time of `ms`, and return true if it was so long that hedging should be switched on. `subject`
     /// names the node and the class of the call.
     pub fn record(self: *Tracker, kind: Kind, subject: []const u8, client: []const u8, ms: i64, now: i64) !bool {
-        if (self.histograms.count() >= max_entries) self.histograms.clearRetainingCapacity();
-        const histogram = (try self.histograms.getOrPutValue(self.allocator, kind.hash(), .{})).value_ptr;
+        const histogram = try self.histogramOf(kind.hash());
         defer histogram.add(ms);
         const usual = histogram.percentile(25) orelse return false;
         const votes = try self.votesOf(subject);
         const vote = &votes[std.hash.Wyhash.hash(0, client) % votes.len];
         const before = if (now - vote.at > client_ttl_ms) 0 else vote.balance;
         var change: i8 = -1;
-        if (ms > slow_factor * usual + slow_margin_ms) {
+        if (ms > histogram.slowLimit().?) {
             vote.delay = std.math.lossyCast(u32, ms - usual);
             change = if (vote.delay >= long_delay_ms) 2 else 1;
         }
@@ -134,6 +146,23 @@ pub const Tracker = struct {
     /// The milliseconds after which a request of this kind is unusually slow; null while its latency is unknown.
     pub fn hedgeDelay(self: *const Tracker, kind: Kind) ?i64 {
         return (self.histograms.getPtr(kind.hash()) orelse return null).hedgeDelay();
+    }
+
+    /// Record the response time of a third party for a call that prefers trusted nodes.
+    pub fn recordStandIn(self: *Tracker, kind: Kind, ms: i64, now: i64) !void {
+        (try self.histogramOf(kind.standInHash(now))).add(ms);
+    }
+
+    /// The milliseconds after which a trusted node counts as slow with a call of this kind that prefers it; null while
+    /// the latency is unknown. The limit rises quickly if third parties are slow too, as on a congested network. A
+    /// trusted node's own backlog barely raises it.
+    pub fn waitLimit(self: *const Tracker, kind: Kind, now: i64) ?i64 {
+        var limit = if (self.histograms.getPtr(kind.hash())) |histogram| histogram.slowLimit() else null;
+        for ([_]i64{ now, now - stand_in_period_ms }) |time| {
+            const histogram = self.histograms.getPtr(kind.standInHash(time)) orelse continue;
+            limit = @max(limit orelse 0, histogram.hedgeDelay() orelse continue);
+        }
+        return limit;
     }
 
     /// Add tokens for a request's calls to the pool's token bucket, which limits hedges to a percentage of calls.
@@ -165,6 +194,11 @@ pub const Tracker = struct {
             }
             try out.writeByte('\n');
         }
+    }
+
+    fn histogramOf(self: *Tracker, key: u64) !*Histogram {
+        if (self.histograms.count() >= max_entries) self.histograms.clearRetainingCapacity();
+        return (try self.histograms.getOrPutValue(self.allocator, key, .{})).value_ptr;
     }
 
     fn budgetOf(self: *Tracker, pool: []const u8) !*i64 {

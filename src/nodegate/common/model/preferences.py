@@ -1,0 +1,60 @@
+"""How trusted nodes fare with the calls that prefer them (`prefer_trusted`)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.times import Instant
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServedCalls:
+    """A number of preferred calls of one class that a trusted node has served."""
+
+    node_id: str
+    call_class: str
+    count: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailedCall:
+    """A preferred call that a trusted node has failed, or has kept waiting for too long."""
+
+    node_id: str
+    call_class: str
+    reason: RetryReason
+    client: str
+    """A hash of the client's address. A few clients may share one."""
+    witness: str | None
+    """The node that has then served the call promptly; None if the call could not be repeated."""
+
+
+PreferredOutcome = ServedCalls | FailedCall
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostPreference:
+    """A trusted node's current or recent loss of the preference for one class of calls."""
+
+    node_id: str
+    pool: str
+    call_class: str
+    reason: str
+    since: Instant
+    trial_at: Instant
+    """From this time on, the node gets one preferred call at a time."""
+    expires_at: Instant
+    """At this time the node regains the preference, unless its failures have extended the loss."""
+    regained_at: Instant | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Strain:
+    """A trusted node has lately failed some preferred calls of one class. Those that could not go on to another node
+    avoid it `until` this time."""
+
+    node_id: str
+    pool: str
+    call_class: str
+    until: Instant

@@ -1,0 +1,23 @@
+"""Sentences about trusted nodes that have lost or regained the preference (`prefer_trusted`). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from nodegate.common.model import Instant
+from nodegate.common.model.preferences import LostPreference
+from nodegate.core.views.formats import span
+
+
+def describe_loss(loss: LostPreference) -> str:
+    return f"{loss.node_id} has lost the preference for {loss.call_class} calls, which {loss.reason} there"
+
+
+def preference_notes(losses: Iterable[LostPreference], now: Instant) -> Iterator[str]:
+    """Yield a note for `nodegate status` about each node that has recently regained the preference."""
+    for loss in losses:
+        if loss.regained_at is not None:
+            yield (
+                f"node {loss.node_id} regained the preference for {loss.call_class} calls "
+                f"{span(now - loss.regained_at)} ago, after {span(loss.regained_at - loss.since)} without it"
+            )

@@ -1,0 +1,50 @@
+"""Sends HAProxy the trusted nodes that have lost the preference, or are strained (`config/retries/preference.lua`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from nodegate.common.model import Instant, Routing
+from nodegate.common.model.lanes import MAIN_LANE, backend_name
+from nodegate.common.model.preferences import LostPreference, Strain
+from nodegate.haproxy.config.backend.server_names import server_name
+from nodegate.haproxy.contract.paths import LOST_PREFERENCES
+from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+
+
+def preference_entries(
+    losses: Iterable[LostPreference], strains: Iterable[Strain], routing: Routing, clock_error: float
+) -> dict[str, str]:
+    """Build the map's entries. They have their own deadlines in Unix time, so they also end while the daemon is down."""
+    deadlines: list[tuple[LostPreference | Strain, str, Instant]] = [
+        (each, "strain", each.until) for each in strains
+    ]
+    for loss in losses:
+        if loss.regained_at is None:
+            deadlines += [(loss, "lost", loss.trial_at), (loss, "trial", loss.expires_at)]
+    entries = {}
+    for subject, state, end in deadlines:
+        if server := routing.servers.get((backend_name(subject.pool, MAIN_LANE), subject.node_id)):
+            entries[f"{subject.pool}/{server_name(server)}/{subject.call_class}/{state}"] = (
+                f"{end - clock_error:.0f}"
+            )
+    return entries
+
+
+class PreferenceMap:
+    """Keeps the map `LOST_PREFERENCES` current."""
+
+    def __init__(self, runtime: RuntimeSocket) -> None:
+        self._runtime = runtime
+        self._sent: tuple[int | None, Mapping[str, str]] | None = None
+
+    async def update(self, process: int | None, entries: Mapping[str, str]) -> None:
+        """Replace the map's entries if they have changed, or if the worker `process` is new. Raises Unavailable."""
+        if (process, entries) == self._sent:
+            return
+        (prepared,) = await self._runtime.send([wire.prepare_map(LOST_PREFERENCES)])
+        # A configuration without policies, or one of an older release, lacks the map.
+        if not wire.is_refusal(prepared):
+            await self._runtime.send(wire.fill_map(LOST_PREFERENCES, wire.map_version(prepared), entries))
+        self._sent = process, entries
