@@ -30,9 +30,16 @@ do
     end
   end
 
+  -- Streamed calls avoid a server for a while after HAProxy has begun to close an HTTP/2 connection to it. The guard
+  -- remembers that for all threads, in the same way and for as long as a transaction's node.
+  local function closing_key(txn, name) return txn.f:be_name() .. "/" .. name .. "|" .. txn:get_var(Var.POOL) end
+  function preference.note_closing(txn) guard.record_write(txn.f:srv_id() .. "|" .. closing_key(txn, txn.f:srv_name())) end
+  function preference.is_closing(txn, name) return guard.last_write(closing_key(txn, name)) ~= nil end
+
   -- True unless the call must pass this server over. A server in doubt gets only calls that can go on to another node,
   -- so that it costs no client an error.
   local function is_eligible(txn, backend, name)
+    if txn:get_var(Var.DIVERTED) == "streamed" and preference.is_closing(txn, name) then return false end
     local state = preference.applies(txn) and preference.state_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION), name)
     if not state then return true end
     if state == "lost" or not preference.is_movable(txn) then return false end

@@ -102,7 +102,7 @@ do
     local pool, decision = txn:get_var(Var.POOL), txn:get_var(Var.DECISION)
     local failing, stand_in = {}, nil
     for _, server in ipairs(servers.ranked(pool, servers.balanced(txn.f:be_name()), math.random(1000))) do
-      if preference.state_of(pool, decision, server.name) then
+      if preference.state_of(pool, decision, server.name) or preference.is_closing(txn, server.name) then
         failing[server.name] = true
       elseif not stand_in and can_serve(txn, server.name) then
         stand_in = server.name
@@ -118,8 +118,9 @@ do
   local function connection_key(txn) return txn.f:be_name() .. "/" .. txn.f:srv_name() end
 
   -- Wait while a streamed call may share the attempt's HTTP/2 connection. Closing that connection would fail such a
-  -- call, whereas HAProxy retries the others.
+  -- call, whereas HAProxy retries the others. New streamed calls go elsewhere meanwhile.
   local function await_streamed_calls(txn)
+    preference.note_closing(txn)
     local limit = select(2, watched(txn)) + longest_wait(txn)
     while not txn.f:status() and txn.res:may_recv() and date_ms(txn) < math.min(limit, streamed_until[connection_key(txn)] or 0) do
       core.msleep(STREAMED_POLL_MS)
@@ -145,7 +146,7 @@ do
     local f, current = txn.f, txn.f:srv_name()
     txn:unset_var(Var.HEDGE_AT)
     local lane = referrals.lane_of(...)
-    if lane.grpc and preference.is_movable(txn) then await_streamed_calls(txn) end
+    if lane.grpc and preference.is_movable(txn) and not f:status() then await_streamed_calls(txn) end
     local has_begun = f:status() ~= nil
     -- A gRPC response may begin long before its first message.
     if has_begun and (lane.grpc or not is_held_back(txn)) then return end
