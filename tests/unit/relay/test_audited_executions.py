@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 from random import Random
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 import pytest
 
 from nodegate.relay.audits import backlog, retries
+from nodegate.relay.audits.auditor import Auditor
 from nodegate.relay.audits.messages import BLOCKS
 from nodegate.tools.lab.rebased.transaction import digest_of
 from support import until
@@ -55,6 +57,15 @@ async def test_the_result_is_compared_with_the_sent_transaction(
     params: Any, result: Any, outcome: str
 ) -> None:
     assert await Pool("rebased", own=witness).outcome((EXECUTE, params), result) == outcome
+
+
+async def test_one_that_precedes_the_daemons_first_update_is_audited_too() -> None:
+    pool = Pool("rebased", own=witness)
+    pool.auditor = Auditor(pool, lambda _: pool.members, Random(1))
+    outcome = asyncio.create_task(pool.outcome((EXECUTE, [SENT, []]), FORGED))
+    await asyncio.sleep(0)
+    assert not pool.findings().counts
+    assert await outcome == "lie"
 
 
 async def test_a_pruned_witness_would_know_a_transaction_that_was_just_sent() -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -58,6 +59,9 @@ MIN_HELD_BYTES = 2**17
 """The least number of bytes that a sampled response counts against the audits' memory limit, however small it is. This
 bounds the number of concurrent audits."""
 
+FIRST_STATE_WAIT = 3.0
+"""Seconds that a sample waits for the daemon's first description of the pools."""
+
 MAX_STATE_AGE = 30.0
 """Seconds without an update from the daemon after which audits stop. Only the daemon knows which blocks are finalized,
 and can suspend a liar."""
@@ -88,6 +92,7 @@ class Auditor:
         self._held_bytes: Counter[str] = Counter()
         self._backlog = Backlog(self._random)
         self._tasks = BackgroundTasks()
+        self._has_state = asyncio.Event()
 
     async def close(self) -> None:
         await self._tasks.close()
@@ -111,6 +116,7 @@ class Auditor:
         finished since the daemon's previous update."""
         self._pools = pools
         self._updated_at = time.monotonic()
+        self._has_state.set()
         owners = {owner for pool in pools for owner in self._members_of(pool).trust.owners.values()}
         self._credits = {owner: credit for owner, credit in self._credits.items() if owner in owners}
         self._exemptions.retain(owners)
@@ -132,6 +138,8 @@ class Auditor:
         members = self._members_of(sample.pool)
         node = members.node_of(sample.server)
         owner = members.trust.owners.get(node)
+        if owner is not None and not self._has_state.is_set():
+            await self._await_first_state(owner, sample)
         pool = self._pools.get(sample.pool)
         if owner is None or pool is None or time.monotonic() - self._updated_at > MAX_STATE_AGE:
             return
@@ -145,6 +153,12 @@ class Auditor:
                 await self._audit_calls(sample, owner, audit)
         except (_OverMemoryLimit, RecursionError):
             self._count(sample.pool, Outcome.SKIPPED)
+
+    async def _await_first_state(self, owner: str, sample: Sample) -> None:
+        """Keep a sample briefly after a start, when HAProxy may serve before the daemon has described the pools."""
+        with suppress(_OverMemoryLimit, TimeoutError), self._reserve_memory(owner, sample):
+            async with asyncio.timeout(FIRST_STATE_WAIT):
+                await self._has_state.wait()
 
     async def _audit_calls(self, sample: Sample, owner: str, audit: Audit) -> None:
         claims = await offload(audit.size, claims_of, sample, audit.pool.kind, audit.pool.method_key)
