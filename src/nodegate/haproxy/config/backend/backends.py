@@ -314,7 +314,6 @@ class _LaneRules:
             yield from writer_lines(self.gateway, self.name, self.lane)
 
     def _selection(self) -> Iterator[Words]:
-        yield failover.recall_line()
         yield from new_block_lines(self.gateway, self.name)
         if self.is_monotonic:
             yield from monotonic.request_lines()

@@ -4,7 +4,6 @@
 --
 --   lua.nodegate_no_response    an action: retries a request whose node has closed the connection early, or is
 --                               unavailable
---   lua.nodegate_recall_lost    an action on a large request from the relay: records an earlier attempt that was lost
 --   lua.nodegate_held_back      an action: directs the retry of a request that a node's limits have held back
 --   lua.nodegate_record_invalid a sample: present if a third party's response was discarded as invalid; records that,
 --                               and directs the retry
@@ -121,32 +120,17 @@ do
     return date_ms(txn) - txn:get_var(Var.ARRIVAL) + CLOCK_MARGIN_MS >= tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout"))
   end
 
-  -- Identify a request across its trips through HAProxy. It has no unique id if the access log is off.
-  local function request_key(txn)
-    local decision = txn:get_var(Var.DECISION)
-    local parts = { txn.f:unique_id() or "" }
-    for _, part in ipairs({ "client", "method", "id" }) do table.insert(parts, guard.cut(decision, part) or "") end
-    return txn.c:crc32(concat(parts, " "), 1) .. "|" .. txn:get_var(Var.POOL)
-  end
-
-  -- Let the relay retry a request that exceeds HAProxy's buffer, after the loss of its node's connection. HAProxy's 502
-  -- then names the failed node. But if the node's connection was a reused one, HAProxy closes the relay's connection
-  -- with no response. So the guard also remembers the node for this request, as it does for a transaction.
+  -- End a request from the relay with a 502 that names the failed node, so that the relay retries elsewhere. Without
+  -- this, HAProxy would react to the loss of a reused node connection by closing the relay's connection with no
+  -- response.
   --
-  -- `txn:done` cannot send the 502: before a node's response has begun, the stream would never end.
+  -- HAProxy keeps such a stream until the relay's connection ends, and would not read another request from it.
   function failover.leave_to_executor(txn)
     txn:set_var(Var.REJECTED, 1)
-    guard.record_write(txn.f:srv_id() .. "|" .. request_key(txn))
+    end_uncached(txn)
+    local headers = { [Header.RULE] = { "node-failed" }, connection = { "close" } }
+    end_with(txn, txn:reply({ status = failover.RETRIED_STATUS, headers = headers }))
   end
-
-  core.register_action("nodegate_recall_lost", { "http-req" }, function(txn)
-    local key = request_key(txn)
-    local id = tonumber(guard.last_write(key) or "") or 0
-    if id == 0 then return end
-    guard.record_write("0|" .. key)
-    local server, _, tried = servers.with_id(txn.f:be_name(), id), attempts.of(txn)
-    if server and not tried[server:get_name()] then attempts.add(txn, server:get_name(), "failed") end
-  end)
 
   core.register_action("nodegate_no_response", { "tcp-res" }, function(txn)
     local current, status = txn.f:srv_name(), txn.f:status()

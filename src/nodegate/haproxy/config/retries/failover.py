@@ -125,12 +125,6 @@ def _no_response_rule(statuses: Sequence[int]) -> Words:
     )
 
 
-def recall_line() -> Words:
-    """The rule that records the lost attempt of a large request, if the relay could not learn of its node. It must
-    precede the rules that choose the request's node."""
-    return words("http-request", "lua.nodegate_recall_lost", "if", *if_found(Var.UNBUFFERED))
-
-
 def finishing_line(referrals: Referrals) -> Words:
     """The `http-response` rule that runs any checks for which the `tcp-response` phase had no time, and updates the
     retry statistics. It also replaces the response if the relay has said so, and must therefore precede the rules that

@@ -40,9 +40,6 @@ from nodegate.relay.requests.sending.judge import GapJudge
 NO_BLOCK = "block-unavailable"
 """The reason with which HAProxy refuses a call if no node has the block that the call needs."""
 
-NODE_FAILED = "node-failed"
-"""The reason in HAProxy's own 502."""
-
 
 class _Outcome(NamedTuple):
     """The result of sending a request to one node: its response, and whether that calls for a retry."""
@@ -151,9 +148,8 @@ class Executor:
         gaps = await judge.gaps(job, response, self.guard()) if judge else None
         fault = gaps.reason if gaps else None
         rejection = rejection_of(reply.status, reply.headers, fault, is_unbuffered=is_unbuffered)
-        is_lost = reply.headers.get(TRIED, "").endswith(RetryReason.FAILED)
-        if is_lost and reply.headers.get(RULE) == NODE_FAILED:
-            # This response is only HAProxy's report that it has lost the connection to the node.
+        if TRIED in reply.headers and RULE in reply.headers and reply.headers.get("content-length") == "0":
+            # This empty response is only HAProxy's report that it has lost the connection to the node.
             return _Outcome(None, rejection)
         return _Outcome(response, rejection, gaps)
 

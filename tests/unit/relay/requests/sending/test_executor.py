@@ -96,8 +96,8 @@ async def test_no_attempt_starts_after_the_methods_timeout_or_beyond_the_budget(
 
 @pytest.mark.parametrize(("delay", "sends"), [(0.1, MAX_SENDS), (2, 2)])
 async def test_a_call_that_freezes_nodes_reaches_only_two(delay: float, sends: int) -> None:
-    lost = {TRIED: "a=failed", RULE: "node-failed"}
-    lane = Lane([reply(lost, b"an error", status=502) for _ in range(10)], delay)
+    lost = {TRIED: "a=failed", RULE: "node-failed", "content-length": "0"}
+    lane = Lane([reply(lost, b"", status=502) for _ in range(10)], delay)
     with pytest.raises(ConnectionError):
         await lane.run()
     assert len(lane.sent) == sends
