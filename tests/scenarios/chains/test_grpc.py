@@ -310,7 +310,8 @@ async def test_common_clients_and_a_browser_get_responses_streams_and_refusals(s
                 assert checkpoints == list(range(checkpoints[0], checkpoints[0] + len(checkpoints)))
 
 
-async def test_unfinished_large_executions_leave_the_nodes_slots_to_others() -> None:
+@pytest.mark.parametrize("padding", [0, 7500])
+async def test_unfinished_large_executions_leave_the_nodes_slots_to_others(padding: int) -> None:
     batch = field(1, bytes(40_000))
     start = b"\0" + len(batch).to_bytes(4) + batch[:20_000]
     head = {
@@ -329,7 +330,7 @@ async def test_unfinished_large_executions_leave_the_nodes_slots_to_others() -> 
         for _ in range(30):  # the node has 20 slots for executions
             connection = H2Connection()
             connection.initiate_connection()
-            connection.send_headers(1, list(head.items()))
+            connection.send_headers(1, [*head.items(), ("x-padding", "a" * padding)])
             for offset in range(0, len(start), 10_000):
                 connection.send_data(1, start[offset : offset + 10_000])
             client = await held.enter_async_context(Client(int(gateway.listen.rpartition(":")[2])))

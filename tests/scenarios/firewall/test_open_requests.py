@@ -17,9 +17,9 @@ from h2.connection import H2Connection
 from h2.events import ResponseReceived
 
 from nodegate.common.model.resources import Resources
-from nodegate.haproxy.config.buffers import HANDSHAKE_BYTES
+from nodegate.haproxy.config import buffers
 from nodegate.haproxy.config.firewall.counters import UPLOADS
-from nodegate.haproxy.config.firewall.crowding import FEW
+from nodegate.haproxy.config.firewall.crowding import FEW, USUAL
 from nodegate.haproxy.protocol.uploads import SLOW_SECONDS
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import TEST_TIMEOUT, until
@@ -271,12 +271,15 @@ async def test_slow_uploads_give_way_on_a_crowded_gateway() -> None:
         assert {await finish(each) for each in few} == {200}
 
 
-async def begin_streams(client: Client, count: int) -> H2Connection:
+async def begin_streams(client: Client, count: int, start: bytes = b"") -> H2Connection:
+    """Begin HTTP/2 requests that send only the `start` of their body."""
     connection = H2Connection()
     connection.initiate_connection()
     headers = {":method": "POST", ":scheme": "http", ":authority": "x", ":path": "/", **VERSION}
     for _ in range(count):
-        connection.send_headers(connection.get_next_available_stream_id(), list(headers.items()))
+        stream = connection.get_next_available_stream_id()
+        connection.send_headers(stream, [*headers.items(), ("content-length", str(SMALL))])
+        connection.send_data(stream, start)
     client.writer.write(connection.data_to_send())
     return connection
 
@@ -284,7 +287,7 @@ async def begin_streams(client: Client, count: int) -> H2Connection:
 async def test_the_streams_of_an_address_follow_the_memory() -> None:
     async with crowd(maxconn=100) as clients:
         rig = clients.rig
-        rig.driver._builder.set_resources(Resources(memory=40 * 2**20))
+        rig.driver._builder.set_resources(Resources(memory=20 * 2**20))
         await rig.pass_()
         assert rig.shape.request_capacity == 160
         for _ in range(7):
@@ -314,11 +317,11 @@ async def test_the_streams_of_an_address_follow_the_memory() -> None:
     ],
 )
 @pytest.mark.parametrize("headers", [{}, {"X-Api-Key": SECRET}], ids=["anonymous", "key"])
-async def test_slow_uploads_take_at_most_one_slot_of_a_node(
+async def test_slow_uploads_leave_slots_of_a_node_to_others(
     kind: str, path: str, body: bytes, headers: dict[str, str]
 ) -> None:
     size = 170_000
-    async with crowd(KEYED, kind=kind) as clients:
+    async with crowd(KEYED + "[classes.heavy]\nconcurrency = 8\n", kind=kind) as clients:
         uploads = [await clients.connect(ABUSER) for _ in range(25)]
         for each in uploads:
             each.writer.write(head(size, headers).replace(b"/", path.encode(), 1) + body.ljust(size - 1))
@@ -332,12 +335,15 @@ async def test_slow_uploads_take_at_most_one_slot_of_a_node(
         assert not any("x-api-key" in each.headers for each in node.requests)
 
 
-async def test_unfinished_handshakes_follow_the_memory_and_finished_ones_do_not_count(tmp_path: Path) -> None:
+async def test_unfinished_handshakes_follow_the_memory_and_finished_ones_do_not_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     authority = Authority()
     (tmp_path / "certificate.pem").write_text(authority.issue("localhost"))
     tls = ssl.create_default_context(cadata=authority.pem)
     async with crowd(tls_certificate=str(tmp_path / "certificate.pem")) as clients:
-        clients.rig.driver._builder.set_resources(Resources(memory=2 * 160 * HANDSHAKE_BYTES))
+        monkeypatch.setattr(buffers, "MIN_HANDSHAKES", 0)
+        clients.rig.driver._builder.set_resources(Resources(memory=2 * 160 * buffers.HANDSHAKE_BYTES))
         await clients.rig.pass_()
         assert len(await clients.fill(ABUSER, 200)) == 140
         for client in clients.clients:
@@ -346,3 +352,26 @@ async def test_unfinished_handshakes_follow_the_memory_and_finished_ones_do_not_
             client = await clients.connect(OTHER)
             await client.writer.start_tls(tls, server_hostname="localhost")
         assert (await client.send("POST", "/", call("getNodeInfo"), VERSION)).status == 200
+
+
+async def test_a_greedy_address_leaves_others_the_usual_number_of_requests() -> None:
+    async with crowd(maxconn=500) as clients:
+        clients.rig.driver._builder.set_resources(Resources(memory=125 * 2**20))
+        await clients.rig.pass_()
+        assert clients.rig.shape.request_capacity == 1000
+        for _ in range(50):
+            await begin_streams(await clients.connect(ABUSER), 20)
+        assert await clients.end_unwelcome(500) == 0
+        others = [await clients.begin(OTHER) for _ in range(USUAL)]
+        assert {await finish(each) for each in others} == {200}
+
+
+async def test_http2_uploads_that_the_daemon_ends_do_not_ban_their_address() -> None:
+    async with crowd("[budget]\nban_after = 2\n", maxconn=100) as clients:
+        clients.rig.driver._builder.set_resources(Resources(memory=20 * 2**20))
+        await clients.rig.pass_()
+        for _ in range(7):
+            await begin_streams(await clients.connect(ABUSER), 20, b'{"command":')
+        assert await clients.end_unwelcome(140, SLOW_SECONDS) == 20
+        await until(lambda: len(clients.rig.lines()) == 20)
+        assert await clients.rig.driver.firewall.ban_of(ABUSER) is None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
@@ -16,9 +17,10 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.event_loop import EventLoop
 from nodegate.common.model import Seconds
 from nodegate.nodes.kinds import typical_request
+from nodegate.tools.lab.attacks.catalogue import ATTACKS, Attack
 from nodegate.tools.lab.attacks.holds import HOLDS
 from nodegate.tools.lab.attacks.report import AttackReport, Campaign
-from nodegate.tools.lab.attacks.runner import ALL_ATTACKS, DEFAULT_SECONDS, HOLD_SECONDS, AttackOptions, run
+from nodegate.tools.lab.attacks.runner import DEFAULT_SECONDS, HOLD_SECONDS, AttackOptions, run
 from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
 
 
@@ -32,7 +34,10 @@ def attack(
         Option(metavar="ATTACK", help="Run only this attack (default: all but the holds). Repeatable."),
     ] = None,
     holds: Annotated[
-        bool, Option("--holds", help="Run the attacks hold-*, which try to fill a gateway from 16 addresses.")
+        bool,
+        Option(
+            "--holds", help="Run or list the attacks hold-*, which try to fill a gateway from 16 addresses."
+        ),
     ] = False,
     seconds: Annotated[
         float | None,
@@ -50,7 +55,7 @@ def attack(
     outright: `stall-unlisted` counts as limited if 90% of its calls were refused and only lookups were delayed.
     """
     if list_:
-        _print_catalogue(json_=json_)
+        _print_catalogue(HOLDS if holds else ATTACKS, json_=json_)
         return
     if url is None:
         raise BadDocument.at("command line", "the target is missing", key="URL")
@@ -72,16 +77,15 @@ def attack(
         raise typer.Exit(1)
 
 
-def _print_catalogue(*, json_: bool) -> None:
+def _print_catalogue(attacks: Sequence[Attack], *, json_: bool) -> None:
     if json_:
         rows = [
-            {"name": each.name, "words": each.description, "forbidden": each.forbidden}
-            for each in ALL_ATTACKS
+            {"name": each.name, "words": each.description, "forbidden": each.forbidden} for each in attacks
         ]
         print(json.dumps({"attacks": rows}))
         return
-    width = max(len(each.name) for each in ALL_ATTACKS)
-    for each in ALL_ATTACKS:
+    width = max(len(each.name) for each in attacks)
+    for each in attacks:
         print(f"{each.name:<{width}}  {each.description}")
 
 

@@ -14,15 +14,18 @@ MIN_BUFFER_BYTES = 16_384
 BUFFERS_PER_REQUEST = 2
 """The buffers that an open request usually holds: one for its body, and one on its way to or from a socket."""
 
-REQUESTS_SHARE = 1 / 8
+REQUESTS_SHARE = 1 / 4
 """The share of the granted memory that the buffers of clients' open requests may take."""
 
 HANDSHAKE_BYTES = 230_000
 """The memory that a client can occupy with an unfinished TLS handshake. OpenSSL accepts a ClientHello of 128 KiB."""
 
 HANDSHAKES_SHARE = 1 / 2
-"""The share of the granted memory that unfinished TLS handshakes may take. With 1 GiB, it lets 2,000 devices behind one
-address connect at the same moment."""
+"""The share of the granted memory that unfinished TLS handshakes may take."""
+
+MIN_HANDSHAKES = 2300
+"""The unfinished TLS handshakes that even a small machine allows, so that 2,000 devices behind one address can connect
+at the same moment. Theirs need far less memory."""
 
 
 def buffer_size(gateway: GatewaySpec) -> int:
@@ -40,7 +43,7 @@ def request_capacity(gateway: GatewaySpec) -> int:
 
 def handshake_capacity(gateway: GatewaySpec) -> int:
     """Return the number of unfinished TLS handshakes for which HAProxy has memory."""
-    return int(gateway.resources.memory * HANDSHAKES_SHARE) // HANDSHAKE_BYTES
+    return max(int(gateway.resources.memory * HANDSHAKES_SHARE) // HANDSHAKE_BYTES, MIN_HANDSHAKES)
 
 
 def _size_for_pools(gateway: GatewaySpec) -> int:

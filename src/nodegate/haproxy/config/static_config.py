@@ -36,6 +36,8 @@ class StaticConfig(Topology):
     guarded: GuardedPools
     services: Services | None = None
     missing_guarantees: tuple[str, ...] = ()
+    all_guarded: bool = False
+    """Whether every pool has a policy."""
     request_capacity: int = 0
     """The number of open requests for which HAProxy has memory."""
 
@@ -85,6 +87,7 @@ def build_static_config(
         guarded=guarded,
         services=services,
         missing_guarantees=missing_guarantees(gateway),
+        all_guarded=gateway.all_guarded,
         request_capacity=buffers.request_capacity(gateway),
         named=gateway.named,
         with_trusted_backends=gateway.with_trusted_backends,

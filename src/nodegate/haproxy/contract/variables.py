@@ -64,7 +64,9 @@ class Var(StrEnum):
 
     # Limits on open requests (`firewall.open_requests`), and waiting for bodies (`firewall.uploads`).
     RECEIVED = "txn.received"
-    """Bytes of the body that had arrived when a rule last looked."""
+    """Bytes of the body that have arrived together with the headers."""
+    BUFFERED = "txn.buffered"
+    """A count of the bytes in HAProxy's buffer after the wait for the body, for the next rule's arithmetic."""
     UPLOAD = "txn.upload"
     """Set if the rest of the body may still be on its way."""
     HOLDER = "txn.holder"

@@ -70,6 +70,7 @@ local Var = {
   SESS_BAN_END = "sess.ban_end",
   SESS_REFUSED = "sess.refused",
   RECEIVED = "txn.received",
+  BUFFERED = "txn.buffered",
   UPLOAD = "txn.upload",
   HOLDER = "txn.holder",
   HELD = "txn.held",

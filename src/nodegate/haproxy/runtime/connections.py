@@ -70,7 +70,7 @@ class ClientConnections:
         policy denies it. Return their number. HAProxy refuses further ones itself, so this is needed once per change."""
         static = self._static()
         guarded = static.guarded
-        if not guarded.used or not guarded.names.keys() >= set(static.pools):
+        if not guarded.used or not static.all_guarded:
             return 0
         holders = await self._holding_more_than(FEW)
         bans = await bans_of(self._runtime, holders)

@@ -45,7 +45,7 @@ class ClientUploads:
         static = self._static()
         if not static.guarded.used:
             return 0
-        (reply,) = await self._runtime.send([f"{wire.show_table(UPLOADS)} data.conn_cur gt 0"])
+        (reply,) = await self._runtime.send([f"{wire.show_table(UPLOADS)} data.conn_cur gt 0 data.gpc0 eq 0"])
         self._first_seen = {key: self._first_seen.get(key, now) for key in read_counter(reply, "conn_cur")}
         self._settled &= self._first_seen.keys()
         lasting = {

@@ -13,7 +13,6 @@ from nodegate.cli.lab.attack import format_outcome
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.attacks.catalogue import ATTACKS
 from nodegate.tools.lab.attacks.report import AttackCounters, AttackReport, Campaign
-from nodegate.tools.lab.attacks.runner import ALL_ATTACKS
 from nodegate.tools.lab.load import LoadReport
 from support.daemon.daemon_double import Command
 
@@ -90,6 +89,11 @@ def test_harm_makes_the_exit_code_1(
 
 
 def test_attacks_are_listed_and_none_begins_without_a_target(command: Command):
-    assert all(f"{each.name} " in command("lab", "attack", "--list").out for each in ALL_ATTACKS)
-    assert len(json.loads(command("lab", "attack", "--list", "--json").out)["attacks"]) == len(ALL_ATTACKS)
+    assert all(f"{each.name} " in command("lab", "attack", "--list").out for each in ATTACKS)
+    assert len(json.loads(command("lab", "attack", "--list", "--json").out)["attacks"]) == len(ATTACKS)
     assert command("lab", "attack").code == 3
+
+
+def test_the_holds_have_a_list_of_their_own(command: Command):
+    assert "hold-" not in command("lab", "attack", "--list").out
+    assert "hold-streams " in command("lab", "attack", "--list", "--holds").out

@@ -133,7 +133,7 @@ def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words
 
 def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
     """Exempt a malformed request from counting towards a ban (`Var.EXCUSED`), if most of its client's requests are
-    valid."""
+    valid, or if it was cut off."""
     # Count the client's refusals, to work out whether most of its requests are valid. Refusals due to a ban are left
     # out: they hit valid requests too, so a client would come out of one ban looking abusive enough for the next.
     count = words("http-request", f"sc-inc-gpc(2,{TRACK_LONG})", "if", "!", *if_equals(Var.RULE, "banned"))
@@ -145,6 +145,12 @@ def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
     admitted = f"sc_http_req_rate({TRACK_LONG}),sub({Var.REFUSED})"
     is_mostly_valid = cond(f"{admitted},sub({Var.REFUSED})", "ge", MIN_VALID_SURPLUS)
     yield set_var(Var.EXCUSED, "bool(1)", *if_equals(Var.RULE, *policy.malformed), *is_mostly_valid)
+    # An upload that the daemon has ended, or whose connection has broken, only looks malformed.
+    yield set_var(Var.BUFFERED, "req.body_len", *if_found(Var.UPLOAD))
+    is_cut_off = cond(f"req.hdr_val(content-length),sub({Var.BUFFERED})", "gt", 0)
+    yield set_var(
+        Var.EXCUSED, "bool(1)", *if_found(Var.UPLOAD), *is_cut_off, *if_equals(Var.RULE, *policy.malformed)
+    )
 
 
 def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:

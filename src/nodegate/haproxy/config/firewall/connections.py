@@ -21,7 +21,7 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_ESTABLISHED,
     TRACK_REFUSED_CONNECTION,
 )
-from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE, if_crowding_out
+from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE, USUAL, if_crowding_out
 from nodegate.haproxy.config.firewall.policies import (
     CLOSED_NETWORKS,
     LIMITS,
@@ -41,11 +41,8 @@ KEPT_PERCENT = 75
 """The percentage of a connection limit up to which connections are kept alive. Above it, HAProxy closes connections
 after each response, so that idle ones cannot lock out new clients."""
 
-USUAL_CONNECTIONS = 300
-"""The number of connections that one address may have until the gateway is nearly full, if no policy sets a limit."""
-
 ADDRESS_SHARE = 1 / 2
-"""The share of `gateway.maxconn` that one address may have at most, if that is more."""
+"""The share of `gateway.maxconn` that one address may have at most, unless that is below `USUAL`."""
 
 _LIMIT = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
 """The sample for the connection limit of one address. It is the highest limit of all policies, because a new
@@ -72,7 +69,7 @@ def kept_per_address(limit: int, total: int, maxconn: int) -> int | None:
     if limit < UNLIMITED:
         return (limit * KEPT_PERCENT + 99) // 100
     if total > kept_of(maxconn * ADDRESS_SHARE):
-        return kept_of(USUAL_CONNECTIONS)
+        return kept_of(USUAL)
     return None
 
 
@@ -178,7 +175,7 @@ def _is_near_limit(maxconn: int) -> Words:
     # Adding 99 rounds the division up.
     kept = f"{_LIMIT},mul({KEPT_PERCENT}),add(99),div(100)"
     is_busy = cond("fe_conn", "gt", kept_of(maxconn * ADDRESS_SHARE))
-    by_default = (*_has_more_than(kept_of(USUAL_CONNECTIONS)), *is_busy, *_HAS_NO_LIMIT)
+    by_default = (*_has_more_than(kept_of(USUAL)), *is_busy, *_HAS_NO_LIMIT)
     return any_of([_exceeds(kept), by_default])
 
 
@@ -186,9 +183,9 @@ def _limit_conditions(maxconn: int) -> Iterator[Words]:
     """Yield conditions, any of which means that the address has too many connections."""
     share = int(maxconn * ADDRESS_SHARE)
     yield _exceeds(_LIMIT)
-    yield (*_has_more_than(max(share, USUAL_CONNECTIONS)), *_HAS_NO_LIMIT)
+    yield (*_has_more_than(max(share, USUAL)), *_HAS_NO_LIMIT)
     # On a small gateway, or with a higher limit in a policy, the operator lets one address have most connections.
-    if maxconn * FULL_SHARE > USUAL_CONNECTIONS:
+    if maxconn * FULL_SHARE > USUAL:
         is_crowding_out = if_crowding_out(Var.SESS_CONNECTIONS, "fe_conn", maxconn)
         yield (*is_crowding_out, *_HAS_NO_LIMIT)
         yield (*is_crowding_out, *cond(_LIMIT, "le", share))

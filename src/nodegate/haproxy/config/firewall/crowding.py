@@ -16,6 +16,9 @@ FULL_SHARE = 7 / 8
 FREE_PARTS = 8
 """On a nearly full gateway, an address may hold one of this many parts of what is free."""
 
+USUAL = 300
+"""The connections or requests that an address may have until the gateway is nearly full."""
+
 FEW = 16
 """The connections or requests that an address may have in any case. That is enough for a browser or a wallet."""
 

@@ -21,7 +21,7 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_UPLOAD,
     UPLOADS,
 )
-from nodegate.haproxy.config.firewall.crowding import FEW, if_crowding_out
+from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE, USUAL, if_crowding_out
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     any_of,
@@ -40,10 +40,14 @@ from nodegate.haproxy.contract.variables import Var
 ALL_ADDRESSES = "all"
 """The key in `OPEN_REQUESTS` under which the requests of all addresses are counted."""
 
-MIN_UPLOADS = 2 * DEFAULT_MAX_CONCURRENT
+DEFAULT_MAX_UPLOADS = 2 * DEFAULT_MAX_CONCURRENT
 """The open requests above which an address may begin no upload, unless `gateway.maxconn` is higher."""
 
-OVERFULL_FACTOR = 2
+BUSY_SHARE = 1 / 2
+"""The share of the capacity beyond which no address gets more than the usual number of open requests. A few greedy
+addresses thus leave the usual number to all others."""
+
+OVERFULL_FACTOR = 3 / 2
 """Very many addresses with few requests each can exceed the capacity. At this multiple, each may have only one."""
 
 IS_HTTP2 = cond("fc_http_major", "eq", 2)
@@ -64,12 +68,14 @@ def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield set_var(Var.HELD, f"sc_conn_cur({TRACK_OPEN})", *is_counted)
     for is_over_limit in _limit_conditions(gateway):
         yield set_var(Var.RULE, f"str({errors.OPEN_REQUESTS_RULE})", *is_over_limit)
-    yield from _refusal_lines()
+    yield from _refusal_lines(gateway)
     is_given_up = cond(f"res.hdr({headers.RULE})", "-m", "str", *errors.LARGE_BODY_ERRORS)
     yield words("http-after-response", f"sc-inc-gpc0({TRACK_OPEN})", "if", *is_counted, *is_given_up)
     entry = f"%[var({_address(gateway)})]|{_UPLOAD_ENTRY}"
     yield set_var_fmt(Var.UPLOAD_ENTRY, entry, *is_counted, *if_found(Var.UPLOAD))
     yield _track(TRACK_UPLOAD, f"var({Var.UPLOAD_ENTRY})", UPLOADS, *if_found(Var.UPLOAD_ENTRY))
+    # This spares the daemon the streams of events, which last long but are no uploads once they have a response.
+    yield words("http-after-response", f"sc-inc-gpc0({TRACK_UPLOAD})")
 
 
 def _address(gateway: GatewaySpec) -> Var:
@@ -96,9 +102,12 @@ def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
     capacity = buffers.request_capacity(gateway)
     held = f"var({Var.HELD})"
     total = f"sc_conn_cur({TRACK_OPEN_ALL})"
-    yield (*cond(held, "gt", max(options.maxconn, MIN_UPLOADS)), *if_found(Var.UPLOAD))
+    yield (*cond(held, "gt", max(options.maxconn, DEFAULT_MAX_UPLOADS)), *if_found(Var.UPLOAD))
+    # One request on each connection is allowed for as long as the connections themselves are.
+    busy = int(max(capacity * BUSY_SHARE, options.maxconn * FULL_SHARE))
+    yield (*cond(held, "gt", USUAL), *cond(total, "gt", busy))
     yield if_crowding_out(Var.HELD, total, capacity)
-    yield (*cond(held, "gt", 1), *cond(total, "gt", capacity * OVERFULL_FACTOR))
+    yield (*cond(held, "gt", 1), *cond(total, "gt", int(capacity * OVERFULL_FACTOR)))
     # The relay has no memory for this address's large uploads. Refusing each of them there would take its CPU too.
     is_large = (
         *if_found(Var.UPLOAD),
@@ -112,7 +121,7 @@ def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
         yield (*if_crowding_out(Var.HELD, "fe_conn", options.maxconn), *is_proxied)
 
 
-def _refusal_lines() -> Iterator[Words]:
+def _refusal_lines(gateway: GatewaySpec) -> Iterator[Words]:
     rule, reason = errors.OPEN_REQUESTS_RULE, errors.OPEN_REQUESTS_REASON
     refused = if_found(Var.RULE)
     fields = UNCACHED | {headers.RULE: rule, "Retry-After": "1"}
@@ -120,6 +129,11 @@ def _refusal_lines() -> Iterator[Words]:
     yield set_var_fmt(Var.REASON, reason, *refused)
     yield set_var(Var.VERDICT, "str(refused)", *refused)
     yield _track(TRACK_REFUSED_CONNECTION, f"var({Var.HOLDER})", REFUSED_CONNECTIONS, *refused)
+    if gateway.grpc:
+        status = {"grpc-status": errors.GRPC_CODES[429], "grpc-message": f"{reason} (rule {rule})"}
+        trailers_only = return_action(200, fields | status | {"content-type": "%[req.hdr(content-type)]"})
+        is_grpc = cond("req.hdr(content-type)", "-i", "-m", "beg", "application/grpc")
+        yield words("http-request", *trailers_only, "if", *refused, *is_grpc)
     # An HTTP/2 client could keep a response with a body in HAProxy's memory, by not opening its flow control window.
     yield words("http-request", *return_action(429, fields), "if", *refused, *IS_HTTP2)
     yield words("http-request", *return_action(429, fields, JSON, "string", body), "if", *refused)

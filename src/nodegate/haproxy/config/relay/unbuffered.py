@@ -1,7 +1,7 @@
 """Keeps slow uploads from occupying the nodes.
 
 A REST or gRPC body that the guard does not inspect streams to its node once it fills HAProxy's buffer. It then takes one
-of the node's few slots for as long as its client likes. So only one such upload at a time goes directly. The relay reads
+of the node's few slots for as long as its client likes. So only a few such uploads at a time go directly. The relay reads
 the others completely, as it does all large JSON-RPC bodies.
 """
 
@@ -9,27 +9,43 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
 from nodegate.haproxy.config.firewall.counters import OPEN_REQUESTS, TRACK_UNBUFFERED
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     IS_GRPC_POOL,
     cond,
+    from_guard,
+    guard_flag,
+    if_found,
     if_guard,
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.relay import grpc
-from nodegate.haproxy.contract.decision import Outcome, Part
-from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Rules
 from nodegate.haproxy.contract.variables import Var
+
+MAX_DIRECT = 4
+"""The uploads that may stream to nodes at the same time."""
+
+MAX_RELAYED_REST_BYTES = 2**20
+"""The largest REST body that is handed over. A client's larger ones could exceed its share of the relay's memory."""
+
+_SMALL_BODY_BYTES = 2048
+"""A body of this size does not fill the buffer, even after the largest headers."""
 
 _KEY = "unbuffered"
 """The key in `OPEN_REQUESTS` under which these uploads are counted."""
 
+_TRACK = ("http-request", f"track-sc{TRACK_UNBUFFERED}", f"str({_KEY})", "table", OPEN_REQUESTS, "if")
+_ARE_TOO_MANY = cond(f"sc_conn_cur({TRACK_UNBUFFERED})", "gt", MAX_DIRECT)
+
 
 def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that send such an upload to the relay while another is under way. They must follow the wait for
-    the body. Clients that are exempt from limits keep the direct way."""
+    """Yield the rules that send such an upload to the relay while too many others stream. They must follow the wait
+    for the body."""
     policies = [
         policy
         for policy in gateway.policies
@@ -37,18 +53,33 @@ def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
     ]
     if not policies:
         return
-    is_large = (
-        *cond("req.body_len", "gt", MAX_BUFFERED_BODY_BYTES),
+    yield set_var(Var.BUFFERED, "req.body_len", *_if_eligible())
+    if gateway.grpc:
+        yield from _grpc_lines()
+    is_incomplete = (*if_found(Var.BUFFERED), *cond(f"req.body_size,sub({Var.BUFFERED})", "gt", 0))
+    fits_relay = cond("req.body_size", "le", MAX_RELAYED_REST_BYTES)
+    # A method's own rate limit would count both trips through HAProxy.
+    has_no_rate = ("!", *cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.RATE_LIMITS))
+    for policy in policies:
+        yield words(*_TRACK, *is_incomplete, *fits_relay, *has_no_rate, *gateway.under(policy))
+    yield set_var(Var.DECISION, f"var({Var.DECISION}),regsub(^..,{Outcome.FAN_OUT})", *_ARE_TOO_MANY)
+
+
+def _if_eligible() -> Words:
+    """Return the condition that an admitted request may be such an upload, and that the relay would not harm its client.
+    A relayed request counts twice as concurrent, so clients with a low limit keep the direct way. Exempt ones do too."""
+    return (
+        *cond("req.body_len", "gt", _SMALL_BODY_BYTES),
         *grpc.if_admitted(),
         *if_guard(Part.ACCOUNT),
+        *cond(from_guard(Part.CONCURRENT), "ge", DEFAULT_MAX_CONCURRENT),
     )
-    is_incomplete = cond(f"req.body_size,sub({Var.RECEIVED})", "gt", 0)
-    is_not_alone = cond(f"sc_conn_cur({TRACK_UNBUFFERED})", "gt", 1)
-    track = ("http-request", f"track-sc{TRACK_UNBUFFERED}", f"str({_KEY})", "table", OPEN_REQUESTS, "if")
-    if gateway.grpc:  # a call does not announce its size
-        yield words(*track, *is_large, IS_GRPC_POOL)
-        yield from grpc.late_relay_lines(*is_not_alone)
-    yield set_var(Var.RECEIVED, "req.body_len")
-    for policy in policies:
-        yield words(*track, *is_incomplete, *is_large, *gateway.under(policy))
-    yield set_var(Var.DECISION, f"var({Var.DECISION}),regsub(^..,{Outcome.FAN_OUT})", *is_not_alone)
+
+
+def _grpc_lines() -> Iterator[Words]:
+    """A gRPC call does not announce its size. It counts if it nearly fills the buffer, together with its metadata."""
+    is_call = (*if_found(Var.BUFFERED), IS_GRPC_POOL)
+    for sample in ("req.hdrs", "url"):
+        yield set_var(Var.BUFFERED, f"{sample},length,add({Var.BUFFERED})", *is_call)
+    yield words(*_TRACK, *is_call, *cond(f"var({Var.BUFFERED})", "gt", MAX_BUFFERED_BYTES))
+    yield from grpc.late_relay_lines(*_ARE_TOO_MANY)

@@ -79,18 +79,18 @@ class AttackOptions:
 OnReport = Callable[[AttackReport], None]
 
 
-ALL_ATTACKS: Final = (*HOLDS, *ATTACKS)
+_ALL_ATTACKS: Final = (*HOLDS, *ATTACKS)
 
 
 def select_attacks(names: Sequence[str], *, holds: bool = False, has_tls: bool = False) -> tuple[Attack, ...]:
     """Return the named attacks in catalogue order. Without names, return all but the holds, or with `holds` those that
     apply to the target. Raises NotFound, or Refused for a named attack that needs TLS."""
-    known = {attack.name for attack in ALL_ATTACKS}
+    known = {attack.name for attack in _ALL_ATTACKS}
     if unknown := [name for name in names if name not in known]:
         raise NotFound(f"no attack {', '.join(unknown)}: there are {', '.join(sorted(known))}")
     if not names:
         return tuple(each for each in HOLDS if has_tls or not each.needs_tls) if holds else ATTACKS
-    named = tuple(attack for attack in ALL_ATTACKS if attack.name in names)
+    named = tuple(attack for attack in _ALL_ATTACKS if attack.name in names)
     if not has_tls and (unfit := [attack.name for attack in named if attack.needs_tls]):
         raise Refused(f"{', '.join(unfit)} needs an https URL")
     return named

@@ -14,7 +14,7 @@ from nodegate.common.errors import NotFound, Refused, Unavailable, Unsafe
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.attacks.catalogue import ATTACKS
 from nodegate.tools.lab.attacks.report import AttackReport
-from nodegate.tools.lab.attacks.runner import ALL_ATTACKS, AttackOptions, run, select_attacks
+from nodegate.tools.lab.attacks.runner import AttackOptions, run, select_attacks
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port, until
 
@@ -152,6 +152,4 @@ async def test_each_attack_has_an_address_of_its_own() -> None:
 def test_the_catalogue_is_listed_without_a_target() -> None:
     result = CliRunner().invoke(application(), ["lab", "attack", "--list", "--json"])
     assert result.exit_code == 0
-    assert [row["name"] for row in json.loads(result.stdout)["attacks"]] == [
-        each.name for each in ALL_ATTACKS
-    ]
+    assert [row["name"] for row in json.loads(result.stdout)["attacks"]] == [each.name for each in ATTACKS]
