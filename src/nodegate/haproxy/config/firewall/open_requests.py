@@ -21,7 +21,7 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_UPLOAD,
     UPLOADS,
 )
-from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE, USUAL, if_crowding_out
+from nodegate.haproxy.config.firewall.crowding import FEW, USUAL, if_crowding_out
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     any_of,
@@ -103,8 +103,8 @@ def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
     held = f"var({Var.HELD})"
     total = f"sc_conn_cur({TRACK_OPEN_ALL})"
     yield (*cond(held, "gt", max(options.maxconn, DEFAULT_MAX_UPLOADS)), *if_found(Var.UPLOAD))
-    # One request on each connection is allowed for as long as the connections themselves are.
-    busy = int(max(capacity * BUSY_SHARE, options.maxconn * FULL_SHARE))
+    # With little memory, half of the capacity would be too few for a NAT beside other clients.
+    busy = max(int(capacity * BUSY_SHARE), connections.kept_of(options.maxconn))
     yield (*cond(held, "gt", USUAL), *cond(total, "gt", busy))
     yield if_crowding_out(Var.HELD, total, capacity)
     yield (*cond(held, "gt", 1), *cond(total, "gt", int(capacity * OVERFULL_FACTOR)))
