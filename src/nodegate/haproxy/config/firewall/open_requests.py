@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
 from nodegate.haproxy.config import buffers
-from nodegate.haproxy.config.firewall import connections
+from nodegate.haproxy.config.firewall import connections, uploads
 from nodegate.haproxy.config.firewall.counters import (
     OPEN_REQUESTS,
     REFUSED_CONNECTIONS,
@@ -52,30 +52,51 @@ OVERFULL_FACTOR = 3 / 2
 
 IS_HTTP2 = cond("fc_http_major", "eq", 2)
 
+_EARLY = ("tcp-request", "content")
+
+_COUNTED_KINDS = (if_found(Var.UPLOAD), IS_HTTP2)
+
 _UPLOAD_ENTRY = (
     f"%rt|%[var({Var.POSTPONED},0)]|%[req.fhdr_cnt(x-api-key)]|%[req.fhdr_cnt(authorization)]|%[pathq,length]"
 )
 """What follows the client's address in the key of an upload. `protocol.uploads` parses it."""
 
 
-def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that count a request for its address, and refuse it if that has too many open. They must follow
-    `uploads.detection_lines`, and precede every other rule that responds or waits."""
+def early_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the `tcp-request content` rules that count a request. Unlike `http-request` rules, they form a set that the
+    many requests which do not count can leave at once."""
+    if not gateway.policies:
+        return
+    yield from uploads.detection_lines()
+    if not gateway.settings.gateway.trusted_proxies:
+        yield words(*_EARLY, "accept", "unless", *any_of(_COUNTED_KINDS))
+        for _, *action in _counting_rules(gateway):
+            yield (*_EARLY, *action)
+
+
+def proxied_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that count a request on a gateway with trusted proxies, once its client is known."""
+    if gateway.policies and gateway.settings.gateway.trusted_proxies:
+        yield from _counting_rules(gateway)
+
+
+def _counting_rules(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the `http-request` rules that count a request for its address, and set `Var.RULE` if that has too many."""
     is_counted = if_found(Var.HOLDER)
+    is_refused = if_found(Var.RULE)
+    yield from uploads.postponing_lines(gateway, f"var({_address(gateway)})")
     yield from _holder_lines(gateway)
     yield _track(TRACK_OPEN, f"var({Var.HOLDER})", OPEN_REQUESTS, *is_counted)
     yield _track(TRACK_OPEN_ALL, f"str({ALL_ADDRESSES})", OPEN_REQUESTS, *is_counted)
     yield set_var(Var.HELD, f"sc_conn_cur({TRACK_OPEN})", *is_counted)
     for is_over_limit in _limit_conditions(gateway):
         yield set_var(Var.RULE, f"str({errors.OPEN_REQUESTS_RULE})", *is_over_limit)
-    yield from _refusal_lines(gateway)
-    is_given_up = cond(f"res.hdr({headers.RULE})", "-m", "str", *errors.LARGE_BODY_ERRORS)
-    yield words("http-after-response", f"sc-inc-gpc0({TRACK_OPEN})", "if", *is_counted, *is_given_up)
+    yield set_var_fmt(Var.REASON, errors.OPEN_REQUESTS_REASON, *is_refused)
+    yield set_var(Var.VERDICT, "str(refused)", *is_refused)
+    yield _track(TRACK_REFUSED_CONNECTION, f"var({Var.HOLDER})", REFUSED_CONNECTIONS, *is_refused)
     entry = f"%[var({_address(gateway)})]|{_UPLOAD_ENTRY}"
-    yield set_var_fmt(Var.UPLOAD_ENTRY, entry, *is_counted, *if_found(Var.UPLOAD))
+    yield set_var_fmt(Var.UPLOAD_ENTRY, entry, *is_counted, *if_found(Var.UPLOAD), *unless_found(Var.RULE))
     yield _track(TRACK_UPLOAD, f"var({Var.UPLOAD_ENTRY})", UPLOADS, *if_found(Var.UPLOAD_ENTRY))
-    # This spares the daemon the streams of events, which last long but are no uploads once they have a response.
-    yield words("http-after-response", f"sc-inc-gpc0({TRACK_UPLOAD})")
 
 
 def _address(gateway: GatewaySpec) -> Var:
@@ -85,13 +106,11 @@ def _address(gateway: GatewaySpec) -> Var:
 
 def _holder_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules that set `Var.HOLDER` if the request counts. Exempt addresses are the same as for connections."""
-    kinds = (if_found(Var.UPLOAD), IS_HTTP2)
     if not gateway.settings.gateway.trusted_proxies:
-        is_limited = any_of((*kind, *if_found(Var.SESS_CONNECTIONS)) for kind in kinds)
-        yield set_var(Var.HOLDER, f"var({Var.SESS_CLIENT_NETWORK})", *is_limited)
+        yield set_var(Var.HOLDER, f"var({Var.SESS_CLIENT_NETWORK})", *if_found(Var.SESS_CONNECTIONS))
         return
     client = f"var({Var.CLIENT})"
-    yield set_var(Var.HOLDER, f"{client},ipmask(32,64),concat()", *any_of(kinds))
+    yield set_var(Var.HOLDER, f"{client},ipmask(32,64),concat()", *any_of(_COUNTED_KINDS))
     for is_exempt in connections.exemptions(gateway, client):
         yield words("http-request", f"unset-var({Var.HOLDER})", "if", *if_found(Var.HOLDER), *is_exempt)
 
@@ -121,14 +140,13 @@ def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
         yield (*if_crowding_out(Var.HELD, "fe_conn", options.maxconn), *is_proxied)
 
 
-def _refusal_lines(gateway: GatewaySpec) -> Iterator[Words]:
+def response_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that send the refusal, and that count the responses to uploads. They must precede every other rule
+    that responds or waits."""
     rule, reason = errors.OPEN_REQUESTS_RULE, errors.OPEN_REQUESTS_REASON
     refused = if_found(Var.RULE)
     fields = UNCACHED | {headers.RULE: rule, "Retry-After": "1"}
     body = errors.body(errors.Style.PLAIN, 429, f"{reason} (rule {rule})")
-    yield set_var_fmt(Var.REASON, reason, *refused)
-    yield set_var(Var.VERDICT, "str(refused)", *refused)
-    yield _track(TRACK_REFUSED_CONNECTION, f"var({Var.HOLDER})", REFUSED_CONNECTIONS, *refused)
     if gateway.grpc:
         status = {"grpc-status": errors.GRPC_CODES[429], "grpc-message": f"{reason} (rule {rule})"}
         trailers_only = return_action(200, fields | status | {"content-type": "%[req.hdr(content-type)]"})
@@ -137,6 +155,12 @@ def _refusal_lines(gateway: GatewaySpec) -> Iterator[Words]:
     # An HTTP/2 client could keep a response with a body in HAProxy's memory, by not opening its flow control window.
     yield words("http-request", *return_action(429, fields), "if", *refused, *IS_HTTP2)
     yield words("http-request", *return_action(429, fields, JSON, "string", body), "if", *refused)
+    is_given_up = cond(f"res.hdr({headers.RULE})", "-m", "str", *errors.LARGE_BODY_ERRORS)
+    yield words(
+        "http-after-response", f"sc-inc-gpc0({TRACK_OPEN})", "if", *if_found(Var.HOLDER), *is_given_up
+    )
+    # This spares the daemon the streams of events, which last long but are no uploads once they have a response.
+    yield words("http-after-response", f"sc-inc-gpc0({TRACK_UPLOAD})")
 
 
 def _track(slot: int, key: str, table: str, *when: str) -> Words:

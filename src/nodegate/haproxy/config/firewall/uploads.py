@@ -46,27 +46,28 @@ def wait_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
     yield words(*wait, milliseconds(timeout * BODY_TIMEOUTS), *if_clause(when))
 
 
-def detection_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that set `Var.UPLOAD` unless the body is known to be complete, and `Var.POSTPONED` if the
-    upload's address may be unwelcome."""
+def detection_lines() -> Iterator[Words]:
+    """Yield the rules that set `Var.UPLOAD` unless the body is known to be complete. They run before all `http-request`
+    rules."""
     for header in ("content-length", "transfer-encoding"):
         yield words("acl", _MAY_HAVE_BODY, f"req.hdr({header})", "-m", "found")
     yield words("acl", _MAY_HAVE_BODY, "fc_http_major", "eq", 2)
-    yield set_var(Var.RECEIVED, "req.body_len")
     is_complete = cond(f"req.hdr_val(content-length),sub({Var.RECEIVED})", "eq", 0)
-    yield set_var(Var.UPLOAD, "bool(1)", "!", *is_complete, _MAY_HAVE_BODY)
-    for is_suspect in _suspect_conditions(gateway):
-        yield set_var(Var.POSTPONED, "int(1)", *if_found(Var.UPLOAD), *is_suspect)
+    rule = ("tcp-request", "content")
+    yield words(*rule, f"set-var({Var.RECEIVED})", "req.body_len")
+    yield words(*rule, f"set-var({Var.UPLOAD})", "bool(1)", "if", "!", *is_complete, _MAY_HAVE_BODY)
 
 
-def _suspect_conditions(gateway: GatewaySpec) -> Iterator[Words]:
-    address = f"var({gateway.client})"
-    yield bans.if_ever_banned(f"{address},ipmask(32,64),concat()")
+def postponing_lines(gateway: GatewaySpec, address: str) -> Iterator[Words]:
+    """Yield the rules that set `Var.POSTPONED` for an upload if the sample `address` may be unwelcome."""
+    suspicions = [bans.if_ever_banned(f"{address},ipmask(32,64),concat()")]
     for policy in gateway.policies:
-        yield connections.if_denied(policy, address)
+        suspicions.append(connections.if_denied(policy, address))
         # Only the guard finds the client behind a policy's own proxy.
         if policy.proxied:
-            yield connections.if_policys_proxy(policy, address)
+            suspicions.append(connections.if_policys_proxy(policy, address))
+    for is_suspect in suspicions:
+        yield set_var(Var.POSTPONED, "int(1)", *if_found(Var.UPLOAD), *is_suspect)
 
 
 def postponed_lines(gateway: GatewaySpec) -> Iterator[Words]:

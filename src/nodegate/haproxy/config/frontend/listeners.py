@@ -9,6 +9,7 @@ from nodegate.common.errors import Unsafe
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.cluster import forwarding
+from nodegate.haproxy.config.firewall import open_requests
 from nodegate.haproxy.config.firewall.connections import closing_line, connection_lines
 from nodegate.haproxy.config.frontend import client_address, proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
@@ -54,9 +55,11 @@ def clients(gateway: GatewaySpec) -> Frontend:
             *client_address.proxy_protocol_lines(options),
             *_client_address(gateway),
             *connection_lines(gateway),
+            *open_requests.early_lines(gateway),
             *proxy_headers.id_lines(gateway),
             *_request_id(options, proxy_headers.id_format(gateway)),
             *client_address.header_lines(gateway),
+            *open_requests.proxied_lines(gateway),
             _reject_when_retired(),
             closing_line(gateway),
             *request_rules(gateway, speaks_grpc=bool(gateway.grpc)),

@@ -85,14 +85,13 @@ def request_rules(
 
 
 def _upload_lines(gateway: GatewaySpec, *, speaks_grpc: bool, is_routed: bool) -> Iterator[Words]:
-    """Limit the open requests of the client's address, and wait for the body if that comes before the pool lookup.
+    """Refuse an address with too many open requests, and wait for the body if that comes before the pool lookup.
 
     - `is_routed`: requests come from the relay or another gateway, and have already passed those limits.
     """
     is_limited = bool(gateway.policies) and not is_routed
     if is_limited:
-        yield from uploads.detection_lines(gateway)
-        yield from open_requests.limit_lines(gateway)
+        yield from open_requests.response_lines(gateway)
     if _buffers_first(gateway, speaks_grpc=speaks_grpc):
         yield from uploads.wait_lines(gateway, *unless_found(Var.POSTPONED))
         yield from log_format.arrival_lines(gateway, *if_found(Var.UPLOAD) if is_limited else ())
