@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import count
@@ -30,6 +31,8 @@ GRACE_SECONDS = 10
 MEASURED_SECONDS = 12
 CALL_INTERVAL = 2
 CLIENT_TIMEOUT = 10
+BEYOND_PATIENCE = 7.5
+"""Seconds for a call that is slow enough to leave a healthy trusted node."""
 OWN_CLIENTS, OTHER_CLIENTS = 2, 8
 """The clients whose sticky node is the trusted one, and those of volunteers."""
 LARGE = 40_000
@@ -86,12 +89,15 @@ class Failed(Exception):
 
 @dataclass
 class Pool:
-    """One trusted node and three volunteers, which clients reach under the host name `name`."""
+    """A trusted node and three others, which clients reach under the host name `name`."""
 
     name: str
     call: Call
     nodes: Sequence[AilingNode]
     session: ClientSession
+    trusted: int = 1
+    """The number of trusted nodes. They come first, and the others are volunteers'."""
+    timeout: float = CLIENT_TIMEOUT
     address: str = ""
     own_clients: list[str] = field(default_factory=list)
     other_clients: list[str] = field(default_factory=list)
@@ -104,12 +110,12 @@ class Pool:
 
     @property
     def volunteers_calls(self) -> int:
-        return sum(node.ailment.calls for node in self.nodes[1:])
+        return sum(node.ailment.calls for node in self.nodes[self.trusted :])
 
     def toml(self) -> str:
         text = f'[pools.{self.name}]\nhosts = ["{self.name}"]\npolicy = "policy.toml"\n'
-        text += declared([self.own], self.name)
-        for node in self.nodes[1:]:
+        text += declared(self.nodes[: self.trusted], self.name)
+        for node in self.nodes[self.trusted :]:
             text += (
                 declared([node], self.name)
                 + f'labels = {{ volunteer = "{node.id}", probation = "passed" }}\n'
@@ -119,9 +125,18 @@ class Pool:
     async def find_clients(self) -> None:
         while len(self.own_clients) < OWN_CLIENTS or len(self.other_clients) < OTHER_CLIENTS:
             client = "10.{}.{}.1".format(*divmod(next(_numbers), 256))
-            is_own = await self._sticky_node(client) == self.own.id
-            (self.own_clients if is_own else self.other_clients).append(client)
+            node = await self._sticky_node(client)
+            if node == self.own.id:
+                self.own_clients.append(client)
+            elif node in ids(self.nodes[self.trusted :]):
+                self.other_clients.append(client)
         del self.own_clients[OWN_CLIENTS:], self.other_clients[OTHER_CLIENTS:]
+
+    async def congest(self, delay: Callable[[bytes], float], nodes: Sequence[AilingNode] = ()) -> None:
+        """Have these nodes, or else all, take `delay` seconds for the call."""
+        for node in nodes or self.nodes:
+            node.ailment.delay = delay
+            await node.enter("congested")
 
     async def endure(self, state: str) -> None:
         """Put the trusted node into `state`, and have all clients call at a steady rate, without waiting."""
@@ -137,7 +152,7 @@ class Pool:
     async def error_of(self, client: str, form: str = "plain", mark: str = "") -> str:
         """Send the call with `mark` in its body, and describe its error; "" if it succeeds."""
         try:
-            async with asyncio.timeout(CLIENT_TIMEOUT):
+            async with asyncio.timeout(self.timeout):
                 await self._send(client, form, mark)
         except (Failed, TimeoutError, ClientError, grpc.RpcError) as error:
             return " ".join(f"{form}: {error!r}".split())[:200]
@@ -228,7 +243,7 @@ def _checked(text: str, status: int = 200) -> Any:
 
 @asynccontextmanager
 async def pools_of(
-    call: Call, policy: str, pool_names: Sequence[str], ailing: str = ""
+    call: Call, policy: str, pool_names: Sequence[str], ailing: str = "", trusted: int = 1
 ) -> AsyncIterator[tuple[Gateway, dict[str, Pool]]]:
     """One gateway with these pools. Their nodes can fail the call, or else the method `ailing`."""
     async with AsyncExitStack() as stack:
@@ -239,7 +254,7 @@ async def pools_of(
             names = (f"{name}-{each}" for each in ("own", "anna", "bert", "cora"))
             starting = [ailing_node(lab, call.kind, each, ailing or call.name) for each in names]
             pools[name] = Pool(
-                name, call, [await stack.enter_async_context(each) for each in starting], session
+                name, call, [await stack.enter_async_context(each) for each in starting], session, trusted
             )
         tables = "".join(pool.toml() for pool in pools.values())
         gateway = Gateway(toml=SETTINGS + tables)
@@ -253,8 +268,11 @@ async def pools_of(
 
 
 @asynccontextmanager
-async def one_pool(call: Call, policy: str = "", ailing: str = "") -> AsyncIterator[tuple[Gateway, Pool]]:
-    async with pools_of(call, call.policy(is_preferred=True) + policy, ["main"], ailing) as (gateway, pools):
+async def one_pool(
+    call: Call, policy: str = "", ailing: str = "", trusted: int = 1
+) -> AsyncIterator[tuple[Gateway, Pool]]:
+    policy = call.policy(is_preferred=True) + policy
+    async with pools_of(call, policy, ["main"], ailing, trusted) as (gateway, pools):
         yield gateway, pools["main"]
 
 
@@ -346,8 +364,8 @@ async def test_bad_requests_do_not_take_the_preference_away(fails: str) -> None:
 async def test_a_call_that_is_slow_on_all_nodes_returns_to_the_trusted_one() -> None:
     async with one_pool(EXECUTION_CALL) as (gateway, pool):
         assert await errors_of(pool, pool.other_clients) == []
-        for node in pool.nodes:
-            await node.enter("congested")
+        await pool.congest(lambda _: BEYOND_PATIENCE)
+        pool.timeout = 2 * CLIENT_TIMEOUT
         for _ in range(3):
             received = pool.volunteers_calls
             assert await errors_of(pool, pool.other_clients) == []
@@ -355,7 +373,60 @@ async def test_a_call_that_is_slow_on_all_nodes_returns_to_the_trusted_one() -> 
         assert not await has_lost(gateway)
 
 
-@pytest.mark.parametrize("state", ["hung", "erroring", "rate-limiting"])
+async def test_payments_stay_on_the_trusted_node_if_finality_takes_five_seconds() -> None:
+    async with one_pool(EXECUTION_CALL) as (gateway, pool):
+        final_at: dict[str, float] = {}
+
+        def until_final(request: bytes) -> float:
+            now = time.monotonic()
+            return final_at.setdefault(json.loads(request)["params"][0], now + 5) - now
+
+        async def pay(place: int, client: str) -> None:
+            await asyncio.sleep(0.6 * place)
+            for _ in range(3):
+                assert await pool.error_of(client) == ""
+
+        assert await errors_of(pool, pool.other_clients) == []
+        await pool.congest(until_final)
+        await asyncio.gather(*(pay(*each) for each in enumerate(pool.other_clients)))
+        assert pool.volunteers_calls == 0
+        assert not await has_lost(gateway)
+
+
+@pytest.mark.parametrize("form", ["plain", "large"])
+async def test_a_slow_payment_moves_only_once_and_to_its_clients_node(form: str) -> None:
+    async with one_pool(EXECUTION_CALL, trusted=2) as (_, pool):
+        await pool.congest(lambda _: BEYOND_PATIENCE)
+        pool.timeout = 2 * CLIENT_TIMEOUT
+        assert await errors_of(pool, pool.other_clients[:3], form) == []
+        assert sum(node.ailment.calls for node in pool.nodes[:2]) == 3
+        assert pool.volunteers_calls == 3
+
+
+async def test_a_slow_payment_of_the_trusted_nodes_own_client_stays() -> None:
+    async with one_pool(EXECUTION_CALL) as (_, pool):
+        await pool.congest(lambda _: BEYOND_PATIENCE, [pool.own])
+        assert await errors_of(pool, pool.own_clients) == []
+        assert pool.volunteers_calls == 0
+
+
+async def test_a_senders_slow_read_stays_on_the_trusted_node() -> None:
+    async with one_pool(EXECUTION_CALL, ailing="iotax_getBalance") as (_, pool):
+        sender = pool.other_clients[0]
+        assert await pool.error_of(sender) == ""
+        await pool.congest(lambda _: 2.5, [pool.own])
+        assert (await pool.post(sender, rpc("iotax_getBalance", RECIPIENT)))[1] == pool.own.id
+        assert pool.volunteers_calls == 0
+
+
+async def test_impatient_clients_are_served_once_a_hang_has_put_the_node_in_doubt() -> None:
+    async with one_pool(EXECUTION_CALL) as (_, pool):
+        pool.timeout = 5
+        await pool.endure("hung")
+        assert [each for each in pool.late_errors if each[0] in pool.other_clients] == []
+
+
+@pytest.mark.parametrize("state", ["erroring", "rate-limiting"])
 async def test_a_senders_reads_return_to_its_own_node_if_the_trusted_one_fails_them(state: str) -> None:
     async with one_pool(EXECUTION_CALL, ailing="iotax_getBalance") as (_, pool):
         sender, read = pool.other_clients[0], rpc("iotax_getBalance", RECIPIENT)

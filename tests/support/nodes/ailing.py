@@ -41,6 +41,8 @@ class Ailment:
     call: str
     state: str = "healthy"
     affects: Callable[[bytes], bool] = lambda _: True
+    delay: Callable[[bytes], float] = lambda _: CONGESTED_SECONDS
+    """The seconds that a request takes in the state `congested`."""
     calls: int = 0
     _core: asyncio.Lock = field(default_factory=asyncio.Lock)
     _work: set[asyncio.Task[None]] = field(default_factory=set)
@@ -54,7 +56,7 @@ class Ailment:
             case "slow":
                 await asyncio.sleep(SLOW_SECONDS)
             case "congested":
-                await asyncio.sleep(CONGESTED_SECONDS)
+                await asyncio.sleep(self.delay(request))
             case "hung":
                 await asyncio.Event().wait()
             case "erroring":

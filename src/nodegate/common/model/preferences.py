@@ -30,7 +30,17 @@ class FailedCall:
     """The node that has then served the call promptly; None if the call could not be repeated."""
 
 
-PreferredOutcome = ServedCalls | FailedCall
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OverdueCall:
+    """A preferred call that has waited unusually long at a trusted node, which may still serve it."""
+
+    node_id: str
+    call_class: str
+    client: str
+    """As in `FailedCall`."""
+
+
+PreferredOutcome = ServedCalls | FailedCall | OverdueCall
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,8 +61,8 @@ class LostPreference:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Strain:
-    """A trusted node has lately failed some preferred calls of one class. Those that could not go on to another node
-    avoid it `until` this time."""
+    """A trusted node has lately failed or stalled some preferred calls of one class. `until` this time, overdue calls
+    leave it at once, and those that could not leave avoid it."""
 
     node_id: str
     pool: str

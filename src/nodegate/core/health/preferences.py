@@ -10,6 +10,9 @@ preference from a node that serves other clients.
 
 A node that fails only some calls thus keeps the preference. That would harm the calls that cannot be repeated, so these
 avoid it while it is *strained*.
+
+A node is also strained while several clients' calls are overdue and it serves none. HAProxy then moves overdue calls
+without further patience. Overdue calls alone never cause a loss, because every node may be that slow.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.preferences import (
     FailedCall,
     LostPreference,
+    OverdueCall,
     PreferredOutcome,
     ServedCalls,
     Strain,
@@ -59,11 +63,23 @@ class Failures:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Stall:
+    """The calls of one class that have become overdue at a node since it last served one."""
+
+    first_at: Instant
+    last_at: Instant
+    clients: frozenset[str] = frozenset()
+    is_confirmed: bool = False
+    """Whether it has affected enough clients, and has lasted long enough, to strain the node."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Standing:
     """What is remembered about one trusted node and class of calls."""
 
     pool: str
     failures: Failures | None = None
+    stall: Stall | None = None
     loss: Ejection | None = None
     served: int = 0
     """The calls that the node has served since its loss began or was last extended."""
@@ -91,8 +107,9 @@ def update_standings(
             continue
         standing = replace(before.get(subject) or Standing(pool=pool), pool=pool)
         standing = _with_affected(standing, by_subject[subject], now)
+        standing = replace(standing, stall=_stall_after(standing.stall, by_subject[subject], now))
         standing = _judged(_with_outcomes(standing, by_subject[subject], now), pools[pool], now)
-        if standing.failures or standing.loss or standing.affected:
+        if standing.failures or standing.stall or standing.loss or standing.affected:
             standings[subject] = standing
     return standings
 
@@ -116,13 +133,16 @@ def losses_of(standings: Standings) -> tuple[LostPreference, ...]:
 
 
 def strains_of(standings: Standings, pools: Mapping[str, Trust]) -> Iterator[Strain]:
-    """Yield the nodes that have just failed several clients' calls, or have regained the preference only lately."""
+    """Yield the nodes that have just failed or stalled several clients' calls, or have only just regained the
+    preference."""
     for (node_id, call_class), standing in standings.items():
         ends = []
         affected = sorted(standing.affected.values())
         witnesses = [witness for _, witness in affected]
         if len(affected) >= MIN_CLIENTS and _are_enough(witnesses, pools.get(standing.pool, Trust())):
             ends.append(affected[-MIN_CLIENTS][0] + BASE_EJECTION)
+        if standing.stall and standing.stall.is_confirmed:
+            ends.append(standing.stall.last_at + BASE_EJECTION)
         if standing.loss and standing.loss.returned_at is not None:
             ends.append(standing.loss.returned_at + standing.loss.duration)
         if ends:
@@ -135,6 +155,19 @@ def _with_affected(standing: Standing, outcomes: Sequence[PreferredOutcome], now
         if isinstance(each, FailedCall) and each.witness is not None:
             affected[each.client] = (now, each.witness)
     return replace(standing, affected=affected)
+
+
+def _stall_after(stall: Stall | None, outcomes: Sequence[PreferredOutcome], now: Instant) -> Stall | None:
+    if any(isinstance(each, ServedCalls) for each in outcomes):
+        return None
+    if stall and now - stall.last_at >= BASE_EJECTION:
+        stall = None
+    if clients := {each.client for each in outcomes if isinstance(each, OverdueCall)}:
+        earlier = stall or Stall(first_at=now, last_at=now)
+        stall = replace(earlier, last_at=now, clients=earlier.clients | clients)
+    if stall and len(stall.clients) >= MIN_CLIENTS and now - stall.first_at >= CONFIRM_AFTER:
+        return replace(stall, is_confirmed=True)
+    return stall
 
 
 def _with_outcomes(standing: Standing, outcomes: Sequence[PreferredOutcome], now: Instant) -> Standing:

@@ -35,7 +35,7 @@ from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import Settings
 from nodegate.core.health.outliers import Ejection, after_test, suspects, symptoms, with_counts
-from nodegate.core.health.preferences import Standings, losses_of, update_standings
+from nodegate.core.health.preferences import Standings, losses_of, strains_of, update_standings
 from nodegate.core.planner.upstream import at_verified_url
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.guard.library import Guard, classify_status
@@ -197,10 +197,11 @@ class Outliers:
     def _update_standings(
         self, outcomes: Sequence[PreferredOutcome], snapshot: Snapshot, now: Instant
     ) -> None:
-        before = losses_of(self.standings)
+        before = self.standings
         pools = {name: view.trust for name, view in snapshot.health.pools.items()}
         self.standings = update_standings(self.standings, outcomes, pools, now)
-        if losses_of(self.standings) != before:
+        is_newly_strained = len([*strains_of(self.standings, pools)]) > len([*strains_of(before, pools)])
+        if is_newly_strained or losses_of(self.standings) != losses_of(before):
             self.wake()
 
     async def _failure(self, node: Node, methods: Collection[str]) -> str:

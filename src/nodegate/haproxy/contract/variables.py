@@ -132,7 +132,7 @@ class Var(StrEnum):
     """Set if the request prefers trusted nodes, or follows such a transaction to its node. It is `movable` if the
     request may leave a node that keeps it waiting, `streamed` if only its size prevents that, and otherwise `once`."""
     WATCHED = "txn.watched"
-    """For a diverted request: the current attempt's server, its start, and how long a trusted node may take, in ms."""
+    """For a diverted request: the current attempt's server, its start, and the ms after which it is overdue."""
     ABANDONED = "txn.abandoned"
     """The retry reason with which a diverted request leaves the trusted node that has kept it waiting."""
 

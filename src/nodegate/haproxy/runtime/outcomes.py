@@ -17,7 +17,7 @@ from nodegate.common.model import Instant, Routing, Running
 from nodegate.common.model.call_stats import CallCount, CallOutcome, RescueCount, RetryReason
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.common.model.node_errors import UnmatchedError, UnmatchedErrors, with_occurrences
-from nodegate.common.model.preferences import FailedCall, PreferredOutcome, ServedCalls
+from nodegate.common.model.preferences import FailedCall, OverdueCall, PreferredOutcome, ServedCalls
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.haproxy.protocol.error_counts import (
     ErrorCount,
@@ -171,6 +171,9 @@ def _preferred_outcomes(rows: Mapping[Row, int], node_ids: NodeIds) -> Iterator[
             continue
         if name == "preferred-served":
             yield ServedCalls(node_id=node_id, call_class=subject, count=count)
+        elif name == "preferred-overdue":
+            call_class, client = subject.split(" ")
+            yield OverdueCall(node_id=node_id, call_class=call_class, client=client)
         elif name == "preferred-failed":
             call_class, reason, client, witness = subject.split(" ")
             yield FailedCall(

@@ -6,8 +6,8 @@ its head, and waits until the trusted node T has that checkpoint. If that takes 
 have invented its lead to attract the call. Only if T is still behind and does not know the coin, or if it fails, V gets
 the call.
 
-`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, after a lost connection, and after too
-long a wait. It also replaces a node that has no free slot."""
+`haproxy/config/retries/preference.lua` chooses the node where no wait is needed, and after a lost connection. It also
+replaces a node that has no free slot. `preferred_attempts.lua` moves a call that waits too long."""
 
 from __future__ import annotations
 

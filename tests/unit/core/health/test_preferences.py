@@ -10,7 +10,13 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import Instant
 from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.preferences import FailedCall, LostPreference, PreferredOutcome, ServedCalls
+from nodegate.common.model.preferences import (
+    FailedCall,
+    LostPreference,
+    OverdueCall,
+    PreferredOutcome,
+    ServedCalls,
+)
 from nodegate.common.model.trust import Trust
 from nodegate.core.health.outliers import BASE_EJECTION, FORGET_AFTER, MAX_EJECTION
 from nodegate.core.health.preferences import Standings, losses_of, strains_of, update_standings
@@ -32,6 +38,7 @@ def failed(client: int, witness: str | None) -> FailedCall:
 
 
 OUTAGE = [failed(client, VOLUNTEERS[client % 3]) for client in range(MIN_CLIENTS)]
+OVERDUE = [OverdueCall(node_id="own", call_class="write", client=str(each)) for each in range(MIN_CLIENTS)]
 
 
 def floods(clients: int = 64, witnesses: Sequence[str | None] = (*VOLUNTEERS, None)) -> st.SearchStrategy:
@@ -169,4 +176,24 @@ def test_a_node_that_is_no_longer_trusted_is_forgotten() -> None:
     daemon.lose()
     daemon.trust = replace(daemon.trust, trusted=frozenset())
     daemon.run()
+    assert daemon.standings == {}
+
+
+def test_overdue_calls_strain_a_node_until_it_serves_one_but_never_cause_a_loss() -> None:
+    daemon = Daemon()
+    daemon.run(OVERDUE, CONFIRM_AFTER)
+    assert not daemon.is_strained
+    daemon.run(OVERDUE, 60)
+    assert (daemon.is_strained, daemon.lost) == (True, [])
+    daemon.run([SERVED, *OVERDUE])
+    assert not daemon.is_strained
+
+
+def test_a_strain_from_overdue_calls_needs_several_clients_and_expires() -> None:
+    daemon = Daemon()
+    daemon.run(OVERDUE[1:], 60)
+    assert not daemon.is_strained
+    daemon.run(OVERDUE)
+    assert daemon.is_strained
+    daemon.run(seconds=BASE_EJECTION)
     assert daemon.standings == {}

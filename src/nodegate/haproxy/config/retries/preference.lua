@@ -75,6 +75,20 @@ do
     if server then servers.steer(txn, server.id) elseif own_key then txn:set_var(Var.HASH_KEY, own_key) end
   end
 
+  local function move_key(txn) return "moved " .. attempts.request_key(txn) end
+
+  -- Have the next trip of a large request go to its client's sticky node. The relay resends such a request, and may get
+  -- no response that could tell it so. The guard therefore remembers the move, as it does a transaction's node.
+  function preference.note_move(txn) guard.record_write(txn.f:srv_id() .. "|" .. move_key(txn)) end
+
+  -- True, only once, if the request's previous trip has ended with `note_move`.
+  local function take_move(txn)
+    if not txn:get_var(Var.UNBUFFERED) or not txn:get_var(Var.TRIED) then return false end
+    if (tonumber(guard.last_write(move_key(txn)) or "") or 0) == 0 then return false end
+    guard.record_write("0|" .. move_key(txn))
+    return true
+  end
+
   -- Return the client's sticky server, as the last resort for a `prefer_trusted` call that went to trusted nodes
   -- instead; nil for other calls, or if that server is unavailable or already tried.
   function preference.passed_over(txn)
@@ -101,6 +115,10 @@ do
   end
 
   core.register_action("nodegate_prefer_trusted", { "http-req" }, function(txn)
+    if take_move(txn) then
+      txn:unset_var(Var.NEXT_SERVER)
+      return txn:set_var(Var.BALANCED, "1")
+    end
     local list, id, chosen, own = free_servers(txn), home_id(txn), nil, nil
     for _, server in ipairs(list) do
       if server.name == txn:get_var(Var.NEXT_SERVER) then chosen = server end

@@ -4,8 +4,8 @@ slow or full.
 Such a call uses its lane's usual backend, not a separate one with only trusted nodes. So HAProxy's own retry can reach
 a third party when the last trusted node dies, and the call counts against the lane's usual connection limits.
 
-`preference.lua` chooses the node, and `preferred_attempts.lua` watches how it fares. Both also cover the requests that
-follow a preferred transaction to its node, because the preference has diverted these too."""
+`preference.lua` chooses the node, and `preferred_attempts.lua` watches how it fares. The requests that follow a
+preferred transaction to its node are diverted too. They fall back after the node's errors, but have no timer."""
 
 from __future__ import annotations
 
