@@ -10,6 +10,7 @@ from pathlib import Path
 from nodegate import haproxy
 from nodegate.common.documents import parse
 from nodegate.common.model import Traffic
+from nodegate.common.model.resources import Resources
 from nodegate.common.routes import PlacedRoute, Redirect, RouteActions, Variant
 from nodegate.common.settings import Settings
 from nodegate.enforcement.compiler import compile_policy
@@ -67,6 +68,11 @@ def configurations() -> Iterator[str]:
                 GuardedPools(names={"main": "iri"}, policies=policies, sharing=several),
             )
         )
+    )
+    secure = Settings.model_validate({"gateway": {"tls_certificate": "/certificate.pem"}})
+    main = GuardedPools(names={"main": "iri"}, policies=policies)
+    yield to_text(
+        build(GatewaySpec(secure, ("main",), traffic, PATHS, main, resources=Resources(memory=2**30)))
     )
     mixed = replace(kinds["hornet"].traffic, third_parties=True)
     rest = GuardedPools(names={"main": "hornet"}, policies=policies)

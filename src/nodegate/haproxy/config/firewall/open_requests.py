@@ -164,4 +164,6 @@ def response_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _track(slot: int, key: str, table: str, *when: str) -> Words:
-    return words("http-request", f"track-sc{slot}", key, "table", table, "if", *when)
+    # This always holds. Without a condition on the request, HAProxy warns that the rule belongs to the connection.
+    is_request = cond("req.ver", "-m", "found")
+    return words("http-request", f"track-sc{slot}", key, "table", table, "if", *when, *is_request)

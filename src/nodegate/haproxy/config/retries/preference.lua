@@ -77,8 +77,8 @@ do
 
   local function move_key(txn) return "moved " .. attempts.request_key(txn) end
 
-  -- Have the next trip of a large request go to its client's sticky node. The relay resends such a request, and may get
-  -- no response that could tell it so. The guard therefore remembers the move, as it does a transaction's node.
+  -- Have the next trip of a large request go to its client's sticky node. The relay resends such a request, but does not
+  -- know why its node has failed. The guard therefore remembers the move, as it does a transaction's node.
   function preference.note_move(txn) guard.record_write(txn.f:srv_id() .. "|" .. move_key(txn)) end
 
   -- True, only once, if the request's previous trip has ended with `note_move`.
