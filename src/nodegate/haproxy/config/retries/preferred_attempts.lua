@@ -21,7 +21,7 @@ do
   local SEARCH_MS = 400
   -- A node that serves a call within this time shows that the call is not heavy.
   local PROMPT_MS = 2000
-  local POLL_MS = 50
+  local RESPONSE_POLL_MS = 50
   -- A request with one of these variables has a need that the client's sticky node may not meet.
   local SPECIAL_NEEDS = { Var.REQUIRED, Var.HISTORY_LANE, Var.MAY_HIDE_GAP }
   -- Clients are hashed into this many slots, which bounds the number of counters.
@@ -169,7 +169,7 @@ do
     while is_waiting(txn, lane) do
       local left = deadline - date_ms(txn)
       if left <= 0 or should_stop(txn) then return true end
-      core.msleep(math.min(left, POLL_MS))
+      core.msleep(math.min(left, RESPONSE_POLL_MS))
     end
     return false
   end
