@@ -98,6 +98,11 @@ def limit_key_of(address: str) -> str:
     return str(ip.ipv4_mapped or ip_network((int(ip) >> 64 << 64, 64)))
 
 
+def table_key_of(address: str) -> str:
+    """The form of `limit_key_of` that HAProxy's stick tables use: an IPv6 network has no prefix length there."""
+    return limit_key_of(address).removesuffix("/64")
+
+
 def local_host_port(address: str) -> str:
     """The `HOST:PORT` to reach a local listener on: a wildcard host becomes loopback. Raises Unsafe if malformed."""
     host, port = split_host_port(address)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from http import HTTPStatus
 
-from nodegate.common.addresses import limit_key_of
+from nodegate.common.addresses import table_key_of
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Attempt, format_attempts, parse_responder
 from nodegate.haproxy.contract.decision import Decision
@@ -81,7 +81,7 @@ class EventStream:
         self.headers: Mapping[str, str] = {**headers, CONNECTION: name}
         self.target = request.raw_path
         self.client_id = request.headers[CLIENT_NETWORK]
-        self.network = limit_key_of(request.headers[CLIENT]).removesuffix("/64")
+        self.network = table_key_of(request.headers[CLIENT])
         self.pool = request.headers[POOL]
         self.policy = policy_of(request)
         self.policy_version = request.headers[POLICY_VERSION]

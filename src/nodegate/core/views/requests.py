@@ -11,7 +11,7 @@ from itertools import takewhile
 
 from pydantic import Field
 
-from nodegate.common.addresses import is_address, limit_key_of
+from nodegate.common.addresses import is_address, table_key_of
 from nodegate.common.model import Instant, Seconds
 from nodegate.core.access_line import AccessLine
 from nodegate.core.views.models import View
@@ -75,7 +75,7 @@ def account_of(line: AccessLine) -> str:
 def normalise_client(client: str) -> str:
     """Normalise an address as HAProxy counts it; any other string is returned unchanged."""
     try:
-        return limit_key_of(str(ipaddress.ip_address(client))).removesuffix("/64")
+        return table_key_of(str(ipaddress.ip_address(client)))
     except ValueError:
         return client
 

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import NamedTuple
 
-from nodegate.common.addresses import limit_key_of
+from nodegate.common.addresses import table_key_of
 from nodegate.haproxy.config.firewall.crowding import FEW
 from nodegate.haproxy.protocol.streams import Connection
 
@@ -39,7 +39,7 @@ class ClientSocket(NamedTuple):
     @property
     def network(self) -> str:
         """The key under which HAProxy counts the peer's connections."""
-        return limit_key_of(str(self.peer)).removesuffix("/64")
+        return table_key_of(str(self.peer))
 
 
 def parse_idle_descriptors(reply: str) -> list[Connection]:

@@ -8,7 +8,7 @@ from collections.abc import Container, Iterable, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from nodegate.common.addresses import limit_key_of
+from nodegate.common.addresses import table_key_of
 from nodegate.common.errors import Malformed
 from nodegate.haproxy.config.firewall.api_keys import MIN_TARGET_WITH_KEY
 from nodegate.haproxy.config.firewall.connections import kept_of
@@ -50,7 +50,7 @@ class Upload(NamedTuple):
 
     @property
     def network(self) -> str:
-        return limit_key_of(self.address).removesuffix("/64")
+        return table_key_of(self.address)
 
     def falls_under(self, exclusion: Exclusion | None) -> bool:
         is_spared = exclusion is Exclusion.WITHOUT_KEY and self.may_have_key

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from nodegate.common.addresses import limit_key_of
+from nodegate.common.addresses import limit_key_of, table_key_of
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant
 from nodegate.common.model.clients import ALL_POLICIES, KEY_CLIENT_PREFIX, is_key_client
@@ -193,12 +193,12 @@ def client_network(client: str) -> str:
         raise Malformed(f"{client!r} is not an IP address") from error
     if network.version == 4 and network.prefixlen < 32:
         raise Malformed(f"{client!r}: clients are counted by address; block networks with client.denied")
-    counted = limit_key_of(str(network.network_address))
-    if network.prefixlen < 64 and counted.endswith("/64"):
+    address = str(network.network_address)
+    if network.prefixlen < 64 and limit_key_of(address).endswith("/64"):
         raise Malformed(
             f"{client!r}: IPv6 clients are counted by /64; block larger networks with client.denied"
         )
-    return counted.removesuffix("/64")
+    return table_key_of(address)
 
 
 def _entries(reply: str) -> Iterator[tuple[str, dict[str, int]]]:

@@ -11,7 +11,7 @@ from functools import partial
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from nodegate.common.addresses import limit_key_of
+from nodegate.common.addresses import table_key_of
 from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.guard.receipts import count_notification
@@ -112,7 +112,7 @@ class Connection:
     @property
     def network(self) -> str:
         """The client's IPv4 address or IPv6 /64 as HAProxy's ban tables write it, even if the client has an API key."""
-        return limit_key_of(self.headers[CLIENT]).removesuffix("/64")
+        return table_key_of(self.headers[CLIENT])
 
     def notify(self, subscription: str, frame: bytes) -> None:
         """Send a notification to the client. If the response to its subscribe call has not been sent yet, queue it
