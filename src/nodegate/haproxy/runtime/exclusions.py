@@ -5,12 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterable
 
+from nodegate.common.model import Instant
 from nodegate.haproxy.config.firewall.counters import BANS
 from nodegate.haproxy.config.firewall.policies import CLOSED_NETWORKS, GuardedPools, policy_map
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.uploads import Exclusion
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from nodegate.haproxy.runtime.tables import client_network, read_counter
+from nodegate.haproxy.runtime.tables import client_network, read_exclusion
 
 
 async def exclusions_of(
@@ -24,13 +25,9 @@ async def exclusions_of(
 async def bans_of(runtime: RuntimeSocket, addresses: Collection[str]) -> dict[str, Exclusion]:
     """Return those of the addresses that are banned. Raises NodegateError."""
     replies = await runtime.send([wire.show_entry(BANS, client_network(each)) for each in addresses])
-    now = time.time()
-    found = {}
-    for address, reply in zip(addresses, replies, strict=True):
-        if any(end > now for end in read_counter(reply, "gpt0").values()):
-            is_by_operator = not any(read_counter(reply, "gpc0").values())
-            found[address] = Exclusion.ALL if is_by_operator else Exclusion.WITHOUT_KEY
-    return found
+    now = Instant(time.time())
+    exclusions = (read_exclusion(reply, now) for reply in replies)
+    return {address: each for address, each in zip(addresses, exclusions, strict=True) if each is not None}
 
 
 async def _denied(runtime: RuntimeSocket, guarded: GuardedPools, addresses: Iterable[str]) -> list[str]:

@@ -23,6 +23,7 @@ from nodegate.haproxy.config.firewall.counters import (
 from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
 from nodegate.haproxy.config.firewall.sharing import strip_suffix
 from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.protocol.uploads import Exclusion
 
 BAN_TABLES = (BANS, KEY_BANS)
 
@@ -155,6 +156,15 @@ def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | No
         bans=tuple(bans[key] for key in sorted(bans) if bans[key].until > now),
         lifted=frozenset(key for key, ban in bans.items() if not ban.until),
     )
+
+
+def read_exclusion(reply: str, now: Instant) -> Exclusion | None:
+    """Return what an address's ban excludes, from the reply that shows its entry in `BANS`. Return None if it has no ban
+    in force. Raises Malformed."""
+    for _, row in _entries(reply):
+        if _counter(row, "gpt0") > now:
+            return Exclusion.WITHOUT_KEY if _counter(row, "gpc0") else Exclusion.ALL
+    return None
 
 
 def read_sizes(reply: str) -> dict[str, int]:

@@ -56,9 +56,9 @@ def if_address_banned(gateway: GatewaySpec) -> Words:
     return (*_if_banned(f"var({gateway.client_network})", BANS), *if_guard(Part.ACCOUNT), _APPLIES)
 
 
-def if_ever_banned(network: str) -> Words:
-    """Return the condition that the address in the sample `network` has a ban, which may have ended."""
-    return cond(f"{network},in_table({BANS})")
+def if_ever_banned(client: str, table: str = BANS) -> Words:
+    """Return the condition that the sample `client` has a ban, which may have ended."""
+    return cond(f"{client},in_table({table})")
 
 
 def if_banned_by_operator(network: str) -> Words:
@@ -68,9 +68,9 @@ def if_banned_by_operator(network: str) -> Words:
     return (*if_found(Var.SESS_BAN_END), *is_running, *cond(f"{network},table_gpc0({BANS})", "eq", 0))
 
 
-def ban_end(network: str) -> str:
-    """Return the sample for the end of an address's last ban, in seconds since 1970."""
-    return f"{network},table_gpt0({BANS})"
+def ban_end(client: str, table: str = BANS) -> str:
+    """Return the sample for the end of a client's last ban, in seconds since 1970."""
+    return f"{client},table_gpt0({table})"
 
 
 def key_ban_conditions() -> Iterator[Words]:
@@ -179,8 +179,8 @@ def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
 
 
 def _if_banned(client: str, table: str) -> Words:
-    return (*cond(f"{client},in_table({table})"), *cond(_remaining_ms(client, table), "gt", 0))
+    return (*if_ever_banned(client, table), *cond(_remaining_ms(client, table), "gt", 0))
 
 
 def _remaining_ms(client: str, table: str) -> str:
-    return f"{client},table_gpt0({table}),mul(1000),sub({Var.ARRIVAL})"
+    return f"{ban_end(client, table)},mul(1000),sub({Var.ARRIVAL})"
