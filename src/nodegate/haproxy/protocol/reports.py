@@ -18,6 +18,7 @@ from nodegate.haproxy.config.cluster import forwarding, peers_port
 from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.firewall.sharing import Sharing, gateway_number
 from nodegate.haproxy.config.frontend import acme, health, registration
+from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.providers import rewriting
 from nodegate.haproxy.config.relay import grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.protocol.wire import check_reply
@@ -87,6 +88,7 @@ class Info:
     """The number of access log lines that were lost to a full pipe."""
     connections: int = 0
     max_connections: int = 0
+    """The connections that clients may have. That is less than `gateway.maxconn` if the limit on open files is low."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,7 +112,7 @@ def parse_info(reply: str) -> Info:
             stopping=int(fields.get("Stopping", "0")) != 0,
             dropped_logs=int(fields.get("DroppedLogs", "0")),
             connections=int(fields.get("CurrConns", "0")),
-            max_connections=int(fields.get("Maxconn", "0")),
+            max_connections=max(0, int(fields.get("Maxconn", "0")) - RESERVED_CONNECTIONS),
         )
     except (KeyError, ValueError) as error:
         raise Malformed(f"HAProxy's `show info` cannot be understood: {error}") from error

@@ -11,7 +11,6 @@ from nodegate.haproxy.config.firewall.connections import kept_of, kept_per_addre
 from nodegate.haproxy.config.firewall.counters import CONNECTIONS, REFUSED_CONNECTIONS
 from nodegate.haproxy.config.firewall.crowding import FEW
 from nodegate.haproxy.config.firewall.policies import policy_map
-from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import client_sockets, wire
 from nodegate.haproxy.protocol.client_sockets import ClientSocket
@@ -51,11 +50,8 @@ class ClientConnections:
             return 0
         (reply,) = await self._runtime.send([wire.SHOW_INFO])
         info = read_info(reply)
-        # The connection limit is read from HAProxy, because it is lower than the setting `gateway.maxconn` if the limit
-        # on open files is too low.
-        maxconn = info.max_connections - RESERVED_CONNECTIONS
-        excess = info.connections - kept_of(maxconn)
-        by_address = await self._excess_by_address(info.connections, maxconn)
+        excess = info.connections - kept_of(info.max_connections)
+        by_address = await self._excess_by_address(info.connections, info.max_connections)
         if excess <= 0 and not by_address:
             return 0
         chosen = client_sockets.to_close(

@@ -38,7 +38,6 @@ from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
 from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools, reload_reason
-from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.relay import subscriptions
 from nodegate.haproxy.config.rendering import parse_config_hash, server_lines
 from nodegate.haproxy.config.static_config import StaticConfig, StaticConfigBuilder, build_static_config
@@ -214,15 +213,14 @@ class HaproxyDriver:
         config_hash = "" if self.force_reload else parse_config_hash(info.description)
         self.old_workers.observe(info.pid, servers, self._access_of(config_hash))
         routing = Routing(config_hash=config_hash, servers=servers, maps=maps)
-        limit = max(0, info.max_connections - RESERVED_CONNECTIONS)
         return Running(
             routing=routing,
             pid=info.pid,
             uptime=info.uptime,
             traffic=report.traffic,
             requests=requests,
-            connections=min(info.connections, limit),
-            max_connections=limit,
+            connections=min(info.connections, info.max_connections),
+            max_connections=info.max_connections,
             alias_key=self._store.alias_key(),
             votes=parse_votes(latency),
             unreachable_gateways=reports.unreachable_gateways(stat, self._static.guarded.sharing),

@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection
 
 from nodegate.haproxy.config.firewall.counters import OPEN_REQUESTS, UPLOADS
 from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES
-from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import streams, uploads, wire
 from nodegate.haproxy.protocol.uploads import UnfinishedStreams, Upload
@@ -71,7 +70,7 @@ class ClientUploads:
         info = read_info(replies[0])
         requests = read_counter(replies[1], "conn_cur").get(ALL_ADDRESSES, 0)
         count = max(
-            uploads.excess(info.connections, info.max_connections - RESERVED_CONNECTIONS, len(slow)),
+            uploads.excess(info.connections, info.max_connections, len(slow)),
             uploads.excess(requests, static.request_capacity, len(slow)),
         )
         return uploads.giving_way(slow, count)
