@@ -44,13 +44,16 @@ class ClientSocket(NamedTuple):
 
 def parse_idle_descriptors(reply: str) -> list[Connection]:
     """Return the clients' idle HTTP/2 connections from HAProxy's reply to `show fd`."""
-    matches = (_IDLE.match(line) for line in reply.splitlines() if " fe=clients mux=H2 " in line)
-    return [Connection(int(match[1]), int(match[2])) for match in matches if match]
+    return _descriptors(reply, " fe=clients mux=H2 ", _IDLE)
 
 
 def parse_all_descriptors(reply: str) -> list[Connection]:
     """Return all of the clients' connections from HAProxy's reply to `show fd`."""
-    matches = (_ANY.match(line) for line in reply.splitlines() if " fe=clients " in line)
+    return _descriptors(reply, " fe=clients ", _ANY)
+
+
+def _descriptors(reply: str, marker: str, pattern: re.Pattern[str]) -> list[Connection]:
+    matches = (pattern.match(line) for line in reply.splitlines() if marker in line)
     return [Connection(int(match[1]), int(match[2])) for match in matches if match]
 
 

@@ -35,6 +35,13 @@ _PROGRESS = re.compile(
 _CONNECTED = re.compile(r"^  scb=.* state=EST ", re.MULTILINE)
 _LOCAL_PORT = re.compile(r"^  backend=.* addr=(?:unix|\S+:(?P<port>\d+))$", re.MULTILINE)
 _DESCRIPTOR = re.compile(r"^ +co1=\S+ .* mux=H1 .*\n +flags=\S+ fd=(?P<descriptor>\d+) ", re.MULTILINE)
+_HEADING = r"^(?P<stream>0x[0-9a-f]+): \[[^]]*\] id=(?P<number>\d+) "
+_DETAILS = re.compile(
+    _HEADING.encode()
+    + rb"|^  backend=(?P<backend>\S+)"
+    + rb"|^  txn=.* req\.st=(?P<request>\w+) rsp\.st=(?P<response>\w+)",
+    re.MULTILINE,
+)
 _TX_L7_RETRY = 0x80000
 """HAProxy's TX_L7_RETRY: the request may be retried, and is still fully buffered."""
 _TX_D_L7_RETRY = 0x100000
@@ -149,6 +156,39 @@ def _connection_of(text: str) -> Connection | None:
     if descriptor is None or address is None:
         return None
     return Connection(int(descriptor["descriptor"]), int(address["port"] or 0))
+
+
+def names_of(reply: str, numbers: Container[str]) -> list[str]:
+    """Return the streams' names for runtime commands, for these numbers of requests in the reply to `show sess all`."""
+    return [name for name, number in re.findall(_HEADING, reply, re.MULTILINE) if number in numbers]
+
+
+class UnfinishedStreams:
+    """Reads HAProxy's detailed listing of streams in pieces, and finds those that still await their request's body.
+
+    - `wanted`: the numbers of the requests that are of interest.
+    """
+
+    def __init__(self, wanted: Container[int]) -> None:
+        self._wanted = wanted
+        self._stream = ""
+        self._number = -1
+        self._has_backend = False
+        self.found: dict[int, str] = {}
+        """By the request's number, the stream's name for runtime commands."""
+
+    def read(self, lines: bytes) -> None:
+        for match in _DETAILS.finditer(lines):
+            if match["stream"]:
+                self._stream = match["stream"].decode()
+                self._number = int(match["number"])
+            elif match["backend"]:
+                self._has_backend = match["backend"] != b"<NONE>"
+            elif self._number in self._wanted and match["response"] == b"MSG_RPBEFORE":
+                # A body that exceeds HAProxy's buffer is awaited while it is forwarded to the relay or a node.
+                is_forwarding = match["request"] == b"MSG_DATA"
+                if is_forwarding or not self._has_backend:
+                    self.found[self._number] = self._stream
 
 
 def show_stream(name: str) -> str:

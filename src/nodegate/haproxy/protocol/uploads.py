@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -21,12 +21,6 @@ SLOW_SHARE = 1 / 4
 """The share of a capacity that slow uploads may keep until the gateway is nearly full."""
 
 _ENTRY = re.compile(r"([0-9a-f.:]+)\|(\d+)\|([01])\|(\d+)\|(\d+)\|(\d*)")
-_DETAILS = re.compile(
-    rb"^(?P<stream>0x[0-9a-f]+): \[[^]]*\] id=(?P<number>\d+) "
-    rb"|^  backend=(?P<backend>\S+)"
-    rb"|^  txn=.* req\.st=(?P<request>\w+) rsp\.st=(?P<response>\w+)",
-    re.MULTILINE,
-)
 
 
 class Exclusion(Enum):
@@ -90,31 +84,3 @@ def giving_way(slow: Iterable[Upload], count: int) -> list[Upload]:
         if position >= FEW
     ]
     return [upload for _, upload in sorted(ranked, reverse=True)[:count]]
-
-
-class UnfinishedStreams:
-    """Reads HAProxy's detailed listing of streams in pieces, and finds those that still await their request's body.
-
-    - `wanted`: the numbers of the requests that are of interest.
-    """
-
-    def __init__(self, wanted: Container[int]) -> None:
-        self._wanted = wanted
-        self._stream = ""
-        self._number = -1
-        self._has_backend = False
-        self.found: dict[int, str] = {}
-        """By the request's number, the stream's name for runtime commands."""
-
-    def read(self, lines: bytes) -> None:
-        for match in _DETAILS.finditer(lines):
-            if match["stream"]:
-                self._stream = match["stream"].decode()
-                self._number = int(match["number"])
-            elif match["backend"]:
-                self._has_backend = match["backend"] != b"<NONE>"
-            elif self._number in self._wanted and match["response"] == b"MSG_RPBEFORE":
-                # A body that exceeds HAProxy's buffer is awaited while it is forwarded to the relay or a node.
-                is_forwarding = match["request"] == b"MSG_DATA"
-                if is_forwarding or not self._has_backend:
-                    self.found[self._number] = self._stream

@@ -37,7 +37,7 @@ from nodegate.common.systemfile.reserve import Purpose
 from nodegate.haproxy.config.firewall.counters import TUNNELS
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol import wire
-from nodegate.haproxy.protocol.streams import SHOW_STREAMS, shut_down
+from nodegate.haproxy.protocol.streams import SHOW_STREAMS, names_of, shut_down
 from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 from nodegate.haproxy.runtime.store import make_private
 from nodegate.haproxy.runtime.tables import read_counter
@@ -56,7 +56,6 @@ _RECORD = struct.Struct("=QQII64s64s")
 _NOTIFICATIONS_MARK = "~"
 _NO_CALLS = CallTotals()
 _COUNTER_FILE = re.compile(r"key-usage-([0-9]{1,6})\.v1")
-_STREAM = re.compile(r"^(0x[0-9a-f]+): \[[^]]*\] id=([0-9]+) ", re.MULTILINE)
 
 
 class KeyFiles:
@@ -148,8 +147,7 @@ async def _close_tunnels(worker: RuntimeSocket | WorkerSocket, names: Collection
     entries = (entry.partition("|") for entry, count in tracked.items() if count)
     if numbers := {number for name, _, number in entries if name in names}:
         (streams,) = await worker.send([SHOW_STREAMS])
-        ids = [stream for stream, number in _STREAM.findall(streams) if number in numbers]
-        await worker.send([shut_down(stream) for stream in ids])
+        await worker.send([shut_down(name) for name in names_of(streams, numbers)])
 
 
 def _line(key: EnforcedKey, others: CallTotals) -> str:

@@ -8,7 +8,8 @@ from nodegate.haproxy.config.firewall.counters import OPEN_REQUESTS, UPLOADS
 from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import streams, uploads, wire
-from nodegate.haproxy.protocol.uploads import UnfinishedStreams, Upload
+from nodegate.haproxy.protocol.streams import UnfinishedStreams
+from nodegate.haproxy.protocol.uploads import Upload
 from nodegate.haproxy.runtime.exclusions import exclusions_of
 from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
