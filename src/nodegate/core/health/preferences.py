@@ -12,7 +12,7 @@ A node that fails only some calls thus keeps the preference. That would harm the
 avoid it while it is *strained*.
 
 A node is also strained while several clients' calls are overdue and it serves none. HAProxy then moves overdue calls
-without further patience. Overdue calls alone never cause a loss, because every node may be that slow.
+at once. Overdue calls alone never cause a loss, because every node may be that slow.
 """
 
 from __future__ import annotations
@@ -51,24 +51,27 @@ _SYMPTOMS = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Failures:
-    """The calls of one class that a node has failed since it last served one."""
+class Streak:
+    """Calls of one class that have fared badly at a node since it last served one."""
 
     first_at: Instant
     last_at: Instant
+    clients: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Failures(Streak):
+    """A streak of failed calls."""
+
     reason: RetryReason
     """The reason of the last one."""
-    clients: frozenset[str] = frozenset()
     witnesses: frozenset[str | None] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stall:
-    """The calls of one class that have become overdue at a node since it last served one."""
+class Stall(Streak):
+    """A streak of overdue calls."""
 
-    first_at: Instant
-    last_at: Instant
-    clients: frozenset[str] = frozenset()
     is_confirmed: bool = False
     """Whether it has affected enough clients, and has lasted long enough, to strain the node."""
 
