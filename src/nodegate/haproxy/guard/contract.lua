@@ -71,6 +71,7 @@ local Var = {
   SESS_REFUSED = "sess.refused",
   RECEIVED = "txn.received",
   BUFFERED = "txn.buffered",
+  REFUSED_BODY = "txn.refused_body",
   UPLOAD = "txn.upload",
   HOLDER = "txn.holder",
   HELD = "txn.held",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from nodegate.haproxy.config.firewall.counters import OPEN_REQUESTS, UPLOADS
+from nodegate.haproxy.config.firewall.counters import TOTALS, UPLOADS
 from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import streams, uploads, wire
@@ -67,7 +67,7 @@ class ClientUploads:
     async def _crowding(self, static: StaticConfig, slow: Collection[Upload]) -> list[Upload]:
         if not slow:
             return []
-        replies = await self._runtime.send([wire.SHOW_INFO, wire.show_entry(OPEN_REQUESTS, ALL_ADDRESSES)])
+        replies = await self._runtime.send([wire.SHOW_INFO, wire.show_entry(TOTALS, ALL_ADDRESSES)])
         info = read_info(replies[0])
         requests = read_counter(replies[1], "conn_cur").get(ALL_ADDRESSES, 0)
         count = max(

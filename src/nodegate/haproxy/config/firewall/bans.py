@@ -146,8 +146,8 @@ def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
     is_mostly_valid = cond(f"{admitted},sub({Var.REFUSED})", "ge", MIN_VALID_SURPLUS)
     yield set_var(Var.EXCUSED, "bool(1)", *if_equals(Var.RULE, *policy.malformed), *is_mostly_valid)
     # An upload that the daemon has ended, or whose connection has broken, only looks malformed.
-    yield set_var(Var.BUFFERED, "req.body_len", *if_found(Var.UPLOAD))
-    is_cut_off = cond(f"req.hdr_val(content-length),sub({Var.BUFFERED})", "gt", 0)
+    yield set_var(Var.REFUSED_BODY, "req.body_len", *if_found(Var.UPLOAD))
+    is_cut_off = cond(f"req.hdr_val(content-length),sub({Var.REFUSED_BODY})", "gt", 0)
     yield set_var(
         Var.EXCUSED, "bool(1)", *if_found(Var.UPLOAD), *is_cut_off, *if_equals(Var.RULE, *policy.malformed)
     )

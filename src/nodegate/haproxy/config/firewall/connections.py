@@ -15,8 +15,8 @@ from nodegate.haproxy.config import buffers
 from nodegate.haproxy.config.firewall import bans
 from nodegate.haproxy.config.firewall.counters import (
     CONNECTIONS,
-    OPEN_REQUESTS,
     REFUSED_CONNECTIONS,
+    TOTALS,
     TRACK_CONNECTIONS,
     TRACK_ESTABLISHED,
     TRACK_REFUSED_CONNECTION,
@@ -102,9 +102,7 @@ def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield words(*rule, f"track-sc{TRACK_REFUSED_CONNECTION}", address, "table", REFUSED_CONNECTIONS)
     yield words(*rule, "reject")
     if _limits_handshakes(gateway):
-        yield words(
-            "tcp-request", "session", f"track-sc{TRACK_ESTABLISHED}", _ESTABLISHED, "table", OPEN_REQUESTS
-        )
+        yield words("tcp-request", "session", f"track-sc{TRACK_ESTABLISHED}", _ESTABLISHED, "table", TOTALS)
 
 
 def _limits_handshakes(gateway: GatewaySpec) -> bool:
@@ -118,7 +116,7 @@ def _limits_handshakes(gateway: GatewaySpec) -> bool:
 def _handshake_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules that refuse those who hold most while unfinished TLS handshakes nearly fill their memory."""
     rule = connection_rule(gateway.settings.gateway)
-    yield words(*rule, f"set-var({Var.SESS_ESTABLISHED})", f"{_ESTABLISHED},table_conn_cur({OPEN_REQUESTS})")
+    yield words(*rule, f"set-var({Var.SESS_ESTABLISHED})", f"{_ESTABLISHED},table_conn_cur({TOTALS})")
     handshakes = f"fe_conn,sub({Var.SESS_ESTABLISHED})"
     is_crowding_out = if_crowding_out(Var.SESS_CONNECTIONS, handshakes, buffers.handshake_capacity(gateway))
     yield words(*rule, f"set-var({Var.SESS_REFUSED})", "bool(1)", "if", *is_crowding_out)

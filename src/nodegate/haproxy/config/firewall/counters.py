@@ -65,6 +65,7 @@ CONNECTIONS = "st_connections"
 REFUSED_CONNECTIONS = "st_refused_connections"
 OPEN_REQUESTS = "st_open_requests"
 UPLOADS = "st_uploads"
+TOTALS = "st_totals"
 CLIENTS = "st_clients"
 CLIENTS_1M = "st_clients_1m"
 METHODS = "st_methods"
@@ -83,6 +84,7 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     REFUSED_CONNECTIONS: (48, "1k", "1m", "conn_cnt"),
     OPEN_REQUESTS: (48, "200k", "1s", "conn_cur,gpc0,gpc0_rate(10s)"),
     UPLOADS: (80, "200k", "1s", "conn_cur,gpc0"),
+    TOTALS: (16, "16", "1m", "conn_cur"),
     CLIENTS: (112, "200k", "10m", "conn_cur,http_req_cnt,http_req_rate(10s),gpc(1),gpc_rate(1,10s),gpt0"),
     CLIENTS_1M: (112, "200k", "10m", "http_req_rate(1m),gpc(3),gpc_rate(3,1m)"),
     METHODS: (
@@ -104,7 +106,8 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
 
 All are created even if unused, so that any limit can change at run time. An entry takes about 200 bytes. `CLIENTS_1M`
 counts an account's compute units, the refusals that count towards a ban, and all its refusals. `OPEN_REQUESTS` counts in
-`gpc0` the uploads that the relay has given up. In `UPLOADS`, it marks those whose response has begun.
+`gpc0` the uploads that the relay has given up. In `UPLOADS`, it marks those whose response has begun. `TOTALS` has a
+fixed key for each count that spans all addresses.
 
 A ban has its end in `gpt0`. Its `gpc0` is 0 if an operator has set it, `BY_NODE` if a node has, and otherwise counts
 the automatic bans. Entries expire after 595 hours, which is longer than the longest ban (24 days), and just below
@@ -120,6 +123,7 @@ PER_PROCESS_TABLES = (
     REFUSED_CONNECTIONS,
     OPEN_REQUESTS,
     UPLOADS,
+    TOTALS,
     FIRST,
     TUNNELS,
     STREAMED,

@@ -15,6 +15,7 @@ from nodegate.haproxy.config.firewall import connections, uploads
 from nodegate.haproxy.config.firewall.counters import (
     OPEN_REQUESTS,
     REFUSED_CONNECTIONS,
+    TOTALS,
     TRACK_OPEN,
     TRACK_OPEN_ALL,
     TRACK_REFUSED_CONNECTION,
@@ -37,8 +38,8 @@ from nodegate.haproxy.contract import errors, headers
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.contract.variables import Var
 
-ALL_ADDRESSES = "all"
-"""The key in `OPEN_REQUESTS` under which the requests of all addresses are counted."""
+ALL_ADDRESSES = "requests"
+"""The key in `TOTALS` under which the requests of all addresses are counted."""
 
 DEFAULT_MAX_UPLOADS = 2 * DEFAULT_MAX_CONCURRENT
 """The open requests above which an address may begin no upload, unless `gateway.maxconn` is higher."""
@@ -87,7 +88,7 @@ def _counting_rules(gateway: GatewaySpec) -> Iterator[Words]:
     yield from uploads.postponing_lines(gateway, f"var({_address(gateway)})")
     yield from _holder_lines(gateway)
     yield _track(TRACK_OPEN, f"var({Var.HOLDER})", OPEN_REQUESTS, *is_counted)
-    yield _track(TRACK_OPEN_ALL, f"str({ALL_ADDRESSES})", OPEN_REQUESTS, *is_counted)
+    yield _track(TRACK_OPEN_ALL, f"str({ALL_ADDRESSES})", TOTALS, *is_counted)
     yield set_var(Var.HELD, f"sc_conn_cur({TRACK_OPEN})", *is_counted)
     for is_over_limit in _limit_conditions(gateway):
         yield set_var(Var.RULE, f"str({errors.OPEN_REQUESTS_RULE})", *is_over_limit)

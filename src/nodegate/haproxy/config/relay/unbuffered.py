@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
-from nodegate.haproxy.config.firewall.counters import OPEN_REQUESTS, TRACK_UNBUFFERED
+from nodegate.haproxy.config.firewall.counters import TOTALS, TRACK_UNBUFFERED
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -37,9 +37,9 @@ _SMALL_BODY_BYTES = 2048
 """A body of this size does not fill the buffer, even after the largest headers."""
 
 _KEY = "unbuffered"
-"""The key in `OPEN_REQUESTS` under which these uploads are counted."""
+"""The key in `TOTALS` under which these uploads are counted."""
 
-_TRACK = ("http-request", f"track-sc{TRACK_UNBUFFERED}", f"str({_KEY})", "table", OPEN_REQUESTS, "if")
+_TRACK = ("http-request", f"track-sc{TRACK_UNBUFFERED}", f"str({_KEY})", "table", TOTALS, "if")
 _ARE_TOO_MANY = cond(f"sc_conn_cur({TRACK_UNBUFFERED})", "gt", MAX_DIRECT)
 
 

@@ -64,6 +64,7 @@ def test_other_gateways_hear_of_bans_and_of_limits_if_these_are_shared() -> None
         "st_refused_connections",
         "st_open_requests",
         "st_uploads",
+        "st_totals",
         "st_first",
         "st_tunnels",
         "st_streamed",
