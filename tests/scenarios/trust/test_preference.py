@@ -31,7 +31,7 @@ GRACE_SECONDS = 10
 MEASURED_SECONDS = 12
 CALL_INTERVAL = 2
 CLIENT_TIMEOUT = 10
-BEYOND_PATIENCE = 7.5
+BEYOND_MOVE_DEADLINE = 7.5
 """Seconds for a call that is slow enough to leave a healthy trusted node."""
 OWN_CLIENTS, OTHER_CLIENTS = 2, 8
 """The clients whose sticky node is the trusted one, and those of volunteers."""
@@ -364,7 +364,7 @@ async def test_bad_requests_do_not_take_the_preference_away(fails: str) -> None:
 async def test_a_call_that_is_slow_on_all_nodes_returns_to_the_trusted_one() -> None:
     async with one_pool(EXECUTION_CALL) as (gateway, pool):
         assert await errors_of(pool, pool.other_clients) == []
-        await pool.congest(lambda _: BEYOND_PATIENCE)
+        await pool.congest(lambda _: BEYOND_MOVE_DEADLINE)
         pool.timeout = 2 * CLIENT_TIMEOUT
         for _ in range(3):
             received = pool.volunteers_calls
@@ -396,7 +396,7 @@ async def test_payments_stay_on_the_trusted_node_if_finality_takes_five_seconds(
 @pytest.mark.parametrize("form", ["plain", "large"])
 async def test_a_slow_payment_moves_only_once_and_to_its_clients_node(form: str) -> None:
     async with one_pool(EXECUTION_CALL, trusted=2) as (_, pool):
-        await pool.congest(lambda _: BEYOND_PATIENCE)
+        await pool.congest(lambda _: BEYOND_MOVE_DEADLINE)
         pool.timeout = 2 * CLIENT_TIMEOUT
         assert await errors_of(pool, pool.other_clients[:3], form) == []
         assert sum(node.ailment.calls for node in pool.nodes[:2]) == 3
@@ -405,7 +405,7 @@ async def test_a_slow_payment_moves_only_once_and_to_its_clients_node(form: str)
 
 async def test_a_slow_payment_of_the_trusted_nodes_own_client_stays() -> None:
     async with one_pool(EXECUTION_CALL) as (_, pool):
-        await pool.congest(lambda _: BEYOND_PATIENCE, [pool.own])
+        await pool.congest(lambda _: BEYOND_MOVE_DEADLINE, [pool.own])
         assert await errors_of(pool, pool.own_clients) == []
         assert pool.volunteers_calls == 0
 

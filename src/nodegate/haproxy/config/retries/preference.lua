@@ -30,11 +30,16 @@ do
     end
   end
 
-  -- Streamed calls avoid a server for a while after HAProxy has begun to close an HTTP/2 connection to it. The guard
-  -- remembers that for all threads, in the same way and for as long as a transaction's node.
+  -- The guard's table of the servers that have taken transactions also holds this file's short-lived marks, because all
+  -- threads share it. A mark is the id of a trusted server, and lasts as long as a transaction's entry.
+  local function mark(txn, key) guard.record_write(txn.f:srv_id() .. "|" .. key) end
+  local function unmark(key) guard.record_write("0|" .. key) end
+  local function is_marked(key) return (tonumber(guard.last_write(key) or "") or 0) ~= 0 end
+
+  -- Streamed calls avoid a server for a while after HAProxy has begun to close an HTTP/2 connection to it.
   local function closing_key(txn, name) return txn.f:be_name() .. "/" .. name .. "|" .. txn:get_var(Var.POOL) end
-  function preference.note_closing(txn) guard.record_write(txn.f:srv_id() .. "|" .. closing_key(txn, txn.f:srv_name())) end
-  function preference.is_closing(txn, name) return guard.last_write(closing_key(txn, name)) ~= nil end
+  function preference.note_closing(txn) mark(txn, closing_key(txn, txn.f:srv_name())) end
+  function preference.is_closing(txn, name) return is_marked(closing_key(txn, name)) end
 
   -- True unless the call must pass this server over. A server in doubt gets only calls that can go on to another node,
   -- so that it costs no client an error.
@@ -78,14 +83,14 @@ do
   local function move_key(txn) return "moved " .. attempts.request_key(txn) end
 
   -- Have the next trip of a large request go to its client's sticky node. The relay resends such a request, but does not
-  -- know why its node has failed. The guard therefore remembers the move, as it does a transaction's node.
-  function preference.note_move(txn) guard.record_write(txn.f:srv_id() .. "|" .. move_key(txn)) end
+  -- know why its node has failed.
+  function preference.note_move(txn) mark(txn, move_key(txn)) end
 
   -- True, only once, if the request's previous trip has ended with `note_move`.
   local function take_move(txn)
     if not txn:get_var(Var.UNBUFFERED) or not txn:get_var(Var.TRIED) then return false end
-    if (tonumber(guard.last_write(move_key(txn)) or "") or 0) == 0 then return false end
-    guard.record_write("0|" .. move_key(txn))
+    if not is_marked(move_key(txn)) then return false end
+    unmark(move_key(txn))
     return true
   end
 

@@ -14,9 +14,9 @@ do
   local OVERDUE_MS = 4000
   -- The least time that a node gets while it is not in doubt. A move cancels an attempt that may be about to succeed, so
   -- this is as long as possible for clients that give up after ten seconds.
-  local PATIENCE_MS = 7000
+  local MOVE_MS = 7000
   -- The last moment for a move in a lane where HAProxy can retry only during the first two seconds (hedging.py).
-  local READ_LANE_PATIENCE_MS = 1900
+  local READ_LANE_MOVE_MS = 1900
   -- The search for the client's sticky node begins this long before a move, because it may involve the relay.
   local SEARCH_MS = 400
   -- A node that serves a call within this time shows that the call is not heavy.
@@ -68,15 +68,15 @@ do
     local measured = tonumber(guard.wait_limit(timed_request(txn, 0)) or "")
     -- For a call that cannot move, no other node will show whether an unmeasured method is slow everywhere.
     if not preference.is_movable(txn) and not measured then return longest end
-    local least = lane.hurried and READ_LANE_PATIENCE_MS - SEARCH_MS or OVERDUE_MS
+    local least = lane.hurried and READ_LANE_MOVE_MS - SEARCH_MS or OVERDUE_MS
     return math.min(math.max(least, measured or 0), longest)
   end
 
   -- Return the time until which the current attempt may wait at a trusted node that is not in doubt.
-  local function end_of_patience(txn, lane)
+  local function move_deadline(txn, lane)
     local _, started, wait_limit = watched(txn)
-    local patience = lane.hurried and READ_LANE_PATIENCE_MS or PATIENCE_MS
-    return started + math.max(wait_limit, math.min(patience, longest_wait(txn)))
+    local delay = lane.hurried and READ_LANE_MOVE_MS or MOVE_MS
+    return started + math.max(wait_limit, math.min(delay, longest_wait(txn)))
   end
 
   local function is_lost(attempt) return attempt.reason == "failed" or attempt.reason == "broken" end
@@ -84,7 +84,7 @@ do
   -- True if the current attempt gets a timer. A call that has lost an attempt gets none, so it is moved at most once.
   local function is_timed(txn, lane, wait_limit)
     if not preference.applies(txn) or not has_third_parties(txn) or not is_trusted(txn, txn.f:srv_id()) then return false end
-    if lane.hurried and wait_limit > READ_LANE_PATIENCE_MS then return false end
+    if lane.hurried and wait_limit > READ_LANE_MOVE_MS then return false end
     for _, need in ipairs(SPECIAL_NEEDS) do
       if txn:get_var(need) then return false end
     end
@@ -203,7 +203,7 @@ do
 
   -- Wait until an overdue call should leave its node, and direct the retry. Return false if the attempt continues.
   local function await_move(txn, lane)
-    local deadline = end_of_patience(txn, lane)
+    local deadline = move_deadline(txn, lane)
     if not await_response(txn, lane, deadline - SEARCH_MS, is_in_doubt) then return false end
     local own = own_server(txn, lane)
     if not await_response(txn, lane, deadline, is_in_doubt) then return false end
@@ -227,7 +227,7 @@ do
     if previous and not tried[previous] then attempts.add(txn, previous, "failed") end
     local lane = referrals.lane_of(...)
     local wait_limit = wait_limit_of(txn, lane)
-    if lane.grpc and txn:get_var(Var.DIVERTED) == "streamed" then streamed_until[connection_key(txn)] = date_ms(txn) + PATIENCE_MS end
+    if lane.grpc and txn:get_var(Var.DIVERTED) == "streamed" then streamed_until[connection_key(txn)] = date_ms(txn) + MOVE_MS end
     txn:set_var(Var.WATCHED, concat({ current, date_ms(txn), wait_limit }, " "))
     txn:unset_var(Var.ABANDONED)
     txn:unset_var(Var.HEDGE_AT)
@@ -240,7 +240,7 @@ do
     if not is_waiting(txn, lane) then return end
     count(txn, current, "preferred-overdue", client_slot(txn))
     if not preference.is_movable(txn) then
-      local is_stalled = await_response(txn, lane, end_of_patience(txn, lane), is_in_doubt)
+      local is_stalled = await_response(txn, lane, move_deadline(txn, lane), is_in_doubt)
       if is_stalled then count_failure(txn, current, stall_reason(txn), "-") end
       return
     end
