@@ -107,7 +107,7 @@ async def test_only_the_executor_repeats_its_request_and_the_rescue_counts_once(
         assert (first["cost"] > 0, second["cost"]) == (True, 0)
 
         driver = rig.driver
-        calls, _, rescues = await driver.outcomes.take((await driver.running()).routing)
+        calls, _, rescues, _ = await driver.outcomes.take((await driver.running()).routing)
         faults = [(each.confirmed, each.count) for each in calls if each.outcome == "missing"]
         assert sorted(faults) == [(False, 1), (True, 1)]
         assert [each.count for each in rescues] == [1]

@@ -118,7 +118,7 @@ class MixedPool:
     async def blame(self) -> Counter[CallOutcome]:
         """The faults that have been counted for the volunteer since the last call."""
         driver = self.rig.driver
-        calls, _, _ = await driver.outcomes.take((await driver.running()).routing)
+        calls, *_ = await driver.outcomes.take((await driver.running()).routing)
         faults = Counter[CallOutcome]()
         for each in calls:
             if each.node_id == "volunteer" and each.outcome.is_fault and not each.confirmed:

@@ -72,7 +72,7 @@ class RpcPool:
     async def counts(self) -> Counter[str]:
         """HAProxy's counts since the last call, by `OUTCOME METHOD` or by a quorum read's report."""
         driver = self.rig.driver
-        calls, disagreements, _ = await driver.outcomes.take((await driver.running()).routing)
+        calls, disagreements, *_ = await driver.outcomes.take((await driver.running()).routing)
         counts = Counter({report: count for (_, report), count in disagreements.items()})
         for each in calls:
             counts[f"{'confirmed-' * each.confirmed}{each.outcome} {each.method}"] += each.count

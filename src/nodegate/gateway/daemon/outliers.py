@@ -113,8 +113,6 @@ class Outliers:
     spent: Callable[[str], None]
     guard_of: Callable[[str], Guard | None]
     policy_of: Callable[[str], Policy | None]
-    preferred: Callable[[], Sequence[PreferredOutcome]] = tuple
-    """Returns the outcomes of preferred calls that the last `take` has collected."""
     stats: CallStats = field(default_factory=dict)
     rescues: Rescues = field(default_factory=Rescues)
     ejections: dict[str, Ejection] = field(default_factory=dict)
@@ -146,12 +144,12 @@ class Outliers:
         if snapshot.running is None:
             return []
         try:
-            counts, disagreements, rescues = await self.take(snapshot.running.routing)
+            counts, disagreements, rescues, preferred = await self.take(snapshot.running.routing)
         except Unavailable:  # the reconciler reports it
             return []
         now = self.clock.now()
         self._report(disagreements, now)
-        self._update_standings(self.preferred(), snapshot, now)
+        self._update_standings(preferred, snapshot, now)
         nodes = {node.id: node for node in snapshot.nodes}
         self.rescues = self.rescues.with_counts(rescues, nodes)
         self.stats = with_counts(self.stats, counts, now)

@@ -216,7 +216,6 @@ class Daemon:
             clock=self.clock,
             snapshot=self.context.snapshot,
             take=self.driver.outcomes.take,
-            preferred=lambda: self.driver.outcomes.preferred,
             send=self._send,
             emit=self.alerting.emit,
             wake=self.context.wake,

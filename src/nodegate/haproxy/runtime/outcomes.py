@@ -55,6 +55,8 @@ class Collected(NamedTuple):
     or no quorum was reached."""
     rescues: tuple[RescueCount, ...] = ()
     """The numbers of requests that succeeded only on a retry, by the first attempt's node and the retry's reason."""
+    preferred: tuple[PreferredOutcome, ...] = ()
+    """How trusted nodes have fared with the calls that prefer them."""
 
 
 class OutcomeCounters:
@@ -70,8 +72,6 @@ class OutcomeCounters:
         self._errors = self._saved = _load(file)
         self._rows = Counter[Row]()
         """The counts that have been read from the guard, but not yet returned by `take`."""
-        self.preferred: tuple[PreferredOutcome, ...] = ()
-        """How trusted nodes have fared with the calls that prefer them, among those that `take` has last returned."""
         # This lock serialises reads of HAProxy's counters, so that older values are never applied after newer ones.
         self._lock = asyncio.Lock()
         self.unmatched: UnmatchedErrors = {}
@@ -92,7 +92,6 @@ class OutcomeCounters:
         servers = routing.servers.values() if rows else ()
         node_ids = {(each.backend, each.host or each.name): each.node_id for each in servers}
         collected, unmatched = _collect(rows, node_ids)
-        self.preferred = tuple(_preferred_outcomes(rows, node_ids))
         if unmatched:
             self.unmatched = with_occurrences(self.unmatched, unmatched, Instant(time.time()))
         return collected
@@ -209,4 +208,5 @@ def _collect(rows: Mapping[Row, int], node_ids: NodeIds) -> tuple[Collected, Cou
             calls.append(
                 CallCount(node_id=node_id, method=subject, outcome=outcome, count=count, confirmed=confirmed)
             )
-    return Collected(tuple(calls), disagreements, tuple(rescues)), unmatched
+    preferred = tuple(_preferred_outcomes(rows, node_ids))
+    return Collected(tuple(calls), disagreements, tuple(rescues), preferred), unmatched

@@ -67,7 +67,7 @@ async def test_known_counts_that_were_read_with_the_errors_are_taken_once(haprox
         "1 pool_main a rescued-unknown eth_call",
     )
     await errors(haproxy, driver, 1, *counts)
-    calls, _, rescues = await take(driver)
+    calls, _, rescues, _ = await take(driver)
     assert [each.count for each in calls] == [4]
     assert [(each.pool, each.node_id, each.reason, each.count) for each in rescues] == [
         ("main", "a", "behind", 3),
@@ -85,8 +85,7 @@ async def test_the_outcomes_of_preferred_calls_name_their_node_and_witness(hapro
         "1 pool_main removed preferred-served write",
     )
     await errors(haproxy, driver, 1, *counts)
-    await take(driver)
-    assert driver.outcomes.preferred == (
+    assert (await take(driver)).preferred == (
         ServedCalls(node_id="a", call_class="write", count=4),
         FailedCall(node_id="a", call_class="heavy", reason=RetryReason.INTERNAL, client="17", witness="a"),
         FailedCall(node_id="a", call_class="write", reason=RetryReason.FAILED, client="3", witness=None),
