@@ -42,13 +42,19 @@ def request_rules(
     is_routed = returned or forwarded
     settings = gateway.settings
     options = gateway.settings.gateway
+    # Requests from the relay or another gateway have already passed the limits on open requests.
+    is_limited = bool(gateway.policies) and not is_routed
+    buffers_first = _buffers_first(gateway, speaks_grpc=speaks_grpc)
+    if buffers_first and not is_limited:
+        yield from uploads.wait_lines(gateway)
     if gateway.proxied and (
         is_routed or not options.trusted_proxies
     ):  # Default to the connection's client, unless it has already been read from a trusted proxy's header.
         yield set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})")
     # The log's rules come early, so that the request is logged whichever rule ends it.
     yield from log_format.log_lines(gateway, returned=is_routed)
-    yield from _upload_lines(gateway, speaks_grpc=speaks_grpc, is_routed=is_routed)
+    if is_limited:
+        yield from _upload_lines(gateway, buffers_first=buffers_first)
     if not gateway.all_guarded:
         yield words("http-request", "deny", "deny_status", 405, "if", *cond("method", "CONNECT", "TRACE"))
     # ACME challenges and the registration page have no pool and no policy.
@@ -84,19 +90,14 @@ def request_rules(
     yield from destination_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
 
 
-def _upload_lines(gateway: GatewaySpec, *, speaks_grpc: bool, is_routed: bool) -> Iterator[Words]:
-    """Refuse an address with too many open requests, and wait for the body if that comes before the pool lookup.
-
-    - `is_routed`: requests come from the relay or another gateway, and have already passed those limits.
-    """
-    is_limited = bool(gateway.policies) and not is_routed
-    if is_limited:
-        yield from open_requests.response_lines(gateway)
-    if _buffers_first(gateway, speaks_grpc=speaks_grpc):
+def _upload_lines(gateway: GatewaySpec, *, buffers_first: bool) -> Iterator[Words]:
+    """Refuse an address with too many open requests, and wait for the body if that comes before the pool lookup."""
+    yield from open_requests.response_lines(gateway)
+    if buffers_first:
         yield from uploads.wait_lines(gateway, *unless_found(Var.POSTPONED))
-        yield from log_format.arrival_lines(gateway, *if_found(Var.UPLOAD) if is_limited else ())
+        yield from log_format.arrival_lines(gateway, *if_found(Var.UPLOAD))
     # The registration page has few connections, so it never gets a request whose body is still awaited.
-    if is_limited and registration.is_enabled(gateway.settings):
+    if registration.is_enabled(gateway.settings):
         yield from uploads.wait_lines(gateway, *registration.matches(gateway.settings))
 
 
