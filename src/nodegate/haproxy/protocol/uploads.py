@@ -63,11 +63,14 @@ def parse_entry(key: str) -> Upload:
     return Upload(match[1], int(match[2]), is_checked=bool(postponed), may_have_key=may_have_key)
 
 
-def excess(used: int, capacity: int, slow: int) -> int:
-    """Return how many of the `slow` uploads must end, if clients use `used` of `capacity` connections or requests."""
+def excess(used: int, slow: int, *, capacity: int, limit: int) -> int:
+    """Return how many of the `slow` uploads must end, if clients use `used` of `capacity` connections or requests.
+
+    - `limit`: the number at which even an address that holds a moderate share is refused more."""
     beyond_full = used - int(capacity * FULL_SHARE)
-    # Other clients lose keep-alive earlier. Slow uploads end for that only if they are a large part of the cause.
-    beyond_kept = min(used - kept_of(capacity), slow - int(capacity * SLOW_SHARE))
+    # Other clients lose keep-alive and room for bursts earlier. Slow uploads end for that only if they are a large part
+    # of the cause.
+    beyond_kept = min(used - kept_of(limit), slow - int(capacity * SLOW_SHARE))
     return max(0, beyond_full, beyond_kept)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from nodegate.haproxy.config.firewall.counters import TOTALS, UPLOADS
-from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES
+from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES, busy_level
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import streams, uploads, wire
 from nodegate.haproxy.protocol.streams import UnfinishedStreams
@@ -70,9 +70,10 @@ class ClientUploads:
         replies = await self._runtime.send([wire.SHOW_INFO, wire.show_entry(TOTALS, ALL_ADDRESSES)])
         info = read_info(replies[0])
         requests = read_counter(replies[1], "conn_cur").get(ALL_ADDRESSES, 0)
+        maxconn, capacity = info.max_connections, static.request_capacity
         count = max(
-            uploads.excess(info.connections, info.max_connections, len(slow)),
-            uploads.excess(requests, static.request_capacity, len(slow)),
+            uploads.excess(info.connections, len(slow), capacity=maxconn, limit=maxconn),
+            uploads.excess(requests, len(slow), capacity=capacity, limit=busy_level(capacity, maxconn)),
         )
         return uploads.giving_way(slow, count)
 

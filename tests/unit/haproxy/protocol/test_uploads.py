@@ -45,7 +45,7 @@ def test_an_ipv6_network_is_one_holder() -> None:
 def test_slow_uploads_end_on_a_nearly_full_gateway_or_if_they_crowd_it(
     used: int, slow: int, ended: int
 ) -> None:
-    assert excess(used, 4000, slow) == ended
+    assert excess(used, slow, capacity=4000, limit=4000) == ended
 
 
 @pytest.mark.parametrize(

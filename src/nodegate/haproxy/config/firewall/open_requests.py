@@ -63,6 +63,12 @@ _UPLOAD_ENTRY = (
 """What follows the client's address in the key of an upload. `protocol.uploads` parses it."""
 
 
+def busy_level(capacity: int, maxconn: int) -> int:
+    """Return the number of all open requests beyond which no address gets more than the usual number."""
+    # With little memory, half of the capacity would be too few for a NAT beside other clients.
+    return max(int(capacity * BUSY_SHARE), connections.kept_of(maxconn), min(USUAL, capacity))
+
+
 def early_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the `tcp-request content` rules that count a request. Unlike `http-request` rules, they form a set that the
     many requests which do not count can leave at once."""
@@ -123,9 +129,7 @@ def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
     held = f"var({Var.HELD})"
     total = f"sc_conn_cur({TRACK_OPEN_ALL})"
     yield (*cond(held, "gt", max(options.maxconn, DEFAULT_MAX_UPLOADS)), *if_found(Var.UPLOAD))
-    # With little memory, half of the capacity would be too few for a NAT beside other clients.
-    busy = max(int(capacity * BUSY_SHARE), connections.kept_of(options.maxconn))
-    yield (*cond(held, "gt", USUAL), *cond(total, "gt", busy))
+    yield (*cond(held, "gt", USUAL), *cond(total, "gt", busy_level(capacity, options.maxconn)))
     yield if_crowding_out(Var.HELD, total, capacity)
     yield (*cond(held, "gt", 1), *cond(total, "gt", int(capacity * OVERFULL_FACTOR)))
     # The relay has no memory for this address's large uploads. Refusing each of them there would take its CPU too.
