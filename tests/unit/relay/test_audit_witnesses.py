@@ -110,6 +110,16 @@ async def test_one_other_archive_is_enough_to_count_an_undated_payment() -> None
     assert await outcomes(pool_of(own=pruned, ann=archive), GET_UNKNOWN, UNDATED) == {"unverifiable"}
 
 
+@pytest.mark.parametrize("first", ["own", "bob"])
+@pytest.mark.parametrize(("call", "outcome"), [(GET_PAYMENT, "confirmed"), (GET_UNKNOWN, "unverifiable")])
+async def test_an_archive_whose_claim_is_unconfirmed_is_asked(first: str, call: Any, outcome: str) -> None:
+    """A pruned node may return an old transaction from its cache, without a checkpoint."""
+    nodes = {"eve": pruned, "ann": archive, first: pruned}
+    pool = pool_of(**nodes).rank(**dict.fromkeys(nodes, 0))
+    undated = {"digest": call[1][0], "balanceChanges": PAYMENT["balanceChanges"]}
+    assert await outcomes(pool, call, undated) == {outcome}
+
+
 async def test_a_claim_to_be_the_only_archive_does_not_excuse_an_undated_payment() -> None:
     assert await outcomes(pool_of(own=pruned, ann=pruned), GET_UNKNOWN, UNDATED) == {"unverifiable"}
 

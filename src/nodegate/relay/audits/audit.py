@@ -90,14 +90,14 @@ class Audit:
     def _lacks_data(self, witness: str, found: Testimony) -> bool:
         """Whether another node may be able to verify what this witness could not."""
         if found.needs:
-            return not self.witnesses.has_data(witness, found.needs)
+            return not self.witnesses.has_data(witness, found.needs) or self.witnesses.is_outdone(witness)
         return found.is_absent
 
     async def _search(self, asked: str, first: Testimony | None, claim: Claim, choice: float) -> Verdict:
         """Have other nodes decide an audit, because the node `asked` lacks the data. `first` is what it has found."""
         trust = self.members.trust
         candidates = self.witnesses.further(asked, first.needs if first else None)
-        missed = {asked: first} if first and first.is_absent else {}
+        missed = {asked: first} if first and self._has_missed(asked, first) else {}
         # A broken node lacks everything. That must neither count against anybody, nor hand its vote to third parties.
         if not (candidates or missed) or not await self._responds(asked):
             return Verdict(Outcome.INCONCLUSIVE, first)
@@ -210,9 +210,13 @@ class Audit:
         """Whether it is suspicious that a further witness could not verify the audited result."""
         if self.members.trust.is_trusted(witness):
             return await self._responds(witness)
-        if found.needs:
-            return self.witnesses.has_data(witness, found.needs)
-        return found.is_absent or self.witnesses.keeps_all_of(witness, self.node)
+        if self._has_missed(witness, found):
+            return True
+        return not found.needs and self.witnesses.keeps_all_of(witness, self.node)
+
+    def _has_missed(self, witness: str, found: Testimony) -> bool:
+        """Whether the witness lacks an item, and its own history is no excuse for the audited node."""
+        return self.witnesses.has_data(witness, found.needs) if found.needs else found.is_absent
 
     async def _consult_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:
         """Repeat an audited call on each of these nodes, and return how the results compare, by node id. Nodes that

@@ -10,7 +10,8 @@ from random import Random
 from statistics import fmean
 
 from nodegate.common.model.holdings import Availability, Need, availability
-from nodegate.relay.audits.messages import AuditedPool
+from nodegate.relay.audits.messages import BLOCKS, AuditedPool
+from nodegate.relay.audits.pruning import is_before_history
 from nodegate.relay.members import Members
 
 MAX_TRUSTED_WITNESSES = 3
@@ -86,6 +87,13 @@ class Witnesses:
         suspects = {servers.get(node) for node, owner in owners.items() if owner == owners[self.suspect]}
         holdings = {server: own for server, own in self.members.holdings.items() if server not in suspects}
         return availability(need, [servers[witness]], holdings) is Availability.HAS
+
+    def is_outdone(self, witness: str) -> bool:
+        """Whether another owner's node claims to keep far older blocks than the witness. Routing ignores such a claim
+        until it is confirmed, but an audit can test it by asking."""
+        starts = (self.pool.coverage(node).starts.get(BLOCKS) for node in self._owners_beside(witness))
+        coverage = self.pool.coverage(witness)
+        return any(start is not None and is_before_history(start, coverage) for start in starts)
 
     def keeps_all_of(self, node: str, other: str) -> bool:
         return self.pool.coverage(node).keeps_all_of(self.pool.coverage(other))
