@@ -132,7 +132,7 @@ CONFIG = """
 global
     default-path config
     stats socket {socket} mode 600 level admin
-    .if version_atleast(3.1)
+    .if version_atleast(3.1.1)
     tune.lua.bool-sample-conversion normal
     .endif
     lua-load-per-thread {lua} {map} {library} main={kind}

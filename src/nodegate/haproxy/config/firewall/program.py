@@ -17,12 +17,12 @@ MAX_STREAMS = 20
 before any rule can refuse it."""
 
 BEFORE_LUA = (
-    words(".if", "version_atleast(3.1)"),
+    words(".if", "version_atleast(3.1.1)"),
     words("tune.lua.bool-sample-conversion", "normal"),
     words(".endif"),
 )
 """The `global` lines that make HAProxy pass boolean samples to Lua as booleans. They must precede all Lua programs.
-HAProxy 3.1 and newer expect the setting, which 2.8 does not know."""
+HAProxy 3.1.1 and newer expect the setting, which earlier versions do not know."""
 
 PARTS = (
     "guard/contract.lua",
