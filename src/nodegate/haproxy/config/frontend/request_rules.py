@@ -45,16 +45,14 @@ def request_rules(
     # Requests from the relay or another gateway have already passed the limits on open requests.
     is_limited = bool(gateway.policies) and not is_routed
     buffers_first = _buffers_first(gateway, speaks_grpc=speaks_grpc)
-    if buffers_first and not is_limited:
-        yield from uploads.wait_lines(gateway)
+    yield from uploads.wait_lines(gateway) if buffers_first and not is_limited else ()
     if gateway.proxied and (
         is_routed or not options.trusted_proxies
     ):  # Default to the connection's client, unless it has already been read from a trusted proxy's header.
         yield set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})")
     # The log's rules come early, so that the request is logged whichever rule ends it.
     yield from log_format.log_lines(gateway, returned=is_routed)
-    if is_limited:
-        yield from _upload_lines(gateway, buffers_first=buffers_first)
+    yield from _upload_lines(gateway, buffers_first=buffers_first) if is_limited else ()
     if not gateway.all_guarded:
         yield words("http-request", "deny", "deny_status", 405, "if", *cond("method", "CONNECT", "TRACE"))
     # ACME challenges and the registration page have no pool and no policy.
