@@ -95,7 +95,7 @@ def _compiler_options(sources: Path, machine: str) -> list[str]:
         "-fstrip",
         "-lc",
         "-fallow-shlib-undefined",
-        *("-z", "nodelete"),  # HAProxy may still call `access_log.c` after closing Lua
+        *("-z", "nodelete"),  # HAProxy may still call `half_close.zig` after closing Lua
         *("-target", f"{machine}-linux-gnu.{GLIBC}"),
         "-mcpu=baseline",
         "guard.zig",

@@ -19,13 +19,17 @@ from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.enforcement.dry_run import GuardRequest
 from nodegate.enforcement.program import guard_entries
+from nodegate.haproxy.config import internals
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.contract.decision import CachedFor, Decision, Outcome
+from nodegate.haproxy.contract.internals import Internal
 from nodegate.haproxy.contract.paths import GUARD, NODES, map_reference
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.runtime.binary import inspect_binary
 from support import TEST_TIMEOUT, free_port, until_sync
+from support.dataplane.haproxies import haproxy
 
 Headers = Sequence[tuple[str, bytes]]
 PROGRAM = [resources.files("nodegate.haproxy.guard") / name for name in ("contract.lua", "guard.lua")]
@@ -135,6 +139,7 @@ global
     .if version_atleast(3.1.1)
     tune.lua.bool-sample-conversion normal
     .endif
+    lua-load {enabling} {library} {internals}
     lua-load-per-thread {lua} {map} {library} main={kind}
     nbthread 2
     tune.bufsize {buffer}
@@ -170,14 +175,17 @@ class InHAProxy:
         write_map(place / map_reference(NODES), {})
         write_map(place / self.map, guard_entries(policy))
         program = place / "guard.lua"
-        source = "".join(part.read_text() for part in PROGRAM)
-        assert "guard.register()" in source
-        program.write_text(source if native else source.replace("guard.register()", "false"))
+        program.write_text("".join(part.read_text() for part in PROGRAM))
+        (place / "enable.lua").write_text(internals.PROGRAM.source)
+        version = inspect_binary(haproxy("wheel")).version
+        (place / "internals").write_text(internals.list_text(version, [Internal.CONVERTERS] * native))
         self._config.write_text(
             CONFIG.format(
                 socket=self.socket,
                 timeout=TEST_TIMEOUT,
                 lua=program,
+                enabling=place / "enable.lua",
+                internals=place / "internals",
                 library=library.FILE,
                 map=self.map,
                 port=self.port,

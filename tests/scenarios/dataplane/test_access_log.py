@@ -1,17 +1,14 @@
-"""Every request has one line in the access log, however HAProxy's threads are scheduled."""
+"""Every request has one line in the access log, or is counted as lost."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
-from collections import Counter
-from pathlib import Path
 
 import pytest
 
 from nodegate.haproxy.runtime import logpipe
-from support import TEST_TIMEOUT, until
+from support import until
 from support.dataplane.dataplane_support import Rig, call, server
 from support.gateway import Gateway, flowing, quick_lab
 
@@ -27,30 +24,21 @@ async def send_requests(rig: Rig, path: str, count: int) -> None:
             await client.send("GET", path)
 
 
-async def test_no_line_is_lost_while_another_thread_is_held_up_in_its_write(
+async def test_a_full_pipe_stalls_no_request_and_its_lost_lines_are_counted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A small, blocking pipe holds threads up where preemption does only now and then."""
-    new_pipe = logpipe._new_pipe
-    write_ends = []
-
-    def shared_pipe(path: Path) -> tuple[int, int]:
-        reader, lines = new_pipe(path)
-        write_ends.append(os.dup(lines))
-        return reader, lines
-
-    monkeypatch.setattr(logpipe, "_new_pipe", shared_pipe)
     monkeypatch.setattr(logpipe, "PIPE_BYTES", 4096)
     async with Rig() as rig:
-        with os.fdopen(write_ends[0], "wb") as pipe:
-            assert await rig.reload() == ()
-            await send_requests(rig, "/first", 1)
-            await until(rig.lines, what="the first request is logged")
-            assert not os.get_blocking(pipe.fileno()), "a full pipe would stop HAProxy"
-            os.set_blocking(pipe.fileno(), True)
+        await rig.driver.running()
         await asyncio.gather(*(send_requests(rig, "/more", REQUESTS) for _ in range(CLIENTS)))
-        await rig.driver.stop(grace=TEST_TIMEOUT)
-        assert Counter(line["path"] for line in rig.lines()) == {"/first": 1, "/more": CLIENTS * REQUESTS}
+
+        async def is_accounted_for() -> bool:
+            await rig.driver.running()
+            return len(rig.lines()) + rig.driver.access_log.lost_lines() == CLIENTS * REQUESTS
+
+        await until(is_accounted_for, what="each line is written or counted")
+        lost = rig.driver.access_log.lost_lines()
+        assert any(f"dropped {lost} lines" in note for note in rig.driver.notes())
 
 
 async def test_a_replaced_worker_logs_its_last_requests() -> None:

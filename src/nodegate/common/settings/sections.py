@@ -227,9 +227,9 @@ class GatewaySettings(Section):
     """HAProxy binary to run, version 2.8 or newer. If unset, nodegate uses the system's HAProxy if its version is
     2.8 to 3.4, and otherwise the bundled one."""
     guard_binding: Literal["auto", "lua"] = "auto"
-    """How HAProxy calls the [guard](decisions/guard.md), which validates requests. `auto` calls it directly if a
-    self-test passes, and through Lua otherwise. `lua` relies only on HAProxy's documented interface, but costs more
-    CPU."""
+    """How HAProxy calls the [guard](decisions/guard.md), which validates requests. `auto` calls it directly if the
+    build [passes its trial](decisions/haproxy-internals.md), and through Lua otherwise. `lua` uses HAProxy's documented
+    interface for that, but costs more CPU."""
     start_haproxy: bool = True
     """Start HAProxy if it is not running. Set it to false if a service manager runs `nodegate haproxy` as [a
     separate service](guides/install.md#run-as-a-systemd-service)."""

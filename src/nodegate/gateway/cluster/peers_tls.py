@@ -9,10 +9,10 @@ import hashlib
 import hmac
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 
 from nodegate.common.errors import NodegateError, Unavailable
+from nodegate.common.self_signed import self_signed_pem
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.common.systemfile.reserve import Purpose
 
@@ -23,24 +23,7 @@ CHECK_INTERVAL = 10.0
 
 def derive_pem(secret: bytes) -> bytes:
     """The certificate and its key. Gateways of different versions must derive the same bytes. Pure."""
-    # 7 MB that a gateway without a cluster does not need.
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-
-    key = Ed25519PrivateKey.from_private_bytes(hmac.digest(secret, b"HAProxy peers", "sha256"))
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "nodegate peers")])
-    certificate = x509.CertificateBuilder(
-        issuer_name=name,
-        subject_name=name,
-        public_key=key.public_key(),
-        serial_number=1,
-        not_valid_before=datetime(1970, 1, 1, tzinfo=UTC),
-        not_valid_after=datetime(9999, 12, 31, tzinfo=UTC),
-    ).sign(key, None)
-    return certificate.public_bytes(Encoding.PEM) + key.private_bytes(
-        Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
-    )
+    return self_signed_pem(hmac.digest(secret, b"HAProxy peers", "sha256"), "nodegate peers")
 
 
 @dataclass(eq=False)

@@ -51,7 +51,7 @@ from nodegate.gateway.relay.monitor import RelayMonitor
 from nodegate.gateway.relay.process import RelayProcess
 from nodegate.gateway.validators.replay import Replay
 from nodegate.gateway.validators.sharing import MAX_KUBERNETES_BYTES, MAX_TOTAL_BYTES, SharedRegistrations
-from nodegate.gateway.wiring.jobs import Run, watch_access_log, watch_certificate
+from nodegate.gateway.wiring.jobs import Run, watch_access_log, watch_binary, watch_certificate
 from nodegate.haproxy.contract.paths import GUARD
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -509,6 +509,7 @@ class Daemon:
             "suspensions": self.suspensions.run,
             "open subscriptions": partial(self.relay_monitor.run, sleep),
             "disk": partial(self.disk.run, sleep),
+            "HAProxy's program": lambda: watch_binary(self.driver),
             "access log": lambda: watch_access_log(self.driver.access_log, sleep),
             **self.api_keys.jobs(),
         }

@@ -68,6 +68,8 @@ async def run_all(jobs: Mapping[str, Run], stop: asyncio.Event, *, restarted: Ca
 
 CERTIFICATE_CHECK_INTERVAL = 5.0
 """Seconds between checks of the listener's certificate file."""
+BINARY_CHECK_INTERVAL = 30.0
+"""Seconds between checks whether HAProxy's program has been replaced."""
 ACCESS_LOG_CHECK_INTERVAL = 1.0
 """Seconds between checks of the access log. If the writer dies, a busy gateway fills its pipe within seconds."""
 
@@ -79,6 +81,13 @@ async def watch_access_log(access_log: AccessLog, sleep: Sleep = asyncio.sleep) 
         await sleep(ACCESS_LOG_CHECK_INTERVAL)
         if await asyncio.to_thread(access_log.look):
             raise Unavailable("the log writer had exited or hung, and was restarted")
+
+
+async def watch_binary(driver: HaproxyDriver) -> None:
+    """Notice an upgrade of HAProxy's package before a reload depends on it."""
+    while True:
+        await asyncio.sleep(BINARY_CHECK_INTERVAL)
+        await driver.check_binary()
 
 
 async def watch_certificate(driver: HaproxyDriver, alerting: Alerting, clock: Clock) -> None:

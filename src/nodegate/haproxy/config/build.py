@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
-from nodegate.haproxy.config import buffers, sizing
+from nodegate.haproxy.config import buffers, internals, sizing
 from nodegate.haproxy.config.backend import error_responses, screening
 from nodegate.haproxy.config.backend.backends import pool_backend
 from nodegate.haproxy.config.caching import cache
@@ -14,7 +14,7 @@ from nodegate.haproxy.config.cluster import forwarding, peers_port
 from nodegate.haproxy.config.firewall import program, sharing
 from nodegate.haproxy.config.firewall.counters import tables
 from nodegate.haproxy.config.firewall.refusals import refusals
-from nodegate.haproxy.config.frontend import acme, health, listeners, log_format, registration
+from nodegate.haproxy.config.frontend import acme, health, listeners, registration
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, milliseconds, words
 from nodegate.haproxy.config.pools import other_lanes
@@ -113,7 +113,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         # The filter that masks providers' keys is always loaded, so that the first node with a key needs no reload.
         words("lua-load-per-thread", gateway.paths.directory / key_mask.PROGRAM.file_name),
         *screening.process_lines(gateway),
-        *log_format.process_lines(gateway),
+        internals.process_line(gateway.paths),
         *program.process_lines(gateway),
     ]
     # Raise the limit on concurrent HTTP/2 streams per connection for gRPC. This line overrides the firewall's lower

@@ -117,6 +117,8 @@ class Paths:
     """The socket to which the cluster's peers port passes other gateways' stick table updates."""
     forwarded_socket = _File("forwarded.sock")
     """HTTP on a UNIX socket, behind the peers port: requests that other gateways forward."""
+    internals = _File("internals")
+    """The internals of HAProxy that the guard may use at the next start or reload (`config.internals`)."""
     api_keys = _File("api-keys")
     """The stored API keys, for the guard (`haproxy.runtime.key_files`)."""
     quotas = _File("quotas")

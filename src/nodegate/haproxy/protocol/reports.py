@@ -85,7 +85,7 @@ class Info:
     """The `description` line of HAProxy's configuration, in which nodegate stores the configuration's hash."""
     stopping: bool
     dropped_logs: int = 0
-    """The number of access log lines that were lost to a full pipe."""
+    """The number of access log lines that HAProxy has dropped, because the pipe was full or in use."""
     connections: int = 0
     max_connections: int = 0
     """The connections that clients may have. That is less than `gateway.maxconn` if the limit on open files is low."""

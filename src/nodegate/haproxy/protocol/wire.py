@@ -25,7 +25,6 @@ PROMPT = b"\n> "
 MAX_PAYLOAD_BYTES = 8_000
 """Bytes of map entries per command, which must fit into one HAProxy buffer."""
 
-SHOW_LIBRARY_PATH = "show env LD_LIBRARY_PATH"
 SHOW_TABLE_SIZES = "show table"
 SHOW_INFO = "show info"
 SHOW_SERVERS = "show servers state"
@@ -297,3 +296,14 @@ def map_version(reply: str) -> int:
     if not colon or not (number.strip().isascii() and number.strip().isdigit()):
         raise Malformed(f"HAProxy's reply to `prepare map` cannot be understood: {reply[:200]!r}")
     return int(number)
+
+
+def show_variable(name: str) -> str:
+    """The command that shows one of HAProxy's environment variables."""
+    return f"show env {name}"
+
+
+def variable_value(reply: str) -> str | None:
+    """Parse the reply to `show_variable`; None if the variable is not set."""
+    name, equals, value = reply.strip("\n").partition("=")
+    return value if equals and name.isidentifier() else None

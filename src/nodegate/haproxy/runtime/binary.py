@@ -1,4 +1,4 @@
-"""Finds the HAProxy binary, and checks its version and build options."""
+"""Finds the HAProxy binary, and checks its version, build options and internals."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from datetime import date, timedelta
 from pathlib import Path
 
 from nodegate.common.errors import Unsafe
+from nodegate.common.systemfile.private import Fingerprint, fingerprint
+from nodegate.haproxy.contract.internals import ESSENTIAL, IMPORTANT, Internal, costs_of
 from nodegate.haproxy.guard import library
+from nodegate.haproxy.runtime.internals.scratch import CutShort
+from nodegate.haproxy.runtime.internals.trial import Build, lacking_in
 
 MIN_VERSION = (2, 8)
 """The oldest supported HAProxy: the first maintained version that can add servers with health checks at run time."""
@@ -39,6 +43,11 @@ FEATURES = {"LUA": "Lua", "OPENSSL": "TLS", "PROMEX": "its Prometheus exporter"}
 MAX_RELEASE_AGE = timedelta(days=90)
 """The age after which an HAProxy that is not from a system package counts as outdated. Stable branches have a release
 every month or two, mostly with security fixes."""
+
+PROGRAM_VARIABLE = "NODEGATE_HAPROXY"
+"""The environment variable in which HAProxy's master has the path that it executes at a reload."""
+
+WITHOUT_TRIAL = "so it runs without the features that depend on its internals"
 
 _VERSION = re.compile(
     r"^HAProxy version (?P<text>\d+(?:\.\d+)+\S*)(?: (?P<date>\d{4}/\d{2}/\d{2}))?", re.MULTILINE
@@ -85,8 +94,30 @@ class Binary:
     """Whether the binary compiles regular expressions to machine code."""
     names_nodes: bool = True
     """Whether the binary can send each node its own Host header."""
+    lacking: frozenset[Internal] = frozenset()
+    """The internals that have failed their trial."""
+    untried: str | None = None
+    """The reason why the binary could not be tried, if so."""
+    file: Fingerprint | None = None
+    """The state of the file when it was inspected."""
     passed_over: tuple[str, ...] = ()
     """For each other HAProxy binary that was inspected, the reason why it was not chosen."""
+
+    @property
+    def internals(self) -> frozenset[Internal]:
+        """The internals that may be turned on."""
+        return frozenset() if self.untried else frozenset(Internal) - self.lacking
+
+    @property
+    def shortcomings(self) -> list[str]:
+        """What the binary lacks and what that costs, in words that follow its name."""
+        if self.untried:
+            return [f"could not be tried ({self.untried})"]
+        return costs_of(self.lacking)
+
+    def is_current(self) -> bool:
+        """Whether another inspection would add nothing, because the file is unchanged and has been tried."""
+        return self.untried is None and self.file == _fingerprint(self.path)
 
     @property
     def drawback(self) -> str | None:
@@ -94,6 +125,8 @@ class Binary:
         each node its own Host header. None if neither applies."""
         if _parse_version(self.version) > NEWEST_VERSION:
             return f"{self.path} is HAProxy {self.version}, too new: nodegate is tested with {PREFERRED_VERSIONS}"
+        if costs := costs_of(self.lacking & IMPORTANT):
+            return f"{self.path} is HAProxy {self.version}, in a build that {costs[0]}"
         if not self.names_nodes:
             return f"{self.path} is HAProxy {self.version}, in a build that cannot send each node its own Host header"
         return None
@@ -114,10 +147,10 @@ class Binary:
         )
 
     def full_environment(self) -> dict[str, str]:
-        return {**os.environ, **self.environment}
+        return {**os.environ, **self.environment, PROGRAM_VARIABLE: str(self.path)}
 
 
-def find_haproxy(setting: Path | None = None) -> Binary:
+def find_haproxy(setting: Path | None = None, state: Path | None = None) -> Binary:
     """Choose the HAProxy binary. The path `setting` is used if given, and raises Unsafe if it is not usable.
 
     Otherwise the system's HAProxy is preferred to the build bundled from PyPI, because it gets the distribution's
@@ -125,16 +158,16 @@ def find_haproxy(setting: Path | None = None) -> Binary:
     its own Host header, which a new node may need at any time. Raises NoHaproxy if none is usable."""
     if setting is not None:
         try:
-            return _inspect(setting)
+            return inspect_binary(setting, state)
         except Unsafe as error:
             raise Unsafe(
                 f"{error}; leave gateway.haproxy empty to let nodegate choose, or name another"
             ) from error
     reasons: list[str] = []
     last_resort: Binary | None = None
-    for path in filter(None, (*_system_binaries(), bundled_path())):
+    for path in filter(None, (*system_binaries(), bundled_path())):
         try:
-            found = _inspect(path)
+            found = inspect_binary(path, state)
         except Unsafe as error:
             reasons.append(str(error))
             continue
@@ -147,7 +180,7 @@ def find_haproxy(setting: Path | None = None) -> Binary:
     return replace(last_resort, passed_over=tuple(each for each in reasons if each != last_resort.drawback))
 
 
-def _system_binaries() -> list[Path]:
+def system_binaries() -> list[Path]:
     """List the HAProxy binaries in PATH and the system's sbin directories, each only once even if /sbin links to
     /usr/sbin."""
     by_file: dict[Path, Path] = {}
@@ -157,8 +190,11 @@ def _system_binaries() -> list[Path]:
     return list(by_file.values())
 
 
-def _inspect(path: Path) -> Binary:
-    """Inspect the binary at `path`. Raises Unsafe if it is not usable."""
+def inspect_binary(path: Path, state: Path | None = None) -> Binary:
+    """Inspect the binary at `path`, and try it if it is new. Raises Unsafe if it is not usable. Blocks.
+
+    - `state`: a state directory, which may keep the trial's result."""
+    file = _fingerprint(path)
     environment = _library_path(path)
     report = _output_of(path, "-vv", environment=environment)
     found = _VERSION.search(report)
@@ -176,6 +212,15 @@ def _inspect(path: Path) -> Binary:
             f"{path} compiles regular expressions to machine code, which MemoryDenyWriteExecute forbids for this service: "
             "regenerate its units (nodegate install, or nodegate render systemd)"
         )
+    lacking: frozenset[Internal] = frozenset()
+    untried = None
+    build = Build(path=path, version=found["text"], environment=environment, report=report, state=state)
+    try:
+        lacking = lacking_in(build)
+    except (CutShort, library.GuardUnavailable) as error:
+        untried = str(error)
+    if costs := costs_of(lacking & ESSENTIAL):
+        raise Unsafe(f"{path} is HAProxy {found['text']}, in a build that {costs[0]}")
     bugs = _BUGS.search(report)
     return Binary(
         path=path,
@@ -186,6 +231,9 @@ def _inspect(path: Path) -> Binary:
         bundled=path == bundled_path(),
         packaged=_is_packaged(path),
         jit=jit,
+        lacking=lacking,
+        untried=untried,
+        file=file,
         names_nodes=_parse_version(found["text"]) < NO_HOST_HEADER_VERSION or _accepts_host_header(path),
     )
 
@@ -194,11 +242,17 @@ def _accepts_host_header(path: Path) -> bool:
     """Whether this HAProxy accepts per-node Host headers once it has loaded the guard. To find out, HAProxy validates a
     small configuration. That is passed on standard input instead of in a file, because the disk may be full."""
     files = {
-        "NODEGATE_PROGRAM": str(library.FILE.with_name("access_log.lua")),
+        "NODEGATE_PROGRAM": str(library.FILE.with_name("internals") / "enable.lua"),
         "NODEGATE_LIBRARY": str(library.FILE),
     }
     output = _output_of(path, "-c", "-V", "-f", "/dev/stdin", environment=files, stdin=_HOST_HEADER_TRIAL)
     return "Configuration file is valid" in output
+
+
+def _fingerprint(path: Path) -> Fingerprint | None:
+    with suppress(OSError):
+        return fingerprint(path)
+    return None
 
 
 def _is_packaged(path: Path) -> bool:
@@ -221,6 +275,11 @@ def _is_jit_allowed() -> bool:
     except PermissionError:
         return False
     return True
+
+
+def is_preferred(version: str) -> bool:
+    """Whether a system's HAProxy of this version is chosen before the bundled one."""
+    return MIN_VERSION <= _parse_version(version) <= NEWEST_VERSION
 
 
 def _parse_version(version: str) -> tuple[int, int]:
@@ -249,7 +308,7 @@ def is_bundled(path: str) -> bool:
 def _library_path(path: Path) -> dict[str, str]:
     """Return the LD_LIBRARY_PATH by which the bundled HAProxy finds its own libraries; nothing for any other binary."""
     libraries = path.parent / "lib"
-    if path != bundled_path() or not libraries.is_dir():
+    if not is_bundled(str(path)) or not libraries.is_dir():
         return {}
     search_path = str(libraries)
     if others := os.environ.get("LD_LIBRARY_PATH"):

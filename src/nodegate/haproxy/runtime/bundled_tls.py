@@ -63,7 +63,7 @@ class BundledTls:
         on_listeners = listeners_warning((*self._gateway.https_addresses, *for_gateways))
         if_bundled = tuple(filter(None, (on_listeners, self._nodes_warning)))
         if if_bundled and pid != self._checked_pid:
-            (libraries,) = await self._runtime.send([wire.SHOW_LIBRARY_PATH])
+            (libraries,) = await self._runtime.send([wire.show_variable("LD_LIBRARY_PATH")])
             self._is_bundled = is_bundled(libraries)
             self._checked_pid = pid
         warnings = if_bundled if self._is_bundled else ()

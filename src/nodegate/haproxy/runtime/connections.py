@@ -12,6 +12,7 @@ from nodegate.haproxy.config.firewall.counters import CONNECTIONS, REFUSED_CONNE
 from nodegate.haproxy.config.firewall.crowding import FEW
 from nodegate.haproxy.config.firewall.policies import policy_map
 from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.contract.internals import Internal
 from nodegate.haproxy.protocol import client_sockets, wire
 from nodegate.haproxy.protocol.client_sockets import ClientSocket
 from nodegate.haproxy.protocol.streams import Connection
@@ -25,11 +26,15 @@ from nodegate.haproxy.runtime.tables import read_counter
 class ClientConnections:
     """Reads and closes clients' connections in HAProxy. All methods raise NodegateError.
 
-    - `static`: a function that returns HAProxy's current configuration."""
+    - `static`: a function that returns HAProxy's current configuration.
+    - `has`: whether an internal of the running HAProxy works."""
 
-    def __init__(self, runtime: RuntimeSocket, static: Callable[[], StaticConfig]) -> None:
+    def __init__(
+        self, runtime: RuntimeSocket, static: Callable[[], StaticConfig], has: Callable[[Internal], bool]
+    ) -> None:
         self._runtime = runtime
         self._static = static
+        self._has = has
         self._expelled: set[str] = set()
         """The banned addresses whose connections have been closed."""
         self._applied_networks: list[Mapping[str, str]] = []
@@ -46,7 +51,7 @@ class ClientConnections:
     async def close_idle(self, options: GatewaySettings) -> int:
         """Close idle HTTP/2 connections while the gateway or one address has too many, and return how many were closed.
         HTTP/1 needs no such help, because HAProxy itself turns keep-alive off at the same connection counts."""
-        if not self._static().guarded.used:
+        if not self._static().guarded.used or not self._has(Internal.DESCRIPTORS):
             return 0
         (reply,) = await self._runtime.send([wire.SHOW_INFO])
         info = read_info(reply)
@@ -66,7 +71,7 @@ class ClientConnections:
         policy denies it. Return their number. HAProxy refuses further ones itself, so this is needed once per change."""
         static = self._static()
         guarded = static.guarded
-        if not guarded.used or not static.all_guarded:
+        if not guarded.used or not static.all_guarded or not self._has(Internal.DESCRIPTORS):
             return 0
         holders = await self._holding_more_than(FEW)
         bans = await bans_of(self._runtime, holders)

@@ -44,7 +44,8 @@ from nodegate.haproxy.config.static_config import StaticConfig, StaticConfigBuil
 from nodegate.haproxy.contract.paths import GUARD, MAPS, Paths
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.latency import SHOW_LATENCY, parse_votes
-from nodegate.haproxy.runtime.binary import Binary, find_haproxy
+from nodegate.haproxy.runtime.binaries import Binaries
+from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.bundled_tls import BundledTls
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.certificate import system_ca_bundle
@@ -69,6 +70,7 @@ from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.release import StreamReleaser
 from nodegate.haproxy.runtime.retention import Access
+from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, make_private
 from nodegate.haproxy.runtime.uploads import ClientUploads
 
@@ -104,16 +106,18 @@ class HaproxyDriver:
         self._static = self._bare
         self._file_warning: str | None = None
         self._store = Store(self.paths, users, aliases=has_aliases(settings.gateway))
-        self._process = HaproxyProcess(binary or find_haproxy(settings.gateway.haproxy), self.paths)
+        runtime = RuntimeSocket(self.paths.runtime_socket)
+        self._binaries = Binaries(runtime, settings.gateway.haproxy, state.absolute(), binary)
+        self._process = HaproxyProcess(self._binaries.chosen, self.paths)
         self._servers = ServerChanges(self._process.runtime, self._store.alias_key)
         self._node_heights = NodeHeights(self._process.runtime)
         self._preferences = PreferenceMap(self._process.runtime)
         self._maps = MapChanges(self._process.runtime)
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
-        self.streams = StreamReleaser(self._process.runtime, settings)
-        self.connections = ClientConnections(self._process.runtime, lambda: self._static)
-        self.uploads = ClientUploads(self._process.runtime, lambda: self._static)
+        self.streams = StreamReleaser(self._process.runtime, settings, self._binaries.has)
+        self.connections = ClientConnections(self._process.runtime, lambda: self._static, self._binaries.has)
+        self.uploads = ClientUploads(self._process.runtime, lambda: self._static, self._binaries.has)
         self.old_workers = OldWorkers(self._process.master)
         self._users = users
         self._access: tuple[StaticConfig, Access] | None = None
@@ -168,6 +172,7 @@ class HaproxyDriver:
                 return await self._lifecycle.adopt(self._static)
             self._written = None
             self._servers.ids = {}
+            self._process.binary = await self._binaries.for_start()
             return await self._lifecycle.start(self._static, unchanged=self._static is self._bare)
 
     async def running(self) -> Running:
@@ -192,6 +197,7 @@ class HaproxyDriver:
         info_reply, state, stat, latency, *map_replies = await self._process.runtime.send(commands)
         info = read_info(info_reply)
         await self._lifecycle.init_process(info)
+        await self._binaries.observe(info)
         await self._bundled_tls.check(info.pid, self._static.guarded.sharing)
         self.access_log.dropped(info.pid, info.dropped_logs)
         try:
@@ -406,6 +412,16 @@ class HaproxyDriver:
         async with self._lock:
             return await self._lifecycle.refresh_certificate()
 
+    async def check_binary(self) -> None:
+        """Try a binary that has replaced the running one on disk, and ask for a reload if the worker lacks internals
+        that have passed their trial."""
+        was_blocked = self._binaries.obstacle is not None
+        if await self._binaries.needs_reload():
+            self.force_reload = True
+        # A reload that has waited for a repaired package need not wait any longer.
+        if was_blocked and self._binaries.obstacle is None:
+            self._rejected = None
+
     async def metrics(self) -> bytes:
         """The output of HAProxy's Prometheus exporter. Raises Unavailable if HAProxy does not respond."""
         return await self._exporter.metrics(self._known.values())
@@ -437,6 +453,7 @@ class HaproxyDriver:
         log.info("reloading HAProxy: %s", change.why)
         maps_before = (await self.running()).routing.maps
         try:
+            self._process.binary = await self._binaries.for_reload()
             await self._lifecycle.reload(static, wanted, maps_before)
         except (Unsafe, Refused, Conflict, BadDocument, DiskFull) as error:
             if self._is_all_or_nothing:
@@ -452,10 +469,10 @@ class HaproxyDriver:
         return None
 
     def notes(self) -> tuple[str, ...]:
-        """Return the warnings that `nodegate status` shows about HAProxy: an outdated OpenSSL, too low a limit on
-        open files, or missing metrics."""
-        metrics_note = missing_metrics_note(self._known.values())
-        return tuple(filter(None, (*self._bundled_tls.warnings, self._file_warning, metrics_note)))
+        """Return the warnings that `nodegate status` shows about HAProxy: what its build lacks, an outdated OpenSSL, too
+        low a limit on open files, missing metrics, or lost log lines."""
+        others = (self._file_warning, missing_metrics_note(self._known.values()), self.access_log.note())
+        return tuple(filter(None, (*self._binaries.notes(), *self._bundled_tls.warnings, *others)))
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:
         """Write the current servers and maps to the files for HAProxy's next start. Blocks. A disk failure is returned

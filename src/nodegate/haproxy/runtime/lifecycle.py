@@ -150,6 +150,7 @@ class Lifecycle:
         """Try the preferred HAProxy configuration and then its fallbacks: write each to disk, and call `attempt` with
         it. Return the result of the first attempt that does not raise Unsafe. If all do, raise the first error."""
         await asyncio.to_thread(self._store.prepare)
+        await asyncio.to_thread(self._store.put_internals, self._process.binary)
         await asyncio.to_thread(self.copy_certificate)
         first_error: Unsafe | None = None
         for text in await asyncio.to_thread(
@@ -181,6 +182,7 @@ class Lifecycle:
         await wait_for_addresses(new, same_privileges=self._gateway.start_haproxy)
         await asyncio.to_thread(self.copy_certificate)
         await asyncio.to_thread(store.prepare)
+        await asyncio.to_thread(store.put_internals, self._process.binary)
         await asyncio.to_thread(store.put_maps, {**static.maps, **wanted.maps})
         try:
             text = static.text(wanted.servers.values())
@@ -249,6 +251,8 @@ class Lifecycle:
         binary = self._process.binary
         for reason in binary.passed_over:
             log.warning("passed over: %s", reason)
+        if binary.untried:
+            log.warning("%s %s", binary.path, *binary.shortcomings)
         if (warning := binary.age_warning(datetime.now(UTC).date())) is not None:
             log.warning("%s", warning)
         if static.named and not binary.names_nodes:

@@ -13,6 +13,7 @@ import select
 import shutil
 import signal
 import sys
+import termios
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -124,8 +125,15 @@ MAX_ROTATED_LOGS = 3
 MAX_OUTPUT_BYTES = 5_000_000
 """The size at which HAProxy's and the relay's own logs are rotated. One older file of each is kept."""
 
+MAX_STRAY_LINES = 1000
+"""The most lines that HAProxy may drop at a time without a fault, unless the pipe is backed up. A thread drops its line
+if another one is preempted while writing, so a few are normal on a busy machine."""
+
+LOSS_NOTE_SECONDS = 3600.0
+"""Seconds for which `status` mentions that HAProxy has dropped a line."""
+
 LOSS_REPORT_SECONDS = 60.0
-"""Seconds for which the gateway reports a fault after a line of the access log was lost."""
+"""Seconds for which the gateway reports a fault after the disk or the writer has lost lines."""
 
 
 class AccessLog:
@@ -142,6 +150,7 @@ class AccessLog:
         self._hang: HangDetector | None = None
         self._dropped: dict[int, int] = {}
         self._dropped_at = 0.0
+        self._overrun_at = 0.0
         self._written: list[int] = []
         """The mtimes of the access log and of the counter of lost lines at the last check. A change shows that the log
         writer is not hung."""
@@ -168,7 +177,7 @@ class AccessLog:
         now = time.time()
         if self._lost_lines() and now - self._lost.stat().st_mtime < LOSS_REPORT_SECONDS:
             faults.append(f"lines of {self._log} are lost: writing to the disk fails")
-        if now - self._dropped_at < LOSS_REPORT_SECONDS:
+        if now - self._overrun_at < LOSS_REPORT_SECONDS:
             faults.append(
                 f"lines of {self._log} are lost: its writer does not keep up with HAProxy, or hangs"
             )
@@ -183,13 +192,23 @@ class AccessLog:
 
     def dropped(self, worker: int, lines: int) -> None:
         """Record how many lines this HAProxy worker has dropped so far."""
-        if lines > self._dropped.get(worker, lines):
-            self._dropped_at = time.time()
+        # The first worker that this daemon sees may have dropped its lines long ago.
+        new = lines - self._dropped.get(worker, 0 if self._dropped else lines)
         self._dropped[worker] = lines
+        if new > 0:
+            self._dropped_at = time.time()
+            if new > MAX_STRAY_LINES or self._waiting_bytes() > PIPE_BYTES // 2:
+                self._overrun_at = self._dropped_at
+
+    def note(self) -> str | None:
+        """Return the remark for `status` that HAProxy has lately dropped lines, if so."""
+        if time.time() - self._dropped_at > LOSS_NOTE_SECONDS:
+            return None
+        return f"HAProxy has dropped {sum(self._dropped.values()):,} lines of the access log under load; bills and bans do not depend on them"
 
     def lost_lines(self) -> int:
-        """Return the number of access log lines that were lost because a disk write failed, or because HAProxy found
-        the log pipe full. Blocks."""
+        """Return the number of access log lines that were lost because a disk write failed, or because HAProxy has
+        dropped them. Blocks."""
         return self._lost_lines() + sum(self._dropped.values())
 
     def _ensure_writer(self) -> bool:
@@ -239,6 +258,11 @@ class AccessLog:
         # An HAProxy that an earlier release has started has no named pipe.
         except FileNotFoundError:
             self._reader = -1
+
+    def _waiting_bytes(self) -> int:
+        if self._reader < 0:
+            return 0
+        return int.from_bytes(fcntl.ioctl(self._reader, termios.FIONREAD, bytes(4)), sys.byteorder)
 
     def _pipe_has(self, event: int) -> bool:
         poll = select.poll()

@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 
 from nodegate.common.model import FailureKind, FleetHealth, Instant, Routing, Server, ServerState, Status
 from nodegate.common.model.lanes import TRUSTED_SUFFIX, Topology, backend_name, pool_and_lane
 from nodegate.common.settings import PoolSettings, Settings
 from nodegate.haproxy.config.backend.backends import is_never_repeated
 from nodegate.haproxy.config.backend.server_names import server_name
+from nodegate.haproxy.contract.internals import Internal
 from nodegate.haproxy.contract.paths import HUNG_SERVERS
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.streams import SHOW_STREAMS, Stream, end_stream, move_request, parse_streams
@@ -33,9 +34,12 @@ because the lanes' concurrency limits seldom allow more requests in flight at on
 
 
 class StreamReleaser:
-    """Closes long-lived streams to nodes that are out of service, and moves waiting requests off hung nodes."""
+    """Closes long-lived streams to nodes that are out of service, and moves waiting requests off hung nodes.
 
-    def __init__(self, runtime: RuntimeSocket, settings: Settings) -> None:
+    - `has`: whether an internal of the running HAProxy works."""
+
+    def __init__(self, runtime: RuntimeSocket, settings: Settings, has: Callable[[Internal], bool]) -> None:
+        self._has = has
         self._runtime = runtime
         self._settings = settings
         self._drained: dict[Key, Instant] = {}
@@ -116,7 +120,7 @@ class StreamReleaser:
         """Return the command that retries a waiting request on another node; None unless its node hangs and the request
         can still be retried."""
         has_retry = stream.retries < self._pool_of(server).retries
-        if stream.movable and has_retry and key_of(server) in self._hung:
+        if stream.movable and has_retry and key_of(server) in self._hung and self._has(Internal.STREAMS):
             return move_request(stream, version)
         return None
 

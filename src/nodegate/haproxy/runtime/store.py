@@ -17,9 +17,9 @@ from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.systemfile import kept
 from nodegate.common.systemfile.private import DiskFull, read_private, set_aside, write_private
 from nodegate.common.systemfile.reserve import Purpose, release_inodes
+from nodegate.haproxy.config import internals
 from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.firewall import program
-from nodegate.haproxy.config.frontend import log_format
 from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
 from nodegate.haproxy.config.providers import key_mask
 from nodegate.haproxy.config.rendering import parse_config_hash, parse_node_map
@@ -30,6 +30,7 @@ from nodegate.haproxy.contract.map_files import parse_map_file
 from nodegate.haproxy.contract.paths import HUNG_SERVERS, LOST_PREFERENCES, MAPS, NODES, Paths
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.guard_memory import HANDLE_SUFFIX, hand_over_memory
 
 log = logging.getLogger("nodegate.dataplane")
@@ -73,13 +74,20 @@ class Store:
         except DiskFull as error:
             log.error("%s", error)
 
+    def put_internals(self, binary: Binary) -> None:
+        """Write what the guard may use of this binary. A full disk is only logged, as in `prepare`."""
+        try:
+            write_text(self.paths.internals, internals.list_text(binary.version, binary.internals))
+        except DiskFull as error:
+            log.error("%s", error)
+
     def _put_programs(self) -> None:
         for name in (HUNG_SERVERS, LOST_PREFERENCES):
             write_text(self.paths.map_file(name), "")
         # A new HAProxy counts its calls to providers from 0, so it must start with only the unused part of each quota.
         # The quotas are in the map of secrets, and rewriting that map lowers them to that part.
         self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})
-        for lua in (program.PROGRAM, key_mask.PROGRAM, screening.PROGRAM, log_format.PROGRAM):
+        for lua in (program.PROGRAM, key_mask.PROGRAM, screening.PROGRAM, internals.PROGRAM):
             write_text(self.paths.directory / lua.file_name, lua.source)
         write_text(self.paths.directory / program.library_name(), library.content())
         hand_over_memory(self.paths.directory / program.library_name())

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from nodegate.haproxy.config.firewall.counters import TOTALS, UPLOADS
 from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES, busy_level
 from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.contract.internals import Internal
 from nodegate.haproxy.protocol import streams, uploads, wire
 from nodegate.haproxy.protocol.streams import UnfinishedStreams
 from nodegate.haproxy.protocol.uploads import Upload
@@ -22,11 +23,15 @@ BATCH_SIZE = 100
 class ClientUploads:
     """Ends the uploads of banned and denied addresses, and slow ones on a crowded gateway.
 
-    - `static`: a function that returns HAProxy's current configuration."""
+    - `static`: a function that returns HAProxy's current configuration.
+    - `has`: whether an internal of the running HAProxy works."""
 
-    def __init__(self, runtime: RuntimeSocket, static: Callable[[], StaticConfig]) -> None:
+    def __init__(
+        self, runtime: RuntimeSocket, static: Callable[[], StaticConfig], has: Callable[[Internal], bool]
+    ) -> None:
         self._runtime = runtime
         self._static = static
+        self._has = has
         self._first_seen: dict[str, float] = {}
         """By its key in HAProxy's table, when each upload was first listed."""
         self._settled: set[str] = set()
@@ -43,7 +48,7 @@ class ClientUploads:
 
         - `now`: a monotonic time in seconds. An upload is considered from the second call that finds it."""
         static = self._static()
-        if not static.guarded.used:
+        if not static.guarded.used or not self._has(Internal.STREAMS):
             return 0
         (reply,) = await self._runtime.send([f"{wire.show_table(UPLOADS)} data.conn_cur gt 0 data.gpc0 eq 0"])
         self._first_seen = {key: self._first_seen.get(key, now) for key in read_counter(reply, "conn_cur")}

@@ -97,7 +97,7 @@ def test_lost_lines_are_reported_as_a_fault_for_a_limited_time(tmp_path: Path, p
     assert log.faults == ()
 
 
-def test_lines_dropped_by_a_full_pipe_count_as_lost_too(paths: Paths) -> None:
+def test_dropped_lines_count_as_lost_but_only_many_are_a_fault(paths: Paths) -> None:
     log = AccessLog(paths, 1000)
     log.dropped(17, 5)  # before this nodegate came
     log.look()
@@ -105,7 +105,10 @@ def test_lines_dropped_by_a_full_pipe_count_as_lost_too(paths: Paths) -> None:
     log.dropped(17, 9)
     log.dropped(18, 0)  # after a reload
     log.look()
-    assert log.lost_lines() == 9
+    assert (log.faults, log.lost_lines()) == ((), 9)
+    assert "dropped 9 lines" in str(log.note())
+    log.dropped(18, 5000)
+    log.look()
     assert "does not keep up" in log.faults[0]
 
 

@@ -9,21 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from nodegate.haproxy.config.backend.unvalidated import UNKNOWN_CALL, call_fields
-from nodegate.haproxy.config.firewall.program import library_name
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import from_guard, set_var, unless_found
-from nodegate.haproxy.config.language.lua import LuaProgram
-from nodegate.haproxy.config.language.syntax import Expanded, Words, words
+from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
-
-PROGRAM = LuaProgram("log", ("guard/access_log.lua",))
 
 DESCRIPTOR = 3
 """The inherited file descriptor to which HAProxy writes the access log. It survives reloads, because the master
 re-executes itself."""
-
-_TARGET_VARIABLE = "NODEGATE_LOG_TARGET"
-_TARGET = Expanded(f"${{{_TARGET_VARIABLE}-fd@{DESCRIPTOR}}}")
 
 MAX_LINE_BYTES = 4000
 """The longest access log line, without a logged body. It fits into a pipe's page of 4096 bytes, so writes are atomic.
@@ -92,22 +85,6 @@ distinguish invalid HTTP from a PROXY header that an unlisted address has sent."
 _BODY = f"var({Var.BODY}),json(utf8s)"
 
 
-def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Return the `global` lines that load the guard's library as the writer of the access log.
-
-    HAProxy's own logging to a file descriptor is only the fallback, because it drops a line when two threads write at
-    once. The lines are needed even if the log is off, because the library also handles clients' half-closed
-    connections.
-    """
-    directory = gateway.paths.directory
-    return (
-        # The guard's library announces its log target in this environment variable. HAProxy's master keeps its
-        # environment across reloads, so the value from the previous load must be cleared.
-        words("unsetenv", _TARGET_VARIABLE),
-        words("lua-load", directory / PROGRAM.file_name, directory / library_name(), DESCRIPTOR),
-    )
-
-
 def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """Yield the access log's format and target, and the rules that save values for it: the arrival time (which bans
     also use), the original path, and the start of the body.
@@ -140,7 +117,9 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
             "if",
             *unless_found(Var.DECISION),
         )
-    yield words("log", _TARGET, "len", MAX_LINE_BYTES + 6 * bodies, "format", "raw", "local0", "info")
+    yield words(
+        "log", f"fd@{DESCRIPTOR}", "len", MAX_LINE_BYTES + 6 * bodies, "format", "raw", "local0", "info"
+    )
     yield words("log-format", _line(fields))
     error_fields = dict(NO_REQUEST)
     if options.proxy_protocol:

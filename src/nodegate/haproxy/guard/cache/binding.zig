@@ -3,7 +3,7 @@
 const std = @import("std");
 const cache = @import("lookup.zig");
 const api = @import("../lua.zig");
-const haproxy = @import("../haproxy.zig");
+const haproxy = @import("../internals/converters.zig");
 const dispatch = @import("dispatch.zig");
 const sessions = @import("../keys/sessions.zig");
 const pools = @import("../pools.zig");
@@ -39,25 +39,9 @@ fn executeLookup(policy: *const policies.Policy, kind: @FieldType(dispatch.Opera
 
 // ---- Native converters
 
-var fetches: struct {
-    body: *const haproxy.Fetch,
-    headers: *const haproxy.Fetch,
-    target: *const haproxy.Fetch,
-    server: *const haproxy.Fetch,
-    response_body: *const haproxy.Fetch,
-    response_headers: *const haproxy.Fetch,
-} = undefined;
 threadlocal var input_copy: [cache.max_output_bytes]u8 = undefined;
 
 pub fn register() !void {
-    fetches = .{
-        .body = try haproxy.findFetch("req.body"),
-        .headers = try haproxy.findFetch("req.hdrs"),
-        .target = try haproxy.findFetch("pathq"),
-        .server = try haproxy.findFetch("srv_name"),
-        .response_body = try haproxy.findFetch("res.body"),
-        .response_headers = try haproxy.findFetch("res.hdrs"),
-    };
     try haproxy.addConverter("nodegate_cache_lookup", lookup, 0);
     try haproxy.addConverter("nodegate_cache_split", split, 0);
     try haproxy.addConverter("nodegate_cache_store", storeResponse, 0);
@@ -90,10 +74,10 @@ const Mode = enum { lookup, split };
 
 fn convert(sample: *Sample, kind: Mode) c_int {
     const input = copySample(sample) orelse return 0;
-    const last_server = if (haproxy.last_server.of(sample)) sample.value.number else 0;
-    const body = if (fetches.body.of(sample)) sample.bytes() else "";
-    const headers = if (fetches.headers.of(sample)) sample.bytes() else "";
-    const target = if (fetches.target.of(sample)) sample.bytes() else "";
+    const last_server = if (haproxy.fetch(.sc1_get_gpt0, sample)) sample.value.number else 0;
+    const body = if (haproxy.fetch(.@"req.body", sample)) sample.bytes() else "";
+    const headers = if (haproxy.fetch(.@"req.hdrs", sample)) sample.bytes() else "";
+    const target = if (haproxy.fetch(.pathq, sample)) sample.bytes() else "";
     const found = lookupRequest(kind, input, last_server, target, headers, body);
     haproxy.setString(sample, found);
     return @intFromBool(found.len > 0);
@@ -153,9 +137,9 @@ fn withoutCost(input: []const u8) []const u8 {
 /// request's cache lookup has returned.
 fn storeResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const input = copySample(sample) orelse return 0;
-    const body = if (fetches.response_body.of(sample)) sample.bytes() else "";
-    const headers = if (fetches.response_headers.of(sample)) sample.bytes() else "";
-    const server = if (fetches.server.of(sample)) sample.bytes() else "";
+    const body = if (haproxy.fetch(.@"res.body", sample)) sample.bytes() else "";
+    const headers = if (haproxy.fetch(.@"res.hdrs", sample)) sample.bytes() else "";
+    const server = if (haproxy.fetch(.srv_name, sample)) sample.bytes() else "";
     storeFrom(.lane, input, server, headers, body);
     return 0;
 }

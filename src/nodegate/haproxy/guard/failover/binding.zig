@@ -8,15 +8,13 @@ const batch_sizes = @import("batch_sizes.zig");
 const classify = @import("classify.zig");
 const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
-const disconnect = @import("disconnect.zig");
 const error_patterns = @import("error_patterns.zig");
 const find = @import("../validation/headers.zig").find;
 const guard = @import("../guard.zig");
-const haproxy = @import("../haproxy.zig");
+const haproxy = @import("../internals/converters.zig");
 const json = @import("../validation/json.zig");
 const lookups = @import("lookups.zig");
 const pools = @import("../pools.zig");
-const slots = @import("slots.zig");
 const transactions = @import("transactions.zig");
 const Document = @import("../cache/keys.zig").Document;
 const Lua = api.Lua;
@@ -292,36 +290,10 @@ pub fn countTimeout(pool: []const u8, server: []const u8, decision: []const u8) 
 
 // ---- The native converter
 
-/// HAProxy's SMP_F_MAY_CHANGE. A condition on a missing sample with this flag is evaluated again when more data
-/// arrives.
-pub const may_change = 1 << 1;
-
 threadlocal var method_buffer: [128]u8 = undefined;
 
-var fetches: struct {
-    body: *const haproxy.Fetch,
-    backend: *const haproxy.Fetch,
-    server: *const haproxy.Fetch,
-} = undefined;
-
-const getVariable = api.symbol(
-    *const fn ([*]const u8, usize, *Sample, ?*const haproxy.Buffer) callconv(.c) c_int,
-    "vars_get_by_name",
-);
-
-/// Read a string variable of HAProxy for the request that `sample` belongs to; null if unset. This overwrites `sample`.
-pub fn variable(sample: *Sample, name: []const u8) ?[]const u8 {
-    return if (getVariable.?(name.ptr, name.len, sample, null) == 0) null else sample.bytes();
-}
-
 pub fn register() !void {
-    if (getVariable == null) return error.Unknown;
-    fetches = .{
-        .body = try haproxy.findFetch("res.body"),
-        .backend = try haproxy.findFetch("be_name"),
-        .server = try haproxy.findFetch("srv_name"),
-    };
-    try haproxy.addConverter("nodegate_inspect", inspect, 0);
+    try haproxy.addTypedConverter("nodegate_inspect", inspect, .{ .takes_number = true });
 }
 
 /// Converter: classify and count the current response, whose status is the input. It yields a sample if the response is
@@ -330,17 +302,17 @@ pub fn register() !void {
 ///
 /// The guard's decision is read into one of HAProxy's two alternating scratch buffers. It stays valid without a copy,
 /// because only the fetch of the body takes another.
-pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
-    const decision = variable(sample, contract.variables.decision) orelse return 1;
+    const decision = haproxy.variable(sample, contract.variables.decision) orelse return 1;
     var method = methodOf(decision, status);
     if (method.len == 0) return 1;
-    if (!fetches.backend.of(sample)) return 0;
+    if (!haproxy.fetch(.be_name, sample)) return 0;
     const backend = sample.bytes();
-    if (!fetches.server.of(sample)) return 0;
+    if (!haproxy.fetch(.srv_name, sample)) return 0;
     const server = sample.bytes();
     const is_rpc = decisions.hasCallId(decision);
-    const has_body = (is_rpc or status == internal_error) and fetches.body.of(sample);
+    const has_body = (is_rpc or status == internal_error) and haproxy.fetch(.@"res.body", sample);
     if (is_rpc and !has_body) return 0;
     var response: Response = .{
         .policy = pools.policyOf(poolOf(backend)),
@@ -352,7 +324,7 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
         .rest_body = if (has_body) sample.bytes() else "",
     };
     var reading = response.read();
-    const may_grow = reading.needs_more and sample.flags & may_change != 0;
+    const may_grow = reading.needs_more and sample.flags & haproxy.may_change != 0;
     // Returning no sample makes HAProxy wait for more of the body. The guard does so only up to a fixed size. HAProxy
     // may report that more data can arrive even when its buffer is full, and would then wait in vain.
     if (may_grow and response.body.?.len < contract.inspected_bytes) return 0;
@@ -360,7 +332,7 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
         // Fetching the request overwrites the buffer that `method` points into, so the name is copied first.
         method = method_buffer[0..@min(method.len, method_buffer.len)];
         @memcpy(method_buffer[0..method.len], response.method[0..method.len]);
-        if (variable(sample, contract.variables.resend)) |request| reading = response.readNulls(request);
+        if (haproxy.variable(sample, contract.variables.resend)) |request| reading = response.readNulls(request);
     }
     count(.{ backend, server, @tagName(reading.outcome), method });
     if (reading.unmatched) |failure| count(.{ backend, server, unmatched, error_patterns.describe(failure) });
@@ -459,4 +431,4 @@ pub const functions = .{
     .{ "has_result", luaHasResult },
     .{ "count", luaCount },
     .{ "take_counts", luaTakeCounts },
-} ++ transactions.functions ++ disconnect.functions ++ slots.functions;
+} ++ transactions.functions;

@@ -13,7 +13,7 @@ const decisions = @import("../decision.zig");
 const failover = @import("binding.zig");
 const guard = @import("../guard.zig");
 const hash_digits = @import("../chain/block_history.zig").hash_digits;
-const haproxy = @import("../haproxy.zig");
+const haproxy = @import("../internals/converters.zig");
 const lookups = @import("lookups.zig");
 const recent_hashes = @import("../chain/recent_hashes.zig");
 const pools = @import("../pools.zig");
@@ -161,26 +161,9 @@ fn isPaid(pool: []const u8) bool {
 
 // ---- Native converters
 
-var fetches: struct {
-    target: *const haproxy.Fetch,
-    body: *const haproxy.Fetch,
-    response_body: *const haproxy.Fetch,
-    backend: *const haproxy.Fetch,
-    server: *const haproxy.Fetch,
-    server_name: *const haproxy.Fetch,
-} = undefined;
-
 pub fn register() !void {
-    fetches = .{
-        .target = try haproxy.findFetch("pathq"),
-        .body = try haproxy.findFetch("req.body"),
-        .response_body = try haproxy.findFetch("res.body"),
-        .backend = try haproxy.findFetch("be_name"),
-        .server = try haproxy.findFetch("srv_id"),
-        .server_name = try haproxy.findFetch("srv_name"),
-    };
     try haproxy.addConverter("nodegate_lookups", readRequest, 0);
-    try haproxy.addConverter("nodegate_alternatives", readResponse, 0);
+    try haproxy.addTypedConverter("nodegate_alternatives", readResponse, .{ .takes_number = true });
 }
 
 /// Converter: serialise the items that the current request asks for, such as transaction hashes. HAProxy keeps them in
@@ -191,11 +174,11 @@ pub fn register() !void {
 /// fetch of the body takes another.
 fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const decision = sample.bytes();
-    if (!fetches.backend.of(sample)) return 0;
+    if (!haproxy.fetch(.be_name, sample)) return 0;
     const context = contextOf(sample.bytes(), decision) orelse return 0;
     const shape = context.shape() orelse return 0;
-    const source = if (context.policy.form == .rest) fetches.target else fetches.body;
-    var reader: RequestReader = .{ .context = context, .text = if (source.of(sample)) sample.bytes() else "" };
+    const source: haproxy.FetchName = if (context.policy.form == .rest) .pathq else .@"req.body";
+    var reader: RequestReader = .{ .context = context, .text = if (haproxy.fetch(source, sample)) sample.bytes() else "" };
     const value = reader.read(shape);
     haproxy.setString(sample, value);
     return @intFromBool(value.len > 0);
@@ -203,22 +186,22 @@ fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
 
 /// Converter: yield a sample if the current response lacks a requested item, such as a transaction receipt, that
 /// another node may have. The input is the HTTP status. HAProxy is made to wait until enough of the body has arrived.
-pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
-    if (!request.restore(failover.variable(sample, contract.variables.lookups) orelse return 0)) return 0;
-    const decision = failover.variable(sample, contract.variables.decision) orelse return 0;
-    if (!fetches.backend.of(sample)) return 0;
+    if (!request.restore(haproxy.variable(sample, contract.variables.lookups) orelse return 0)) return 0;
+    const decision = haproxy.variable(sample, contract.variables.decision) orelse return 0;
+    if (!haproxy.fetch(.be_name, sample)) return 0;
     var context = contextOf(sample.bytes(), decision) orelse return 0;
     if (request.shape == .batch) context.is_diverted = isDiverted(sample);
-    if (!fetches.server.of(sample)) return 0;
+    if (!haproxy.fetch(.srv_id, sample)) return 0;
     const server = sample.value.number;
-    if (!fetches.response_body.of(sample)) return 0;
+    if (!haproxy.fetch(.@"res.body", sample)) return 0;
     var reader: ResponseReader = .{
         .context = context,
         .server = server,
         .status = status,
         .body = sample.bytes(),
-        .is_partial = sample.flags & failover.may_change != 0,
+        .is_partial = sample.flags & haproxy.may_change != 0,
     };
     const ids = reader.alternatives() orelse return 0;
     // Setting the sample also ends HAProxy's wait for more of the body.
@@ -227,8 +210,8 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
 }
 
 fn isDiverted(sample: *Sample) bool {
-    const next_server = failover.variable(sample, contract.variables.next_server) orelse return false;
-    return fetches.server_name.of(sample) and !std.mem.eql(u8, next_server, sample.bytes());
+    const next_server = haproxy.variable(sample, contract.variables.next_server) orelse return false;
+    return haproxy.fetch(.srv_name, sample) and !std.mem.eql(u8, next_server, sample.bytes());
 }
 
 // ---- Lua

@@ -3,9 +3,8 @@
 
 const std = @import("std");
 const api = @import("../lua.zig");
-const failover = @import("../failover/binding.zig");
 const guard = @import("../guard.zig");
-const haproxy = @import("../haproxy.zig");
+const haproxy = @import("../internals/converters.zig");
 const usage = @import("usage.zig");
 const variables = @import("../contract.zig").variables;
 const Lua = api.Lua;
@@ -56,10 +55,7 @@ fn handOver(input: []const u8) []const u8 {
 
 // ---- Native converters
 
-var status_fetch: *const haproxy.Fetch = undefined;
-
 pub fn register() !void {
-    status_fetch = try haproxy.findFetch("status");
     try haproxy.addConverter("lua.nodegate_charge", Converter(usage.charge).convert, 0);
     try haproxy.addConverter("lua.nodegate_hand_over", Converter(handOver).convert, 0);
     try haproxy.addConverter("nodegate_settle", settleConverter, 0);
@@ -87,9 +83,9 @@ threadlocal var receipt_copy: [usage.max_receipt_bytes]u8 = undefined;
 fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
     const receipt = receipt_copy[0..@min(sample.bytes().len, receipt_copy.len)];
     @memcpy(receipt, sample.bytes()[0..receipt.len]);
-    const pool = failover.variable(sample, variables.pool) orelse "";
-    const verdict = failover.variable(sample, variables.verdict) orelse "";
-    const status = if (status_fetch.of(sample)) sample.value.number else @backingInt(std.http.Status.bad_gateway);
+    const pool = haproxy.variable(sample, variables.pool) orelse "";
+    const verdict = haproxy.variable(sample, variables.verdict) orelse "";
+    const status = if (haproxy.fetch(.status, sample)) sample.value.number else @backingInt(std.http.Status.bad_gateway);
     protected(settleResponse, .{ receipt, pool, verdict, status }, {});
     return 0;
 }

@@ -6,7 +6,7 @@
 --   lua.nodegate_hedge_timer         an action: has the response rules evaluated again after txn.hedge_delay ms
 --   lua.nodegate_may_hedge           a sample, if the request still waits and another node can take it
 --   nodegate latency                 a command on the runtime socket
---   nodegate disconnect FD PORT      another one: see failover/disconnect.zig
+--   nodegate disconnect FD PORT      another one: see internals/disconnect.zig
 
 if not native then
   local names = { "sampled", "record_latency", "has_timers", "hedge_delay", "start_hedge", "record_write", "last_write", "is_late", "count_timeout" }

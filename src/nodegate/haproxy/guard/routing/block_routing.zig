@@ -10,7 +10,7 @@ const clock = @import("../clock.zig");
 const decisions = @import("../decision.zig");
 const floors = @import("../chain/floors.zig");
 const guard = @import("../guard.zig");
-const haproxy = @import("../haproxy.zig");
+const haproxy = @import("../internals/converters.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const sessions = @import("../keys/sessions.zig");
 const shortlist = @import("shortlist.zig");
@@ -216,7 +216,7 @@ fn blockServer(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) ca
     // The input stays valid without a copy, because fetching the client's last server from the stick table, below,
     // overwrites none of HAProxy's scratch buffers.
     const input = sample.bytes();
-    const found = serverFor(input, if (haproxy.last_server.of(sample)) sample.value.number else 0);
+    const found = serverFor(input, if (haproxy.fetch(.sc1_get_gpt0, sample)) sample.value.number else 0);
     haproxy.setString(sample, found);
     return @intFromBool(found.len > 0);
 }

@@ -13,7 +13,7 @@ const clock = @import("../clock.zig");
 const decisions = @import("../decision.zig");
 const floors = @import("../chain/floors.zig");
 const guard = @import("../guard.zig");
-const haproxy = @import("../haproxy.zig");
+const haproxy = @import("../internals/converters.zig");
 const history = @import("../chain/block_history.zig");
 const lines = @import("../cache/miss.zig");
 const recent_hashes = @import("../chain/recent_hashes.zig");
@@ -891,15 +891,7 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
 
 // ---- Native converters
 
-const Fetch = *const haproxy.Fetch;
-var fetches: struct { server: Fetch, headers: Fetch, body: Fetch } = undefined;
-
 pub fn register() !void {
-    fetches = .{
-        .server = try haproxy.findFetch("srv_name"),
-        .headers = try haproxy.findFetch("res.hdrs"),
-        .body = try haproxy.findFetch("res.body"),
-    };
     try haproxy.addConverter("lua.nodegate_floor_route", routeConverter, 0);
     try haproxy.addConverter("nodegate_floor_check", checkConverter, 0);
     try haproxy.addConverter("lua.nodegate_floor_for_relay", floorForRelayConverter, 0);
@@ -926,9 +918,9 @@ fn checkConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque)
     // The input includes where the policy expects the response's block height. `@NAME` stands for a header, so the
     // response's headers are fetched instead of its body.
     const names_header = std.mem.findScalar(u8, input_copy[0..length], '@') != null;
-    const source = if (names_header) fetches.headers else fetches.body;
-    const body = if (source.of(sample)) sample.bytes() else "";
-    const server = if (fetches.server.of(sample)) sample.bytes() else "";
+    const source: haproxy.FetchName = if (names_header) .@"res.hdrs" else .@"res.body";
+    const body = if (haproxy.fetch(source, sample)) sample.bytes() else "";
+    const server = if (haproxy.fetch(.srv_name, sample)) sample.bytes() else "";
     return setFound(sample, protect(checkInput, .{ @as([]const u8, input_copy[0..length]), server, body }));
 }
 

@@ -5,7 +5,7 @@
 const std = @import("std");
 const api = @import("../lua.zig");
 const clock = @import("../clock.zig");
-const haproxy = @import("../haproxy.zig");
+const haproxy = @import("../internals/converters.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const Tip = @import("../chain/tip.zig").Tip;
 

@@ -5,9 +5,9 @@
 //! hidden from HAProxy until the response is sent.
 
 const std = @import("std");
-const api = @import("lua.zig");
-const clock = @import("clock.zig");
-const sockets = @import("sockets.zig");
+const clock = @import("../clock.zig");
+const sockets = @import("../sockets.zig");
+const symbols = @import("symbols.zig");
 
 /// The shortest grace period after a request, in ms, in which a client's EOF counts as a half-close instead of an
 /// abort. Even a local client needs some time, because its process may be preempted between sending and closing.
@@ -117,7 +117,8 @@ const Http1Connection = extern struct { connection: ?*const Connection, stream: 
 /// The leading fields of HAProxy's `struct h1s`, the state of one HTTP/1 request and its response.
 const Http1Stream = extern struct { parent: ?*const Http1Connection, endpoint: ?[*]const u32 };
 
-const registered_xprt = api.symbol(*const [transport_names.len]?*Transport, "registered_xprt");
+const Symbols = struct { registered_xprt: *const [transport_names.len]?*Transport };
+var haproxy: Symbols = undefined;
 const transport_names = [_][]const u8{ "RAW", "SSL" };
 var layout: Layout = undefined;
 
@@ -136,12 +137,13 @@ const max_descriptors = 1 << 20;
 /// that are not tracked: all but clients' error-free HTTP/1 connections. Also return null if `transport` is only a
 /// lower layer, such as the raw socket under TLS.
 fn inputOf(connection: *const Connection, transport: ?*const Transport) ?*Input {
+    // This comes first, because any connection may reveal the offset. Behind a load balancer, perhaps no client's does.
+    const descriptor = connection.descriptor();
     if (connection.transport != transport or connection.flags & has_failed != 0) return null;
     const target_type = connection.target_type orelse return null;
     if (target_type.* != listener_type) return null;
     const mux = connection.mux orelse return null;
     if (!std.mem.eql(u8, mux[layout.mux_name_offset..][0..3], "H1\x00")) return null;
-    const descriptor = connection.descriptor();
     if (descriptor < 0 or descriptor >= inputs.len) return null;
     return &inputs[@intCast(descriptor)];
 }
@@ -212,7 +214,7 @@ fn Wrapper(comptime index: usize) type {
         }
 
         fn received(connection: *Connection, bytes: usize) usize {
-            const input = inputOf(connection, registered_xprt.?[index]) orelse return bytes;
+            const input = inputOf(connection, haproxy.registered_xprt[index]) orelse return bytes;
             if (bytes > 0) input.* = .{ .read_at_ms = clock.monotonic() };
             if (connection.flags & input_has_ended == 0) return bytes;
             // HAProxy would abort the request on EOF, so a half-close is hidden from it while a response is due. An EOF
@@ -230,7 +232,7 @@ fn Wrapper(comptime index: usize) type {
             events: c_int,
             waiter: *anyopaque,
         ) callconv(.c) c_int {
-            if (inputOf(connection, registered_xprt.?[index])) |input| {
+            if (inputOf(connection, haproxy.registered_xprt[index])) |input| {
                 if (events == input_event and input.end == .half_close and awaitsResponse(connection)) return 0;
             }
             return original.subscribe(connection, context, events, waiter);
@@ -239,16 +241,17 @@ fn Wrapper(comptime index: usize) type {
 }
 
 /// Wrap HAProxy's raw and TLS transport functions, so that a client that closes its sending side still gets its
-/// response. Do nothing in an unknown version of HAProxy. The first call must come before HAProxy starts its threads.
-pub fn install() void {
-    if (inputs.len > 0) return;
-    layout = knownLayout() orelse return;
-    const transports = registered_xprt orelse return;
+/// response. Return false if the offsets for this version of HAProxy are unknown.
+pub fn enable(version: []const u8) bool {
+    if (inputs.len > 0) return true;
+    layout = layoutOf(version) orelse return false;
+    haproxy = symbols.find(Symbols) orelse return false;
+    const transports = haproxy.registered_xprt;
     for (transports, transport_names) |entry, name| {
-        const transport = entry orelse return;
-        if (!std.mem.eql(u8, std.mem.sliceTo(&transport.name, 0), name)) return;
+        const transport = entry orelse return false;
+        if (!std.mem.eql(u8, std.mem.sliceTo(&transport.name, 0), name)) return false;
     }
-    const zeros = std.c.calloc(max_descriptors, @sizeOf(Input)) orelse return;
+    const zeros = std.c.calloc(max_descriptors, @sizeOf(Input)) orelse return false;
     inputs = @as([*]Input, @ptrCast(@alignCast(zeros)))[0..max_descriptors];
     inline for (0..transport_names.len) |index| {
         const transport = transports[index].?;
@@ -259,11 +262,12 @@ pub fn install() void {
             .{ .plain = Wrapper(index).receive };
         transport.subscribe = Wrapper(index).subscribe;
     }
+    return true;
 }
 
-fn knownLayout() ?Layout {
+fn layoutOf(version: []const u8) ?Layout {
     for (layouts) |each| {
-        if (api.isHaproxy(each.version)) return each;
+        if (std.mem.startsWith(u8, version, each.version)) return each;
     }
     return null;
 }

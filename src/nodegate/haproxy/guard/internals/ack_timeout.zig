@@ -4,7 +4,7 @@
 //! HAProxy allows this option only in a configuration file, but the daemon adds nodes without a reload. The patch is
 //! safe because the option only stores a number for the server's future connections.
 
-const api = @import("../lua.zig");
+const symbols = @import("symbols.zig");
 
 /// An entry in HAProxy's table of options for `server` lines: its `struct srv_kw`.
 const Keyword = extern struct {
@@ -15,13 +15,14 @@ const Keyword = extern struct {
     is_allowed_at_run_time: c_int,
 };
 
-const srv_find_kw = api.symbol(*const fn ([*:0]const u8) callconv(.c) ?*Keyword, "srv_find_kw");
+const Symbols = struct { srv_find_kw: *const fn ([*:0]const u8) callconv(.c) ?*Keyword };
 
-/// Patch HAProxy's table of server keywords so that `add server` accepts `tcp-ut`. If the keyword's entry is not as
-/// expected, nothing changes, and the daemon adds servers without the option.
-pub fn allowAtRunTime() void {
-    const find = srv_find_kw orelse return;
-    const keyword = find("tcp-ut") orelse return;
-    const is_expected = keyword.arguments == 1 and keyword.is_allowed_in_defaults == 1;
-    if (is_expected and keyword.is_allowed_at_run_time == 0) keyword.is_allowed_at_run_time = 1;
+/// Patch HAProxy's table of server keywords so that `add server` accepts `tcp-ut`. Return false if that is impossible.
+pub fn enable() bool {
+    const haproxy = symbols.find(Symbols) orelse return false;
+    const keyword = haproxy.srv_find_kw("tcp-ut") orelse return false;
+    // A trial might not notice a write to the wrong field.
+    if (keyword.arguments != 1 or keyword.is_allowed_in_defaults != 1) return false;
+    keyword.is_allowed_at_run_time = 1;
+    return true;
 }

@@ -4,6 +4,7 @@
 //! further calls to nodes, which need slots too. A lane whose slots all waited for such checks would deadlock.
 
 const api = @import("../lua.zig");
+const symbols = @import("symbols.zig");
 
 const Stream = opaque {};
 const Proxy = opaque {};
@@ -16,11 +17,19 @@ const Transaction = extern struct { stream: *Stream, backend: *Proxy };
 /// HAProxy's flag `PR_CAP_BE`, which restricts a search for a proxy to backends.
 const backend_capability = 2;
 
-const toTransaction = api.symbol(*const fn (*api.Lua, c_int) callconv(.c) ?*const Transaction, "lua_touserdata");
-const findProxy = api.symbol(*const fn (Name, c_int, c_int) callconv(.c) ?*Proxy, "proxy_find_by_name");
-const findServer = api.symbol(*const fn (*Proxy, Name) callconv(.c) ?*Server, "server_find_by_name");
-const changeServer = api.symbol(*const fn (*Stream, ?*Server) callconv(.c) void, "sess_change_server");
-const dequeue = api.symbol(*const fn (*Server) callconv(.c) void, "process_srv_queue");
+const Symbols = struct {
+    lua_touserdata: *const fn (*api.Lua, c_int) callconv(.c) ?*const Transaction,
+    proxy_find_by_name: *const fn (Name, c_int, c_int) callconv(.c) ?*Proxy,
+    server_find_by_name: *const fn (*Proxy, Name) callconv(.c) ?*Server,
+    sess_change_server: *const fn (*Stream, ?*Server) callconv(.c) void,
+    process_srv_queue: *const fn (*Server) callconv(.c) void,
+};
+var found: ?Symbols = null;
+
+pub fn enable() bool {
+    found = symbols.find(Symbols);
+    return found != null;
+}
 
 /// The Lua argument at `index` as a C string. No copy is needed, because Lua's strings end in NUL.
 fn nameAt(lua: *api.Lua, index: c_int) Name {
@@ -28,16 +37,14 @@ fn nameAt(lua: *api.Lua, index: c_int) Name {
 }
 
 /// release_slot(TXN_USERDATA, BACKEND, SERVER, HAS_QUEUE): stop counting a request against its server's `maxconn`, and
-/// let a queued request take its place. Nothing happens if HAProxy's internals are not as expected.
+/// let a queued request take its place. Nothing happens unless this is enabled.
 fn luaReleaseSlot(lua: *api.Lua) callconv(.c) c_int {
-    inline for (.{ toTransaction, findProxy, findServer, changeServer, dequeue }) |function| {
-        if (function == null) return 0;
-    }
-    const transaction = toTransaction.?(lua, 1) orelse return 0;
-    if (findProxy.?(nameAt(lua, 2), backend_capability, 0) != transaction.backend) return 0;
-    const server = findServer.?(transaction.backend, nameAt(lua, 3)) orelse return 0;
-    changeServer.?(transaction.stream, null);
-    if (api.toBoolean(lua, 4)) dequeue.?(server);
+    const haproxy = found orelse return 0;
+    const transaction = haproxy.lua_touserdata(lua, 1) orelse return 0;
+    if (haproxy.proxy_find_by_name(nameAt(lua, 2), backend_capability, 0) != transaction.backend) return 0;
+    const server = haproxy.server_find_by_name(transaction.backend, nameAt(lua, 3)) orelse return 0;
+    haproxy.sess_change_server(transaction.stream, null);
+    if (api.toBoolean(lua, 4)) haproxy.process_srv_queue(server);
     return 0;
 }
 

@@ -1,0 +1,1 @@
+"""Tries a build of HAProxy before nodegate relies on its internals. See docs/decisions/haproxy-internals.md."""

@@ -1,0 +1,132 @@
+"""Finds the internals that a build of HAProxy lacks, and remembers them by the build's digest. All functions block."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from nodegate import __version__
+from nodegate.common.errors import Malformed, Refused, Unavailable
+from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.haproxy.config import internals
+from nodegate.haproxy.config.firewall.program import library_name
+from nodegate.haproxy.contract.internals import Internal
+from nodegate.haproxy.guard import library
+from nodegate.haproxy.runtime.internals.exercises import exercise, files_for
+from nodegate.haproxy.runtime.internals.scratch import CutShort, Failed, scratch_haproxy
+
+log = logging.getLogger("nodegate.dataplane")
+
+ATTEMPTS = 3
+"""How often a trial that is cut short is begun before the caller goes on without a result."""
+
+RECORDS = "haproxy-trials.json"
+MAX_RECORDS = 32
+
+
+@dataclass(frozen=True, kw_only=True)
+class Build:
+    """A program of HAProxy."""
+
+    path: Path
+    version: str
+    environment: Mapping[str, str]
+    report: str
+    """Its output for `-vv`, which also covers its libraries, and the program behind a wrapper script."""
+    state: Path | None = None
+    """A state directory. It stands in for the user's cache folder, and for the one for temporary files."""
+
+
+def lacking_in(build: Build) -> frozenset[Internal]:
+    """Return the internals that fail in this build. Raises CutShort if that cannot be decided now."""
+    digest = _digest(build)
+    files = list(_record_files(build.state))
+    for file in files:
+        if (known := _read_records(file).get(digest)) is not None:
+            return known
+    lacking = _try_repeatedly(build)
+    for file in files:
+        with suppress(OSError, Unavailable):
+            _record(file, digest, lacking)
+            break
+    return lacking
+
+
+def _try_repeatedly(build: Build) -> frozenset[Internal]:
+    for _ in range(ATTEMPTS - 1):
+        with suppress(CutShort):
+            return _try(build)
+    return _try(build)
+
+
+def _try(build: Build) -> frozenset[Internal]:
+    """Try all internals together and, if that fails, each in a process of its own."""
+    if _failure(build, list(Internal)) is None:
+        return frozenset()
+    # An HAProxy that cannot even serve without any says nothing about them.
+    if (failure := _failure(build, ())) is not None:
+        raise CutShort(failure)
+    lacking = set()
+    for each in Internal:
+        # A failure is kept for good, so it must show twice.
+        if _failure(build, [each]) is not None and (failure := _failure(build, [each])) is not None:
+            log.info("%s has failed the trial of `%s`: %s", build.path, each, failure)
+            lacking.add(each)
+    if (failure := _failure(build, set(Internal) - lacking)) is not None:
+        raise CutShort(failure)
+    return frozenset(lacking)
+
+
+def _failure(build: Build, tried: Collection[Internal]) -> str | None:
+    """Return what goes wrong with these internals turned on; None if nothing does."""
+    environment = {**build.environment, "LIBRARY": str(library.FILE)}
+    files = files_for(tried, build.version)
+    try:
+        with scratch_haproxy(build.path, environment, files, build.state) as haproxy:
+            exercise(haproxy, tried)
+    except (Failed, Malformed, Refused) as error:
+        return str(error)
+    return None
+
+
+def _digest(build: Build) -> str:
+    """Identify the build together with the code that relies on it."""
+    try:
+        with build.path.open("rb") as program:
+            digest = hashlib.file_digest(program, "sha256")
+    except OSError:
+        # Some systems let a program be executed, but not read.
+        digest = hashlib.sha256()
+    for part in (build.report, __version__, library_name(), internals.PROGRAM.file_name, *Internal):
+        digest.update(part.encode())
+    return digest.hexdigest()
+
+
+def _record_files(state: Path | None) -> Iterator[Path]:
+    """Yield the files for the results, the preferred one first. Those in another user's folder are left out."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
+    for folder in filter(None, (cache / "nodegate", state and state / "haproxy")):
+        with suppress(OSError):
+            if folder.is_absolute() and folder.parent.stat().st_uid == os.geteuid():
+                yield folder / RECORDS
+
+
+def _read_records(file: Path) -> dict[str, frozenset[Internal]]:
+    """Read the results, the oldest first. A missing or damaged file only causes another trial."""
+    try:
+        records = json.loads(read_private(file) or "{}")
+        return {digest: frozenset(map(Internal, names)) for digest, names in records.items()}
+    except (Unavailable, ValueError, TypeError, AttributeError):
+        return {}
+
+
+def _record(file: Path, digest: str, lacking: frozenset[Internal]) -> None:
+    records = [*_read_records(file).items(), (digest, lacking)][-MAX_RECORDS:]
+    file.parent.mkdir(mode=0o700, exist_ok=True)
+    write_private(file, json.dumps({each: sorted(names) for each, names in records}))
