@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 import os
-import platform
 import pwd
+import re
 import shlex
 import shutil
 import subprocess
@@ -32,10 +32,10 @@ from nodegate.common.errors import (
 from nodegate.common.settings import GatewaySettings, load_settings, relative_files
 from nodegate.common.systemfile.private import write_private
 from nodegate.gateway.daemon.state import SERVICE_STATE
-from nodegate.haproxy.runtime.binary import find_haproxy
+from nodegate.haproxy.runtime.binary import find_haproxy, is_preferred
 from nodegate.tools.host.addresses import other_gateway, taken_addresses
 from nodegate.tools.host.copies import keep_copy, move_aside
-from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY, HAPROXY_SYSTEMS
+from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY
 from nodegate.tools.host.survey import (
     LAUNCHER,
     PROVISIONED,
@@ -59,6 +59,10 @@ SYSTEMD = Path("/run/systemd/system")
 SCRIPTS = Path(__file__).parent / "provision/role/roles/nodehost/files"
 COMMAND_ENV = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 """The environment for commands; the installing user's NODEGATE_* variables must not reach the services."""
+
+_APT_OPTIONS = ("-o", "DPkg::Lock::Timeout=60", "-o", "DPkg::Options::=--force-confold")
+_APT = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "--quiet", "--yes", *_APT_OPTIONS)
+_CANDIDATE = re.compile(r"^ *Candidate: (?:\d+:)?(\d+\.\d\S*)$", re.MULTILINE)
 
 
 def own_program() -> Path:
@@ -208,10 +212,10 @@ def uses_jit(gateway: GatewaySettings) -> bool:
 
 def _install_haproxy(report: Callable[[str], None]) -> None:
     """Install the distribution's HAProxy if nodegate prefers it. An existing one and its service are left alone."""
-    system = platform.freedesktop_os_release()
-    if f"{system['ID']} {system.get('VERSION_ID')}" not in HAPROXY_SYSTEMS or shutil.which(
-        "haproxy", path=COMMAND_ENV["PATH"]
-    ):
+    if shutil.which("haproxy", path=COMMAND_ENV["PATH"]):
+        return
+    offered = _offered_version("haproxy")
+    if offered is None or not is_preferred(offered):
         return
     if Survey().has_unit("haproxy.service") or _unit_property("haproxy.service", "SubState") == "running":
         report(
@@ -232,13 +236,28 @@ def _install_haproxy(report: Callable[[str], None]) -> None:
         report("the package haproxy is installed; its own haproxy.service is masked")
 
 
+def _offered_version(package: str) -> str | None:
+    """Return the upstream version of the package that apt would install; None if there is none, or no apt."""
+    policy = ("env", "LC_ALL=C", "apt-cache", "policy", package)
+    with suppress(Unavailable):
+        found = _CANDIDATE.search(_run(*policy))
+        # A new image has no package lists yet.
+        if found is None:
+            _update_package_lists()
+            found = _CANDIDATE.search(_run(*policy))
+        return found and found[1]
+    return None
+
+
+def _update_package_lists() -> None:
+    with suppress(Unavailable):  # the failing source may be an unrelated one
+        _run(*_APT, "update")
+
+
 def install_package(name: str) -> None:
     """Install a Debian package, without removing any other. Raises Unavailable."""
-    options = ("-o", "DPkg::Lock::Timeout=60", "-o", "DPkg::Options::=--force-confold")
-    apt = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "--quiet", "--yes", *options)
-    with suppress(Unavailable):  # the failing source may be an unrelated one
-        _run(*apt, "update")
-    _run(*apt, "install", "--no-install-recommends", "--no-remove", name)
+    _update_package_lists()
+    _run(*_APT, "install", "--no-install-recommends", "--no-remove", name)
 
 
 def services_are_current() -> bool:
