@@ -57,6 +57,10 @@ def _descriptors(reply: str, marker: str, pattern: re.Pattern[str]) -> list[Conn
     return [Connection(int(match[1]), int(match[2])) for match in matches if match]
 
 
+def show_descriptor(descriptor: int) -> str:
+    return f"{SHOW_DESCRIPTORS} {descriptor}"
+
+
 def show_socket(connection: Connection) -> str:
     """The command that queries a connection's peer address, and how long it has been silent."""
     return f"nodegate socket {connection.descriptor}"

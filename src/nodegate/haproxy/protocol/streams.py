@@ -39,7 +39,9 @@ _HEADING = r"^(?P<stream>0x[0-9a-f]+): \[[^]]*\] id=(?P<number>\d+) "
 _DETAILS = re.compile(
     _HEADING.encode()
     + rb"|^  backend=(?P<backend>\S+)"
-    + rb"|^  txn=.* req\.st=(?P<request>\w+) rsp\.st=(?P<response>\w+)",
+    + rb"|^  txn=.* req\.st=(?P<request>\w+) rsp\.st=(?P<response>\w+)"
+    + rb"|^ +co0=\S+ .* mux=(?P<mux>\w+) "
+    + rb"|^ +flags=\S+ fd=(?P<descriptor>\d+) ",
     re.MULTILINE,
 )
 _TX_L7_RETRY = 0x80000
@@ -176,6 +178,9 @@ class UnfinishedStreams:
         self._has_backend = False
         self.found: dict[int, str] = {}
         """By the request's number, the stream's name for runtime commands."""
+        self.descriptors: dict[int, int] = {}
+        """By the request's number, the descriptor of its client's connection, if that uses HTTP/1."""
+        self._is_http1_client = False
 
     def read(self, lines: bytes) -> None:
         for match in _DETAILS.finditer(lines):
@@ -184,6 +189,12 @@ class UnfinishedStreams:
                 self._number = int(match["number"])
             elif match["backend"]:
                 self._has_backend = match["backend"] != b"<NONE>"
+            elif match["mux"]:
+                self._is_http1_client = match["mux"] == b"H1"
+            elif match["descriptor"]:
+                if self._is_http1_client and self._number in self.found:
+                    self.descriptors[self._number] = int(match["descriptor"])
+                self._is_http1_client = False
             elif self._number in self._wanted and match["response"] == b"MSG_RPBEFORE":
                 # A body that exceeds HAProxy's buffer is awaited while it is forwarded to the relay or a node.
                 is_forwarding = match["request"] == b"MSG_DATA"
@@ -197,6 +208,11 @@ def show_stream(name: str) -> str:
 
 def shut_down(name: str) -> str:
     return f"shutdown session {name}"
+
+
+def disconnect(connection: Connection) -> str:
+    """The guard's command that cuts one of HAProxy's connections."""
+    return f"nodegate disconnect {connection.descriptor} {connection.local_port}"
 
 
 def end_stream(stream: Stream) -> str:
@@ -214,6 +230,6 @@ def move_request(stream: Stream, version: str) -> str | None:
     # The guard's `disconnect` command cuts the connection to the node, which makes HAProxy retry. The guard is sure to
     # be loaded, because only pools with a policy have lanes besides the default one.
     if not is_main_lane and stream.connection:
-        return f"nodegate disconnect {stream.connection.descriptor} {stream.connection.local_port}"
+        return disconnect(stream.connection)
     # HAProxy 2 retries a request whose stream is shut down. From 3.0 on, the client would lose its connection instead.
     return end_stream(stream) if version.startswith("2.") else None

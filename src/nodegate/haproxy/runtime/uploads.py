@@ -8,7 +8,7 @@ from nodegate.haproxy.config.firewall.counters import TOTALS, UPLOADS
 from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES, busy_level
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.contract.internals import Internal
-from nodegate.haproxy.protocol import streams, uploads, wire
+from nodegate.haproxy.protocol import client_sockets, streams, uploads, wire
 from nodegate.haproxy.protocol.streams import UnfinishedStreams
 from nodegate.haproxy.protocol.uploads import Upload
 from nodegate.haproxy.runtime.exclusions import exclusions_of
@@ -85,14 +85,24 @@ class ClientUploads:
     async def _end(self, numbers: Collection[int]) -> int:
         listing = UnfinishedStreams(numbers)
         await self._runtime.scan(streams.SHOW_STREAMS, listing.read)
-        names = list(listing.found.values())
-        ended = 0
+        found = list(listing.found)
+        batches = (found[start : start + BATCH_SIZE] for start in range(0, len(found), BATCH_SIZE))
+        return sum([await self._end_batch(batch, listing) for batch in batches])
+
+    async def _end_batch(self, numbers: Collection[int], listing: UnfinishedStreams) -> int:
         # HAProxy gives the name of a finished stream to the next one. So each is confirmed just before it is ended.
-        for start in range(0, len(names), BATCH_SIZE):
-            confirmed = UnfinishedStreams(numbers)
-            batch = names[start : start + BATCH_SIZE]
-            for reply in await self._runtime.send([streams.show_stream(name) for name in batch]):
-                confirmed.read(reply.encode())
-            await self._runtime.send([streams.shut_down(name) for name in confirmed.found.values()])
-            ended += len(confirmed.found)
-        return ended
+        descriptors = [listing.descriptors[each] for each in numbers if each in listing.descriptors]
+        queries = [client_sockets.show_descriptor(each) for each in descriptors]
+        queries += [streams.show_stream(listing.found[each]) for each in numbers]
+        replies = "\n".join(await self._runtime.send(queries))
+        confirmed = UnfinishedStreams(numbers)
+        confirmed.read(replies.encode())
+        # A stream that is shut down while it awaits an HTTP/1 body keeps its connection until the client's timeout.
+        held = set(confirmed.descriptors.values())
+        connections = [
+            each for each in client_sockets.parse_all_descriptors(replies) if each.descriptor in held
+        ]
+        await self._runtime.send(
+            [*map(streams.disconnect, connections), *map(streams.shut_down, confirmed.found.values())]
+        )
+        return len(confirmed.found)
