@@ -186,6 +186,7 @@ def _maps(policy: Policy, name: str, program: Mapping[str, str]) -> dict[str, di
         LIMITS: {
             f"{name}/ban/after": str(budget.ban_after or UNLIMITED),
             f"{name}/ban/seconds": str(budget.ban_seconds),
+            "concurrent": str(client.max_concurrent or 0),
             "connections": str(client.max_connections or UNLIMITED),
             limit_key(name): str(client.max_subscriptions),
         },

@@ -371,14 +371,15 @@ async def test_a_greedy_address_leaves_others_the_usual_number_of_requests() -> 
         assert {await finish(each) for each in others} == {200}
 
 
-async def test_slow_uploads_give_way_before_they_limit_another_address() -> None:
+async def test_slow_uploads_give_way_once_they_limit_an_address() -> None:
     async with crowd(maxconn=2000) as clients:
         clients.rig.driver._builder.set_resources(Resources(memory=500 * 2**20))
         await clients.rig.pass_()
         assert clients.rig.shape.request_capacity == 4000
         for _ in range(100):
             await begin_streams(await clients.connect(ABUSER), 20)
-        assert await clients.end_unwelcome(2000, SLOW_SECONDS) == 500
+        assert await clients.end_unwelcome(2000, SLOW_SECONDS) == 0
+        assert await clients.rig.driver.uploads.end_unwelcome(SLOW_SECONDS, is_refusing=True) == 500
         others = [await clients.begin(OTHER) for _ in range(USUAL + 100)]
         assert {await finish(each) for each in others} == {200}
 

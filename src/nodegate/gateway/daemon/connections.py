@@ -47,10 +47,11 @@ class ConnectionWatch:
             if not is_idle or clock() - checked_at >= IDLE_INTERVAL:
                 checked_at = clock()
                 with suppress(NodegateError):  # the reconciler reports an HAProxy that does not respond
-                    self._report(await self._connections.refused())
+                    refused = await self._connections.refused()
+                    self._report(refused)
                     closed = await self._connections.close_idle(context.settings.gateway)
                     await self._connections.expel_excluded()
-                    await self._uploads.end_unwelcome(clock())
+                    await self._uploads.end_unwelcome(clock(), is_refusing=bool(refused))
             await asyncio.sleep(CLOSING_INTERVAL if closed else until_tick(INTERVAL))
 
     def _report(self, refused: Mapping[str, int]) -> None:

@@ -43,10 +43,11 @@ class ClientUploads:
         """Whether the last call of `end_unwelcome` has found an upload that may be unfinished."""
         return len(self._first_seen) > len(self._settled)
 
-    async def end_unwelcome(self, now: float) -> int:
+    async def end_unwelcome(self, now: float, *, is_refusing: bool = False) -> int:
         """End the uploads that must give way, and return their number. Raises NodegateError.
 
-        - `now`: a monotonic time in seconds. An upload is considered from the second call that finds it."""
+        - `now`: a monotonic time in seconds. An upload is considered from the second call that finds it.
+        - `is_refusing`: whether the gateway has lately refused an address for what it holds."""
         static = self._static()
         if not static.guarded.used or not self._has(Internal.STREAMS):
             return 0
@@ -59,7 +60,10 @@ class ClientUploads:
             if since < now and key not in self._settled
         }
         slow = [each for each, key in lasting.items() if now - self._first_seen[key] >= uploads.SLOW_SECONDS]
-        chosen = {*await self._excluded(static, lasting), *await self._crowding(static, slow)}
+        chosen = {
+            *await self._excluded(static, lasting),
+            *await self._crowding(static, slow, is_refusing=is_refusing),
+        }
         ended = await self._end({each.number for each in chosen}) if chosen else 0
         self._settled.update(lasting[each] for each in chosen)
         return ended
@@ -69,16 +73,20 @@ class ClientUploads:
         exclusions = await exclusions_of(self._runtime, static.guarded, {each.address for each in unchecked})
         return [each for each in unchecked if each.falls_under(exclusions.get(each.address))]
 
-    async def _crowding(self, static: StaticConfig, slow: Collection[Upload]) -> list[Upload]:
+    async def _crowding(
+        self, static: StaticConfig, slow: Collection[Upload], *, is_refusing: bool
+    ) -> list[Upload]:
         if not slow:
             return []
         replies = await self._runtime.send([wire.SHOW_INFO, wire.show_entry(TOTALS, ALL_ADDRESSES)])
         info = read_info(replies[0])
         requests = read_counter(replies[1], "conn_cur").get(ALL_ADDRESSES, 0)
         maxconn, capacity = info.max_connections, static.request_capacity
+        # A gateway that is merely busy limits only addresses with many requests, and there may be none.
+        limit = busy_level(capacity, maxconn) if is_refusing else capacity
         count = max(
             uploads.excess(info.connections, len(slow), capacity=maxconn, limit=maxconn),
-            uploads.excess(requests, len(slow), capacity=capacity, limit=busy_level(capacity, maxconn)),
+            uploads.excess(requests, len(slow), capacity=capacity, limit=limit),
         )
         return uploads.giving_way(slow, count)
 

@@ -23,6 +23,7 @@ from nodegate.haproxy.config.firewall.counters import (
     UPLOADS,
 )
 from nodegate.haproxy.config.firewall.crowding import FEW, USUAL, if_crowding_out
+from nodegate.haproxy.config.firewall.policies import LIMITS
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     any_of,
@@ -36,13 +37,16 @@ from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_ac
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract import errors, headers
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 ALL_ADDRESSES = "requests"
 """The key in `TOTALS` under which the requests of all addresses are counted."""
 
-DEFAULT_MAX_UPLOADS = 2 * DEFAULT_MAX_CONCURRENT
-"""The open requests above which an address may begin no upload, unless `gateway.maxconn` is higher."""
+UPLOADS_FACTOR = 2
+DEFAULT_MAX_UPLOADS = UPLOADS_FACTOR * DEFAULT_MAX_CONCURRENT
+"""The open requests above which an address may begin no upload. A higher `gateway.maxconn` or `client.max_concurrent`
+raises it."""
 
 BUSY_SHARE = 1 / 2
 """The share of the capacity beyond which no address gets more than the usual number of open requests. A few greedy
@@ -128,7 +132,13 @@ def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
     capacity = buffers.request_capacity(gateway)
     held = f"var({Var.HELD})"
     total = f"sc_conn_cur({TRACK_OPEN_ALL})"
-    yield (*cond(held, "gt", max(options.maxconn, DEFAULT_MAX_UPLOADS)), *if_found(Var.UPLOAD))
+    concurrent = f"str(concurrent),map_str_int({map_reference(LIMITS)},0)"
+    exceeds_policies = cond(f"{concurrent},mul({UPLOADS_FACTOR}),sub({Var.HELD})", "lt", 0)
+    yield (
+        *cond(held, "gt", max(options.maxconn, DEFAULT_MAX_UPLOADS)),
+        *if_found(Var.UPLOAD),
+        *exceeds_policies,
+    )
     yield (*cond(held, "gt", USUAL), *cond(total, "gt", busy_level(capacity, options.maxconn)))
     yield if_crowding_out(Var.HELD, total, capacity)
     yield (*cond(held, "gt", 1), *cond(total, "gt", int(capacity * OVERFULL_FACTOR)))

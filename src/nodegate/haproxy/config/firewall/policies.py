@@ -182,6 +182,7 @@ class GuardedPools:
             maps[GUARD] |= policy.identity.map_entries(policy.name, policy.map_entry, self.sharing.comparison)
         maps[GUARD] |= {POOL_KEY + pool: name for pool, name in self.names.items()}
         maps[LIMITS]["connections"] = str(self.max_connections)
+        maps[LIMITS]["concurrent"] = str(max(int(policy.maps[LIMITS]["concurrent"]) for policy in self.used))
         return {name: dict(sorted(entries.items())) for name, entries in maps.items()}
 
 
