@@ -272,7 +272,7 @@ async def test_slow_uploads_give_way_on_a_crowded_gateway() -> None:
         async def are_released() -> bool:
             return (await clients.rig.driver.connections._holding_more_than(0))[ABUSER] == 120 - ended
 
-        await until(are_released, timeout=5, what="HAProxy has closed its end too")
+        await until(are_released, within=5, what="HAProxy has closed its end too")
         assert {await finish(each) for each in few} == {200}
 
 

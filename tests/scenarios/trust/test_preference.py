@@ -403,6 +403,19 @@ async def test_a_slow_payment_moves_only_once_and_to_its_clients_node(form: str)
         assert pool.volunteers_calls == 3
 
 
+async def test_a_slow_grpc_call_does_not_take_other_calls_with_it() -> None:
+    async with one_pool(CALLS[2]) as (_, pool):
+        slow, *others = pool.other_clients
+        delays = iter([BEYOND_MOVE_DEADLINE + 1])
+        await pool.congest(lambda _: next(delays, 1.5))
+        pool.timeout = 2 * CLIENT_TIMEOUT
+        waiting = asyncio.create_task(pool.error_of(slow))
+        await until(lambda: pool.own.ailment.calls)
+        while not waiting.done():
+            assert await errors_of(pool, others) == []
+        assert (waiting.result(), pool.volunteers_calls) == ("", 0)
+
+
 async def test_a_slow_payment_of_the_trusted_nodes_own_client_stays() -> None:
     async with one_pool(EXECUTION_CALL) as (_, pool):
         await pool.congest(lambda _: BEYOND_MOVE_DEADLINE, [pool.own])

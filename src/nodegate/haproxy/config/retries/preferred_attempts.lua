@@ -151,9 +151,11 @@ do
     if failing[ask_for_own_server(txn, referrals.lane_of(...)) or ""] then txn:set_var(Var.NEXT_SERVER, stand_in) end
   end, 4)
 
-  -- By backend and server, the time until which this thread's last streamed gRPC call may need its connection.
-  local streamed_until = {}
-  local function connection_key(txn) return txn.f:be_name() .. "/" .. txn.f:srv_name() end
+  -- By backend and server, the time until which this thread's last streamed gRPC call may need its connection, and
+  -- the time of its last prompt result.
+  local streamed_until, served_at = {}, {}
+  -- The separator is no slash: fetches such as `srv_conn` overwrite it in their argument, and Lua shares equal strings.
+  local function connection_key(txn) return txn.f:be_name() .. "|" .. txn.f:srv_name() end
 
   -- True while the node is connected, and HAProxy has nothing to pass on to the client.
   local function is_waiting(txn, lane)
@@ -174,9 +176,18 @@ do
     return false
   end
 
-  -- True unless a streamed call may share the attempt's HTTP/2 connection. Closing that connection would fail such a
-  -- call, whereas HAProxy retries the others.
-  local function may_close_connection(txn) return date_ms(txn) >= (streamed_until[connection_key(txn)] or 0) end
+  -- True if the node is serving other gRPC calls promptly. A move closes the HTTP/2 connection that they share with this one.
+  local function is_serving_others(txn)
+    return date_ms(txn) - (served_at[connection_key(txn)] or 0) < OVERDUE_MS and not is_in_doubt(txn)
+  end
+
+  -- True if the attempt's HTTP/2 connection may be closed. That would fail a streamed call, whereas HAProxy retries others.
+  local function may_close_connection(txn)
+    if is_serving_others(txn) then return false end
+    -- New streamed calls must go elsewhere from now on, or they would keep the connection from being closed.
+    preference.note_closing(txn)
+    return date_ms(txn) >= (streamed_until[connection_key(txn)] or 0)
+  end
 
   -- Return the name of the client's sticky server; nil if it is unknown.
   local function own_server(txn, lane)
@@ -209,8 +220,10 @@ do
     if not await_response(txn, lane, deadline, is_in_doubt) then return false end
     local server = destination_of(txn, own)
     if not server then return false end
+    -- A very large pool has one lane for all classes. Its two seconds are no reason to take a payment from a healthy node.
+    if lane.hurried and class_of(txn) ~= "read" and not is_in_doubt(txn) then return false end
     local latest = select(2, watched(txn)) + longest_wait(txn)
-    if lane.grpc and not await_response(txn, lane, latest, may_close_connection) then return false end
+    if lane.grpc and (not await_response(txn, lane, latest, may_close_connection) or is_serving_others(txn)) then return false end
     servers.steer(txn, server.id)
     txn:set_var(Var.NEXT_SERVER, server.name)
     if txn:get_var(Var.UNBUFFERED) and server.name == own then preference.note_move(txn) end
@@ -245,8 +258,7 @@ do
       return
     end
     if #attempts.of(txn) >= lane.retries or txn.f:nbsrv() < 2 then return end
-    -- New streamed calls must go elsewhere from now on, or they would keep the connection from being closed.
-    if lane.grpc then preference.note_closing(txn) end
+    if lane.grpc and not is_serving_others(txn) then preference.note_closing(txn) end
     if not await_move(txn, lane) then return end
     local has_begun, reason = txn.f:status() ~= nil, stall_reason(txn)
     attempts.add(txn, current, reason)
@@ -278,10 +290,11 @@ do
       if is_failure and is_at_trusted and not preference.is_movable(txn) then count_failure(txn, current, outcome, "-") end
       return
     end
-    if not is_at_trusted then
+    if is_at_trusted then
+      if elapsed <= PROMPT_MS then served_at[connection_key(txn)] = date_ms(txn) end
+      if preference.applies(txn) then count(txn, current, "preferred-served") end
+    else
       guard.record_stand_in(timed_request(txn, started))
-    elseif preference.applies(txn) then
-      count(txn, current, "preferred-served")
     end
     -- A call that is slow here too may just be heavy.
     if elapsed > math.max(PROMPT_MS, wait_limit // 2) then return end
