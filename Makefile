@@ -73,9 +73,8 @@ test-consistency: setup ## the consistency checker, and an upgrade under load; n
 	@$(PYTEST) $(CONSISTENCY) $(ARGS)
 
 HAPROXY := debian-experimental
-test-haproxy: setup ## the core and the data plane's scenarios on HAPROXY=NAME; by default, the newest
-	@$(PYTEST) --haproxy $(HAPROXY) --core --suite extended $(ARGS)
-	@$(PYTEST) --haproxy $(HAPROXY) --suite extended tests/scenarios/dataplane tests/scenarios/distance/test_{connections,half_close}.py $(ARGS)
+test-haproxy: setup ## the extended suite on HAPROXY=NAME; by default, the newest
+	@$(PYTEST) --haproxy $(HAPROXY) --suite extended $(ARGS)
 
 test-system: .venv/.ready-system guard ## whole systems: hosts, OpenStack, images, long outages, geth and CometBFT
 	@$(PYTEST) --suite system --strict-skips --durations=15 $(ARGS)

@@ -14,4 +14,5 @@ jobs:
     with:
       commands: >-
         [".ci/run", "make test-extended", "make test-consistency", "make test-system",
-        "make test-haproxy HAPROXY=debian-testing", "make test-haproxy HAPROXY=debian-experimental"]
+        "make test-haproxy HAPROXY=debian-13", "make test-haproxy HAPROXY=debian-testing",
+        "make test-haproxy HAPROXY=debian-experimental"]
