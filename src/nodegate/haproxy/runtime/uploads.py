@@ -105,12 +105,12 @@ class ClientUploads:
         replies = "\n".join(await self._runtime.send(queries))
         confirmed = UnfinishedStreams(numbers)
         confirmed.read(replies.encode())
-        # A stream that is shut down while it awaits an HTTP/1 body keeps its connection until the client's timeout.
-        held = set(confirmed.descriptors.values())
-        connections = [
-            each for each in client_sockets.parse_all_descriptors(replies) if each.descriptor in held
-        ]
-        await self._runtime.send(
-            [*map(streams.disconnect, connections), *map(streams.shut_down, confirmed.found.values())]
-        )
+        # A stream that is shut down while it awaits an HTTP/1 body keeps its connection until the client's timeout. So
+        # that connection is cut instead. Doing both could hit the next stream that gets the name.
+        listed = {each.descriptor: each for each in client_sockets.parse_all_descriptors(replies)}
+        commands = []
+        for number, name in confirmed.found.items():
+            connection = listed.get(confirmed.descriptors.get(number, -1))
+            commands.append(streams.disconnect(connection) if connection else streams.shut_down(name))
+        await self._runtime.send(commands)
         return len(confirmed.found)
