@@ -8,6 +8,7 @@ from contextlib import suppress
 import psutil
 import pytest
 
+from nodegate.haproxy.config.buffers import HANDSHAKE_BYTES, MIN_HANDSHAKES
 from nodegate.tools.lab.attacks.holds import HOLDS
 from nodegate.tools.lab.remote import LabProcess
 from support.certificates import Authority
@@ -18,8 +19,8 @@ pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(900)
 
 MEMORY = 2**30
 MAX_USED = 600 * 10**6
-MAX_USED_BY_HANDSHAKES = 800 * 10**6
-"""Oversized handshakes cannot be told from those of 2,000 devices that wake at once, which must fit."""
+MAX_ADDED_BY_HANDSHAKES = MIN_HANDSHAKES * HANDSHAKE_BYTES
+"""This attack exceeds `MAX_USED`. Its handshakes cannot be told from those of 2,000 devices that wake at once."""
 DEFAULTS = '[pools.main]\nkind = "iri"\n'
 TLS = '[gateway]\ntls_certificate = "certificate.pem"\n'
 
@@ -47,6 +48,7 @@ async def test_no_hold_fails_another_client_or_exhausts_the_memory(*, has_tls: b
                 if hold.needs_tls and not has_tls:
                     continue
                 command = ("lab", "attack", gateway.url, "--only", hold.name, "--json")
+                limit = used_bytes(group) + MAX_ADDED_BY_HANDSHAKES if hold.needs_tls else MAX_USED
                 attack = asyncio.create_task(run(*command, within=120))
                 most = 0
                 while not attack.done():
@@ -56,4 +58,4 @@ async def test_no_hold_fails_another_client_or_exhausts_the_memory(*, has_tls: b
                 print(f"{most / 10**6:.0f} MB", report)  # for the benchmarks' page
                 assert report["sent"] > 2000, report
                 assert {seen["failed"] for seen in report["honest"].values()} == {0}, report
-                assert most < (MAX_USED_BY_HANDSHAKES if hold.needs_tls else MAX_USED), hold.name
+                assert most < min(limit, MEMORY), hold.name
