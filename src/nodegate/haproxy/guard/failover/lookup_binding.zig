@@ -178,7 +178,8 @@ fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     const context = contextOf(sample.bytes(), decision) orelse return 0;
     const shape = context.shape() orelse return 0;
     const source: haproxy.FetchName = if (context.policy.form == .rest) .pathq else .@"req.body";
-    var reader: RequestReader = .{ .context = context, .text = if (haproxy.fetch(source, sample)) sample.bytes() else "" };
+    const text = if (haproxy.fetch(source, sample)) sample.bytes() else "";
+    var reader: RequestReader = .{ .context = context, .text = text };
     const value = reader.read(shape);
     haproxy.setString(sample, value);
     return @intFromBool(value.len > 0);

@@ -175,8 +175,8 @@ pub fn setString(sample: *Sample, string: []const u8) void {
 
 threadlocal var description: [1024]u8 = undefined;
 
-/// The converter for the trial of a build: it takes the name of a fetch or variable, and yields what the functions above
-/// read for it. A value that may change ends with `+`.
+/// The converter for the trial of a build: it takes the name of a fetch or variable, and yields what the functions
+/// above read for it. A value that may change ends with `+`.
 fn describe(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     var out: std.Io.Writer = .fixed(&description);
     writeValue(&out, sample) catch return 0;

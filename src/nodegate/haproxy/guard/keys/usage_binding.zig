@@ -85,7 +85,8 @@ fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque
     @memcpy(receipt, sample.bytes()[0..receipt.len]);
     const pool = haproxy.variable(sample, variables.pool) orelse "";
     const verdict = haproxy.variable(sample, variables.verdict) orelse "";
-    const status = if (haproxy.fetch(.status, sample)) sample.value.number else @backingInt(std.http.Status.bad_gateway);
+    const has_status = haproxy.fetch(.status, sample);
+    const status = if (has_status) sample.value.number else @backingInt(std.http.Status.bad_gateway);
     protected(settleResponse, .{ receipt, pool, verdict, status }, {});
     return 0;
 }
