@@ -31,6 +31,7 @@ DERIVED = (
     "haproxy/*.lua",
     "haproxy/*.pem",
     "haproxy/api-keys",
+    "haproxy/internals",
     "haproxy/members-1.json",
     "haproxy/quotas",
 )
@@ -52,6 +53,7 @@ EXPENDABLE = (
     "haproxy/access.lost",
     "haproxy/error-counts.json",
     "haproxy/filters-1.*",
+    "haproxy/haproxy-trials.json",
     ".admin",
     ".reserve/*",
 )
