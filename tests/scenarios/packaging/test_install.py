@@ -75,7 +75,10 @@ async def test_following_the_readme_gives_a_gateway_and_then_services(tmp_path: 
         assert host.must("/opt/nodegate/bin/python", *LIST_UNCOMPILED) == ""
         # sudo has left no file in the tool's directory that its owner cannot remove.
         await shell.run("uv tool uninstall nodegate")
-        await shell.run("sudo nodegate status")
+        status = await shell.run("sudo nodegate status")
+        assert not re.search("tried|lacks `|reloaded", status), (
+            "HAProxy's trial works in the services' sandbox"
+        )
 
 
 def _command(page: Page, start: str) -> str:
