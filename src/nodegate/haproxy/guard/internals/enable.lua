@@ -2,7 +2,8 @@
 -- environment variable NODEGATE_INTERNALS.
 --
 -- Loaded with `lua-load enable.lua LIBRARY LIST`, also by gateways without a policy. The file LIST has the version of the
--- tried HAProxy, and then one name per line. Another version gets nothing: somebody else has reloaded HAProxy after an upgrade.
+-- tried HAProxy, and then one name per line. Another version gets nothing: somebody else has reloaded HAProxy
+-- after an upgrade.
 
 local LIBRARY, LIST = ...
 
