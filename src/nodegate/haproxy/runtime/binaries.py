@@ -18,7 +18,6 @@ from nodegate.haproxy.protocol.reports import Info
 from nodegate.haproxy.runtime.binary import (
     PREFERRED_VERSIONS,
     PROGRAM_VARIABLE,
-    WITHOUT_TRIAL,
     Binary,
     find_haproxy,
     inspect_binary,
@@ -64,7 +63,9 @@ class Binaries:
         name = f"HAProxy {self._worker.version}"
         notes = [f"{name} {cost}" for cost in costs_of(self._lacking)]
         if self._lacking == frozenset(Internal):
-            notes = [f"{name} has not been tried yet, {WITHOUT_TRIAL}"]
+            notes = [
+                f"{name} has not been tried yet, so it runs without the features that depend on its internals"
+            ]
         return [*notes, *filter(None, [self.obstacle])]
 
     async def observe(self, worker: Info) -> None:

@@ -47,8 +47,6 @@ every month or two, mostly with security fixes."""
 PROGRAM_VARIABLE = "NODEGATE_HAPROXY"
 """The environment variable in which HAProxy's master has the path that it executes at a reload."""
 
-WITHOUT_TRIAL = "so it runs without the features that depend on its internals"
-
 _VERSION = re.compile(
     r"^HAProxy version (?P<text>\d+(?:\.\d+)+\S*)(?: (?P<date>\d{4}/\d{2}/\d{2}))?", re.MULTILINE
 )
@@ -121,8 +119,8 @@ class Binary:
 
     @property
     def drawback(self) -> str | None:
-        """The reason to use this HAProxy only as a last resort: it is newer than the tested versions, or cannot send
-        each node its own Host header. None if neither applies."""
+        """The reason to use this HAProxy only as a last resort: it is newer than the tested versions, lacks an
+        important internal, or cannot send each node its own Host header. None if none of these applies."""
         if _parse_version(self.version) > NEWEST_VERSION:
             return f"{self.path} is HAProxy {self.version}, too new: nodegate is tested with {PREFERRED_VERSIONS}"
         if costs := costs_of(self.lacking & IMPORTANT):

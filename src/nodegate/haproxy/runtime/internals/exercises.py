@@ -14,7 +14,7 @@ from nodegate.common.self_signed import self_signed_pem
 from nodegate.haproxy.config import internals
 from nodegate.haproxy.config.firewall.program import BEFORE_LUA
 from nodegate.haproxy.contract.internals import ENABLED_VARIABLE, Internal
-from nodegate.haproxy.protocol import client_sockets, streams
+from nodegate.haproxy.protocol import client_sockets, streams, wire
 from nodegate.haproxy.protocol.streams import Connection
 from nodegate.haproxy.runtime.internals.scratch import Scratch, expect
 
@@ -147,8 +147,8 @@ def files_for(tried: Collection[Internal], version: str) -> dict[str, bytes]:
 def exercise(haproxy: Scratch, tried: Collection[Internal]) -> None:
     """Exercise these internals, and then check that HAProxy still serves. Raises Failed."""
     if tried:
-        enabled = haproxy.ask(f"show env {ENABLED_VARIABLE}").partition("=")[2].split()
-        expect(set(enabled) == set(tried), "the guard to know this version, and to find its symbols")
+        enabled = wire.variable_value(haproxy.ask(wire.show_variable(ENABLED_VARIABLE))) or ""
+        expect(set(enabled.split()) == set(tried), "the guard to know this version, and to find its symbols")
     for each in Internal:
         if each in tried:
             _EXERCISES[each](haproxy)
