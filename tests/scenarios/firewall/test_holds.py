@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(900)
 MEMORY = 2**30
 MAX_USED = 600 * 10**6
 MAX_ADDED_BY_HANDSHAKES = MIN_HANDSHAKES * HANDSHAKE_BYTES
-"""This attack exceeds `MAX_USED`. Its handshakes cannot be told from those of 2,000 devices that wake at once."""
+"""This attack exceeds `MAX_USED`. Its handshakes look like those of 2,000 devices that wake at once."""
 DEFAULTS = '[pools.main]\nkind = "iri"\n'
 TLS = '[gateway]\ntls_certificate = "certificate.pem"\n'
 
