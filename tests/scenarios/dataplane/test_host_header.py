@@ -14,6 +14,7 @@ import pytest
 from aiohttp import web
 
 from nodegate.common.model import ChangeKind
+from nodegate.haproxy.runtime.binary import sends_host
 from nodegate.tools.host.doctor.gather.gateway import tls_servers
 from support import free_port, until
 from support.certificates import Authority
@@ -25,6 +26,7 @@ pytestmark = pytest.mark.scenario
 
 PASSED_ON = ("Content-Type", "X-IOTA-API-Version")
 GET_NODE_INFO = "getNodeInfo"
+NAMING_VERSIONS = [name for name, version in ALL_VERSIONS.items() if sends_host(version)]
 
 H2_TO_RPC_EXAMPLE_ORG = (
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -54,7 +56,7 @@ async def two(rig: Rig) -> tuple[Node, Node]:
     return nodes
 
 
-@pytest.mark.parametrize("version", ALL_VERSIONS)
+@pytest.mark.parametrize("version", NAMING_VERSIONS)
 async def test_each_node_gets_its_own_host_header_and_responses_and_metrics_show_its_id(version: str) -> None:
     program = haproxy(version)
     async with Rig({"gateway": {"haproxy": str(program)} if program else {}}) as rig:

@@ -227,6 +227,8 @@ class Traffic:
     counts_hops: bool = False
     headers: frozenset[str] = frozenset()
     tells_server: bool = False
+    rewrites_host: bool = False
+    """All nodes take the second trip through HAProxy, because this version cannot otherwise set their Host headers."""
     metered: bool = False
     paid: bool = False
     """Some node has a `Node.paid_plan`."""

@@ -42,6 +42,9 @@ VERIFIED = "verified"
 WHOLE_PATH = "whole"
 """The node's path replaces the whole request path."""
 
+HOST_ONLY = "host"
+"""In the place of `WHOLE_PATH`: the node needs only its own Host header."""
+
 NO_NAME = "."
 
 MAX_PATH_SEGMENTS = 8

@@ -13,6 +13,7 @@ from nodegate.common.model import Change, ChangeKind, Node, Ownership, Plan, Ser
 from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.common.model.lanes import Topology, backend_name
 from nodegate.common.model.runtime_maps import (
+    HOST_ONLY,
     MAX_PATH_SEGMENTS,
     NO_NAME,
     SECRETS,
@@ -34,8 +35,8 @@ from nodegate.core.planner.upstream import at_verified_url, host_header, key_for
 
 
 def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
-    """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, or their
-    calls are metered.
+    """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, their calls
+    are metered, or their pool has no other way to set their Host header.
 
     In pools from service discovery, a path in a node's URL causes no rewriting, because the routes set the path there.
     A node whose TLS certificate cannot be verified is left out, so that adding its server to HAProxy fails with an
@@ -48,7 +49,10 @@ def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]
     )
     urls = {node.id: node.url for node in verified}
     nodes = facts.inventory.nodes
-    return facts.memo.call(_rewritten_nodes, nodes, urls, default_paths, topology.service_pools, settings)
+    whole_pools = frozenset(pool for pool, each in topology.traffic.items() if each.rewrites_host)
+    return facts.memo.call(
+        _rewritten_nodes, nodes, urls, default_paths, topology.service_pools, whole_pools, settings
+    )
 
 
 def _rewritten_nodes(
@@ -56,13 +60,15 @@ def _rewritten_nodes(
     verified_urls: Mapping[str, str],
     default_paths: Mapping[str, str],
     service_pools: Set[str],
+    whole_pools: Set[str],
     settings: Settings,
 ) -> frozenset[str]:
     names = set()
     for node in nodes:
         default_path = None if node.pool in service_pools else default_paths.get(node.pool, "")
         url = verified_urls.get(node.id, node.url)
-        if _is_rewritten(node, url, default_path) and _is_verifiable(node, settings):
+        is_needed = node.pool in whole_pools or _is_rewritten(node, url, default_path)
+        if is_needed and _is_verifiable(node, settings):
             names.add(node.id)
     return frozenset(names)
 
@@ -116,22 +122,7 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
             # If the node's provider key is missing or cannot be sent, the node keeps its old map entries. Its probes
             # report the error.
             with suppress(Malformed):
-                upstream = upstream_of(node)
-                traffic = topology.traffic.get(node.pool, Traffic())
-                # A provider that has shut down an endpoint may respond with an HTML page. HAProxy checks for that only
-                # if the node's map entries name a policy. Leave the name out in REST pools, where HTML may be a valid
-                # response.
-                policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
-                secrets = key_forms(node) if _may_echo_key(node, topology) else ()
-                entries[node.id] = {
-                    node.id: _map_entry(
-                        at_verified_url(node, facts.observations.get(node.id)), main, facts, traffic
-                    ),
-                    **_websocket_entry(node, main, facts, traffic),
-                    **{header_key(node.id, name): value for name, value in upstream.headers.items()},
-                    **mask_entries(node.id, secrets),
-                    **terms_entries(node, policy, facts.granted.limits),
-                }
+                entries[node.id] = _entries_of(node, main, facts, topology)
     wanted = {
         key: value
         for key, value in known.items()
@@ -148,6 +139,27 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
     )
     changes = sorted((change, *plan.changes), key=lambda each: each.kind is not ChangeKind.RELOAD)
     return replace(plan, changes=tuple(changes))
+
+
+def _entries_of(node: Node, server: Server, facts: ReconcileFacts, topology: Topology) -> dict[str, str]:
+    """Return a rewritten node's map entries. Raises Malformed for a key that is missing or cannot be sent."""
+    traffic = topology.traffic.get(node.pool) or Traffic()
+    verified = at_verified_url(node, facts.observations.get(node.id))
+    default_path = _default_path(node.pool, facts.settings, traffic)
+    if traffic.rewrites_host and not _is_rewritten(node, verified.url, default_path):
+        return {node.id: _map_entry(verified, server, facts, traffic, is_host_only=True)}
+    headers = upstream_of(node).headers
+    # A provider that has shut down an endpoint may respond with an HTML page. HAProxy checks for that only if the
+    # node's map entries name a policy. Leave the name out in REST pools, where HTML may be a valid response.
+    policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
+    secrets = key_forms(node) if _may_echo_key(node, topology) else ()
+    return {
+        node.id: _map_entry(verified, server, facts, traffic),
+        **_websocket_entry(node, server, facts, traffic),
+        **{header_key(node.id, name): value for name, value in headers.items()},
+        **mask_entries(node.id, secrets),
+        **terms_entries(node, policy, facts.granted.limits),
+    }
 
 
 def _may_echo_key(node: Node, topology: Topology) -> bool:
@@ -196,7 +208,9 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
     }
 
 
-def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
+def _map_entry(
+    node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic, *, is_host_only: bool = False
+) -> str:
     """Return the map value that tells HAProxy how to reach the node: the fields of `rewriting.Upstream`, joined by
     `|`."""
     settings = facts.settings
@@ -206,7 +220,9 @@ def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traff
     path = upstream.path.replace("|", "%7C")
     socket = ""
     cut: str | int = min(_default_path(node.pool, settings, traffic).count("/"), MAX_PATH_SEGMENTS)
-    if traffic.method_key is not None:
+    if is_host_only:
+        cut = HOST_ONLY
+    elif traffic.method_key is not None:
         cut = WHOLE_PATH
         socket = traffic.socket_path_of(path) or "/"
         path = path or "/"

@@ -102,9 +102,14 @@ class Hosts:
         return name
 
     def kept(self, node: Node, current: Server) -> Server:
-        """Return the running server of a node whose health is unknown, normally unchanged. If its pool has switched
-        between sending the client's Host header and the node's own, the server's Host header is updated."""
-        if (current.host is not None) == (node.pool in self.pools):
+        """Return the running server of a node whose health is unknown, normally unchanged. If its pool has changed the
+        way in which nodes get their Host header, the server follows."""
+        is_named = node.pool in self.pools
+        if current.rewritten or (node.id in self.rewritten and not is_named):
+            host = node.id + REWRITE_HOST_SUFFIX if is_named else None
+            wanted = replace(current, host=host, rewritten=True, tls=False, verify=True, sni=None)
+            return current if wanted == current else wanted
+        if (current.host is not None) == is_named:
             return current
         return replace(current, host=self.of(node, None))
 

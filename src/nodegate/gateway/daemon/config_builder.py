@@ -12,6 +12,7 @@ from nodegate.core.planner.providers import custom_header_names
 from nodegate.core.planner.sharing import SharedRoutes
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.gateway.daemon.pools import MAX_NODES_UNTIL_RELOAD, crowded_pools, pools_of
+from nodegate.haproxy.config.backend.server_names import named_pools
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -79,7 +80,7 @@ class DesiredConfigBuilder:
         plain = frozenset(
             pool
             for pool, each in traffic.items()
-            if (each.method_key is None or each.metered) and pool not in crowded and guarded.of(pool) is None
+            if guarded.of(pool) is None and _needs_once_lane(each, is_crowded=pool in crowded)
         )
         guarded = replace(guarded, plain=plain, sharing=sharing)
         return self._driver.static_config(pools, traffic, guarded, shared.routes)
@@ -87,6 +88,8 @@ class DesiredConfigBuilder:
     def _traffic(self, pool: str, kind: str, *, routed: bool) -> Traffic:
         """The pool's traffic profile; `routed` means that services' routes lead to it."""
         default = adapter_of(kind).traffic
+        needs_host = not routed and bool(named_pools(self._settings, [pool], None))
+        rewrites_host = needs_host and not self._driver.sends_host
         return replace(
             default,
             idempotent=default.idempotent | idempotent_methods(kind),
@@ -99,5 +102,14 @@ class DesiredConfigBuilder:
             audits_writes=audits_of(kind).submission is not None,
             chosen_nodes=self._chosen_nodes.get(pool, frozenset()),
             coded_errors=coded_errors(),
-            tells_server=pool in self._headers and (routed or not self._driver.names_nodes(pool)),
+            tells_server=rewrites_host or (pool in self._headers and not needs_host),
+            rewrites_host=rewrites_host,
         )
+
+
+def _needs_once_lane(traffic: Traffic, *, is_crowded: bool) -> bool:
+    """Whether a pool without a policy gets a second lane, for the requests that must not be sent twice."""
+    # Without that lane, the second trip could not move such a request off a dead node.
+    if traffic.rewrites_host:
+        return True
+    return (traffic.method_key is None or traffic.metered) and not is_crowded

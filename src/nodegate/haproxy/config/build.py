@@ -8,7 +8,7 @@ from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config import buffers, internals, sizing
 from nodegate.haproxy.config.backend import error_responses, screening
-from nodegate.haproxy.config.backend.backends import pool_backend
+from nodegate.haproxy.config.backend.backends import link_of, pool_backend
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.cluster import forwarding, peers_port
 from nodegate.haproxy.config.firewall import program, sharing
@@ -18,7 +18,7 @@ from nodegate.haproxy.config.frontend import acme, health, listeners, registrati
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, milliseconds, words
 from nodegate.haproxy.config.pools import other_lanes
-from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
+from nodegate.haproxy.config.providers import host_header, key_mask, quotas, rewriting
 from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.config.service_routes import access, rules
 
@@ -85,9 +85,11 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
     if gateway.policies:
         yield finalized.reports_backend()
         yield restarts.backend(gateway)
-    yield from rewriting.backends(gateway)
+    lanes = {name: (MAIN_LANE, *other_lanes(gateway.guarded, name)) for name in gateway.pools}
+    links = {name: {link_of(gateway, name, lane) for lane in lanes[name]} for name in gateway.rewrites_host}
+    yield from rewriting.backends(gateway, links)
     for name in gateway.pools:
-        for lane in (MAIN_LANE, *other_lanes(gateway.guarded, name)):
+        for lane in lanes[name]:
             yield pool_backend(gateway, name, lane)
             if name in gateway.with_trusted_backends:
                 yield pool_backend(gateway, name, lane, is_trusted=True)
@@ -100,7 +102,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("default-path", "config"),
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),
-        *sizing.process_lines(settings.gateway, gateway.resources),
+        *sizing.process_lines(settings.gateway, gateway.resources, trips=2 if gateway.rewrites_host else 1),
         words("mworker-max-reloads", MAX_RELOADS),
         words("tune.bufsize", buffers.buffer_size(gateway)),
         # Disable the cache of pattern matches: a lookup in it is slower than nearly all of the matches.
@@ -112,6 +114,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         *program.BEFORE_LUA,
         # The filter that masks providers' keys is always loaded, so that the first node with a key needs no reload.
         words("lua-load-per-thread", gateway.paths.directory / key_mask.PROGRAM.file_name),
+        *host_header.process_lines(gateway),
         *screening.process_lines(gateway),
         internals.process_line(gateway.paths),
         *program.process_lines(gateway),
@@ -143,7 +146,7 @@ def _defaults(gateway: GatewaySettings) -> tuple[Words, ...]:
         words("option", "http-ignore-probes"),
         words("option", "dontlognull"),
         # Drop a queued request whose client has disconnected. A client that has closed only its sending side still gets
-        # its response (`guard/half_close.zig`).
+        # its response (`guard/internals/half_close.zig`).
         words("option", "abortonclose"),
         words("option", "redispatch", 1),
         words("http-reuse", "safe"),

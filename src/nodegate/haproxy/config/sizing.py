@@ -37,9 +37,11 @@ LENIENT_LIMITS = "no strict-limits"
 limit covers the worst case: all connections in use, plus a health check of every server."""
 
 
-def process_lines(options: GatewaySettings, resources: Resources) -> Iterator[Words]:
-    """The `global` lines that depend on the machine."""
-    yield words("maxconn", options.maxconn + RESERVED_CONNECTIONS)
+def process_lines(options: GatewaySettings, resources: Resources, *, trips: int = 1) -> Iterator[Words]:
+    """The `global` lines that depend on the machine.
+
+    - `trips`: how often every request passes through HAProxy, each time on a connection of its own."""
+    yield words("maxconn", trips * (options.maxconn + RESERVED_CONNECTIONS))
     yield words(*LENIENT_LIMITS.split())
     threads = options.threads or min(resources.usable_cores, max(1, resources.memory // MEMORY_PER_THREAD))
     # Set `nbthread` only if the operator, or a CPU or memory limit, restricts the threads. Otherwise HAProxy's own

@@ -50,6 +50,12 @@ OWN_CALL = "x-nodegate-own-call"
 DECLINED = "x-nodegate-declined"
 """Response header with the original HTTP status of a call that a volunteer's gateway has declined."""
 
+LINK = "x-nodegate-link"
+"""Tells the second trip how the request's lane connects to nodes (`host_header.Link`)."""
+
+UNREACHED = "x-nodegate-unreached"
+"""Marks the response to a request that was not sent, because the second trip could not connect to the node."""
+
 RULE = "x-nodegate-rule"
 """The rule behind one of the gateway's own error responses. This header also goes to clients."""
 

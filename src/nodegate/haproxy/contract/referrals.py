@@ -54,6 +54,8 @@ class Cause(StrEnum):
     """The response may be older than a block that the client has seen."""
     TRANSACTION = auto()
     """The node has returned an error for a resent transaction, perhaps because it already has the transaction."""
+    UNREACHED = auto()
+    """The second trip could not connect to the node, and HAProxy has no copy of the request."""
 
 
 class Action(StrEnum):

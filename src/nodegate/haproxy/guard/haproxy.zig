@@ -8,7 +8,6 @@ const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
 const converters = @import("internals/converters.zig");
 const internals = @import("internals/internals.zig");
-const host_header = @import("host_header.zig");
 const latency = @import("latency/binding.zig");
 const lookups = @import("failover/lookup_binding.zig");
 const monotonic = @import("routing/monotonic.zig");
@@ -106,7 +105,6 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 
 /// The entry point for Lua: return the table of the guard's functions.
 export fn luaopen_guard(lua: *Lua) c_int {
-    host_header.allow();
     api.createTable(lua);
     const own = .{
         .{ "cut", luaCut },

@@ -10,13 +10,6 @@ pub fn symbol(comptime T: type, comptime name: []const u8) ?T {
     return @extern(T, .{ .name = name, .linkage = .weak });
 }
 
-const haproxy_version = symbol([*:0]const u8, "haproxy_version");
-
-/// Whether this process is an HAProxy whose version begins with `prefix`.
-pub fn isHaproxy(prefix: []const u8) bool {
-    return std.mem.startsWith(u8, std.mem.span(haproxy_version orelse return false), prefix);
-}
-
 const lua_tolstring = symbol(*const fn (*Lua, c_int, ?*usize) callconv(.c) ?[*]const u8, "lua_tolstring");
 const lua_tointegerx = symbol(*const fn (*Lua, c_int, ?*c_int) callconv(.c) i64, "lua_tointegerx");
 const lua_toboolean = symbol(*const fn (*Lua, c_int) callconv(.c) c_int, "lua_toboolean");

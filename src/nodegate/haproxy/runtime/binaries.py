@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from nodegate.common.errors import Refused, Unsafe
+from nodegate.common.systemfile.private import Fingerprint
 from nodegate.haproxy.contract.internals import ENABLED_VARIABLE, Internal, costs_of
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.reports import Info
@@ -20,6 +21,7 @@ from nodegate.haproxy.runtime.binary import (
     PROGRAM_VARIABLE,
     Binary,
     find_haproxy,
+    fingerprint_of,
     inspect_binary,
     is_bundled,
     system_binaries,
@@ -51,6 +53,12 @@ class Binaries:
         self.obstacle: str | None = None
         """The reason why HAProxy cannot be reloaded, with a remedy."""
         self._reloaded_for: Binary | None = None
+        self._master_file: Fingerprint | None = None
+        self.is_bundled = False
+        """Whether the running worker is the bundled build. Its library path shows that: systemd's sandbox hides its
+        executable in /proc."""
+        self.next_version = self.chosen.version
+        """The version that will read the next configuration."""
 
     def has(self, internal: Internal) -> bool:
         """Whether the daemon may rely on this internal of the running worker."""
@@ -69,14 +77,25 @@ class Binaries:
         return [*notes, *filter(None, [self.obstacle])]
 
     async def observe(self, worker: Info) -> None:
-        """Ask a new worker for its master's path, and for the internals that it has turned on. Raises Unavailable."""
-        if self._worker is not None and worker.pid == self._worker.pid:
-            return
+        """Take note of a new worker, and of a new file at its master's path. Raises Unavailable."""
+        if self._worker is None or worker.pid != self._worker.pid:
+            await self._ask(worker)
+        # The configuration depends on the version, so that must be known before a reload is planned.
+        if (file := fingerprint_of(self._master_path)) != self._master_file:
+            self._master_file = file
+            with suppress(Refused):
+                await self.for_reload()
+
+    async def _ask(self, worker: Info) -> None:
+        """Ask a new worker for its master's path, and for the internals that it has turned on."""
         names = (PROGRAM_VARIABLE, "LD_LIBRARY_PATH", ENABLED_VARIABLE)
         replies = await self._runtime.send([wire.show_variable(name) for name in names])
         program, libraries, enabled = map(wire.variable_value, replies)
         known = self.notes()
         self._worker = worker
+        self.is_bundled = is_bundled(libraries or "")
+        self.next_version = worker.version
+        self._master_file = None
         self._master_path = Path(program) if program else self._guess_master_path(libraries or "")
         # The worker of an earlier release does not report any, and uses all.
         self._lacking = frozenset(
@@ -89,6 +108,7 @@ class Binaries:
         """Return the binary to start. The choice is made again if its file has changed. Raises Unsafe."""
         if not self._is_fixed and not self.chosen.is_current():
             self.chosen = await asyncio.to_thread(find_haproxy, self._setting, self._state)
+        self.next_version = self.chosen.version
         return self.chosen
 
     async def for_reload(self) -> Binary:
@@ -104,9 +124,11 @@ class Binaries:
                 f"HAProxy {worker.version} keeps running, but cannot be reloaded: {error}. Put a fit build of "
                 f"{PREFERRED_VERSIONS} there, or restart HAProxy at a quiet time to use the one that `nodegate version` names"
             )
+            self.next_version = worker.version
             self._warn(known)
             raise Refused(self.obstacle) from error
         self.obstacle = None
+        self.next_version = binary.version
         return binary
 
     async def needs_reload(self) -> bool:

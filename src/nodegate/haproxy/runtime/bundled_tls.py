@@ -10,9 +10,7 @@ from nodegate.common.addresses import is_loopback, split_host_port, url_host_por
 from nodegate.common.model import Node
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.firewall.sharing import Sharing
-from nodegate.haproxy.protocol import wire
-from nodegate.haproxy.runtime.binary import PREFERRED_VERSIONS, is_bundled
-from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.haproxy.runtime.binary import PREFERRED_VERSIONS
 
 log = logging.getLogger("nodegate.dataplane")
 
@@ -40,12 +38,9 @@ class BundledTls:
     """Warns if the running HAProxy is the bundled build and uses TLS with other hosts, because that build's OpenSSL
     gets no security updates."""
 
-    def __init__(self, runtime: RuntimeSocket, gateway: GatewaySettings) -> None:
-        self._runtime = runtime
+    def __init__(self, gateway: GatewaySettings) -> None:
         self._gateway = gateway
         self._nodes_warning: str | None = None
-        self._checked_pid: int | None = None
-        self._is_bundled = False
         self.warnings: tuple[str, ...] = ()
         """The current warnings about the bundled HAProxy's OpenSSL. Each is logged when it first appears."""
 
@@ -53,20 +48,11 @@ class BundledTls:
         over_tls = (node for node in nodes if node.url.lower().startswith("https:"))
         self._nodes_warning = nodes_warning(url_host_port(node.url)[0] for node in over_tls)
 
-    async def check(self, pid: int, sharing: Sharing) -> None:
-        """Check whether the running HAProxy is the bundled build and uses TLS with other hosts, and update `warnings`.
-        Raises Unavailable.
-
-        The build is recognised by asking HAProxy for its library path. An HAProxy that was already running may differ
-        from the one that the daemon would start, and systemd's sandbox hides its executable in /proc."""
+    def check(self, sharing: Sharing, *, is_bundled: bool) -> None:
+        """Update `warnings`. `is_bundled` says whether the running HAProxy is the bundled build."""
         for_gateways = (sharing.listen,) if sharing.listen and sharing.tls else ()
         on_listeners = listeners_warning((*self._gateway.https_addresses, *for_gateways))
-        if_bundled = tuple(filter(None, (on_listeners, self._nodes_warning)))
-        if if_bundled and pid != self._checked_pid:
-            (libraries,) = await self._runtime.send([wire.show_variable("LD_LIBRARY_PATH")])
-            self._is_bundled = is_bundled(libraries)
-            self._checked_pid = pid
-        warnings = if_bundled if self._is_bundled else ()
+        warnings = tuple(filter(None, (on_listeners, self._nodes_warning))) if is_bundled else ()
         for warning in warnings:
             if warning not in self.warnings:
                 log.warning("%s", warning)

@@ -35,7 +35,7 @@ from nodegate.common.settings.fabio import read_users
 from nodegate.common.systemfile.private import DiskFull
 from nodegate.common.systemfile.resources import own_resources, resources_of
 from nodegate.haproxy.config import sizing
-from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
+from nodegate.haproxy.config.backend.server_names import has_aliases
 from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools, reload_reason
 from nodegate.haproxy.config.relay import subscriptions
@@ -45,7 +45,7 @@ from nodegate.haproxy.contract.paths import GUARD, MAPS, Paths
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.latency import SHOW_LATENCY, parse_votes
 from nodegate.haproxy.runtime.binaries import Binaries
-from nodegate.haproxy.runtime.binary import Binary
+from nodegate.haproxy.runtime.binary import Binary, sends_host
 from nodegate.haproxy.runtime.bundled_tls import BundledTls
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.certificate import system_ca_bundle
@@ -130,7 +130,7 @@ class HaproxyDriver:
             self._process.runtime, lambda: self._static.guarded, BanFile(self.paths.bans)
         )
         self._lifecycle = Lifecycle(self._process, self._store, self.firewall, settings.gateway)
-        self._bundled_tls = BundledTls(self._process.runtime, settings.gateway)
+        self._bundled_tls = BundledTls(settings.gateway)
         self.set_nodes = self._bundled_tls.set_nodes
         self.pid: int | None = None
         """The process id of HAProxy's current worker; None until it is known."""
@@ -169,7 +169,7 @@ class HaproxyDriver:
             if static is not None:
                 self._static = static
             if await self._process.responds():
-                return await self._lifecycle.adopt(self._static)
+                return await self._lifecycle.adopt()
             self._written = None
             self._servers.ids = {}
             self._process.binary = await self._binaries.for_start()
@@ -198,7 +198,7 @@ class HaproxyDriver:
         info = read_info(info_reply)
         await self._lifecycle.init_process(info)
         await self._binaries.observe(info)
-        await self._bundled_tls.check(info.pid, self._static.guarded.sharing)
+        self._bundled_tls.check(self._static.guarded.sharing, is_bundled=self._binaries.is_bundled)
         self.access_log.dropped(info.pid, info.dropped_logs)
         try:
             # Large replies are parsed off the event loop: 10,000 servers take 0.1 s, which must not delay probes.
@@ -396,9 +396,10 @@ class HaproxyDriver:
     def pools_with_subscriptions(self) -> tuple[str, ...]:
         return subscriptions.pools(self._static.guarded)
 
-    def names_nodes(self, pool: str) -> bool:
-        """Whether HAProxy sends each node of this pool its own Host header."""
-        return self._process.binary.names_nodes and bool(named_pools(self._settings, [pool], None))
+    @property
+    def sends_host(self) -> bool:
+        """Whether the HAProxy that will read the next configuration can send a server's name as the Host header."""
+        return sends_host(self._binaries.next_version)
 
     def storage_faults(self) -> tuple[str, ...]:
         faults = list(self.access_log.faults)

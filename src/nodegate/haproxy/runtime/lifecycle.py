@@ -24,7 +24,6 @@ from nodegate.common.systemfile.private import DiskFull
 from nodegate.haproxy.config.rendering import parse_binds
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import reports, wire
-from nodegate.haproxy.runtime.binary import PREFERRED_VERSIONS
 from nodegate.haproxy.runtime.firewall import HaproxyFirewall
 from nodegate.haproxy.runtime.listeners import offered_addresses, wait_for_addresses
 from nodegate.haproxy.runtime.process import HaproxyProcess
@@ -59,14 +58,14 @@ class Lifecycle:
         self._initialized_pid: int | None = None
         self._lost_at: float | None = None
 
-    async def adopt(self, static: StaticConfig) -> str | None:
+    async def adopt(self) -> str | None:
         """Take control of an HAProxy that is already running. Return a message for the log, or None if the daemon
         already controls it."""
         known = self._adopted
         self._adopted = True
         if known:
             return None
-        self._warn(static)
+        self._warn()
         info = await self.info()
         binary = self._process.binary
         if info.version != binary.version:
@@ -111,7 +110,7 @@ class Lifecycle:
             self._process.listeners.release()
             raise
         if not self._adopted:
-            self._warn(static)
+            self._warn()
         self._adopted = True
         await self.init_process(await self.info())
         return f"started HAProxy {self._process.binary.version}, process {pid}"
@@ -149,8 +148,7 @@ class Lifecycle:
     ) -> Result:
         """Try the preferred HAProxy configuration and then its fallbacks: write each to disk, and call `attempt` with
         it. Return the result of the first attempt that does not raise Unsafe. If all do, raise the first error."""
-        await asyncio.to_thread(self._store.prepare)
-        await asyncio.to_thread(self._store.put_internals, self._process.binary)
+        await asyncio.to_thread(self._store.prepare, self._process.binary)
         await asyncio.to_thread(self.copy_certificate)
         first_error: Unsafe | None = None
         for text in await asyncio.to_thread(
@@ -181,8 +179,7 @@ class Lifecycle:
         new = [address for address in static.listen if split_host_port(address)[1] not in ports]
         await wait_for_addresses(new, same_privileges=self._gateway.start_haproxy)
         await asyncio.to_thread(self.copy_certificate)
-        await asyncio.to_thread(store.prepare)
-        await asyncio.to_thread(store.put_internals, self._process.binary)
+        await asyncio.to_thread(store.prepare, self._process.binary)
         await asyncio.to_thread(store.put_maps, {**static.maps, **wanted.maps})
         try:
             text = static.text(wanted.servers.values())
@@ -245,9 +242,8 @@ class Lifecycle:
         except (Refused, Malformed) as error:
             log.debug("no bans are active: %s", error)
 
-    def _warn(self, static: StaticConfig) -> None:
-        """Log why other HAProxy binaries were not chosen, and warn if the chosen one is outdated or cannot send
-        per-node Host headers."""
+    def _warn(self) -> None:
+        """Log why other HAProxy binaries were not chosen, and warn if the chosen one is outdated or untried."""
         binary = self._process.binary
         for reason in binary.passed_over:
             log.warning("passed over: %s", reason)
@@ -255,13 +251,6 @@ class Lifecycle:
             log.warning("%s %s", binary.path, *binary.shortcomings)
         if (warning := binary.age_warning(datetime.now(UTC).date())) is not None:
             log.warning("%s", warning)
-        if static.named and not binary.names_nodes:
-            log.warning(
-                "HAProxy %s cannot give each node its own name as Host header (versions %s can), so nodes get the "
-                "client's. If they refuse it, set upstream_host of the pool, or leave gateway.haproxy unset",
-                binary.version,
-                PREFERRED_VERSIONS,
-            )
 
     async def _stop_orphaned_master(self) -> None:
         """Stop an HAProxy master that has no workers left. Raises Unavailable if it still has unresponsive workers,

@@ -150,7 +150,7 @@ def _hung_servers(routing: Routing, fleet_health: FleetHealth, topology: Topolog
         backend_name(pool, name) + suffix
         for pool, traffic in topology.traffic.items()
         for name, lane in topology.lanes.get(pool, {}).items()
-        if is_never_repeated(lane, traffic)
+        if is_never_repeated(lane, traffic, has_policy=pool in topology.policy_names)
         for suffix in ("", TRUSTED_SUFFIX)
     }
     return frozenset(

@@ -21,7 +21,7 @@ from nodegate.haproxy.config import internals
 from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.firewall import program
 from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
-from nodegate.haproxy.config.providers import key_mask
+from nodegate.haproxy.config.providers import host_header, key_mask
 from nodegate.haproxy.config.rendering import parse_config_hash, parse_node_map
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import Users
@@ -63,21 +63,17 @@ class Store:
         self._alias_key: str | None = None
         self._users = users
 
-    def prepare(self) -> None:
-        """Create the directories, and write the Lua files and the guard's library. A disk too full for these files is
-        only logged, because HAProxy can still start with its previous configuration and that configuration's files."""
+    def prepare(self, binary: Binary) -> None:
+        """Create the directories, and write the Lua files, the guard's library, and what that may use of `binary`.
+
+        A disk too full for these files is only logged, because HAProxy can still start with its previous configuration
+        and that configuration's files."""
         release_inodes(self.paths.directory)
         make_private(self.paths.directory)
         make_private(self.paths.map_file(MAPS[0]).parent)
         try:
-            self._put_programs()
-        except DiskFull as error:
-            log.error("%s", error)
-
-    def put_internals(self, binary: Binary) -> None:
-        """Write what the guard may use of this binary. A full disk is only logged, as in `prepare`."""
-        try:
             write_text(self.paths.internals, internals.list_text(binary.version, binary.internals))
+            self._put_programs()
         except DiskFull as error:
             log.error("%s", error)
 
@@ -87,7 +83,13 @@ class Store:
         # A new HAProxy counts its calls to providers from 0, so it must start with only the unused part of each quota.
         # The quotas are in the map of secrets, and rewriting that map lowers them to that part.
         self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})
-        for lua in (program.PROGRAM, key_mask.PROGRAM, screening.PROGRAM, internals.PROGRAM):
+        for lua in (
+            program.PROGRAM,
+            key_mask.PROGRAM,
+            host_header.PROGRAM,
+            screening.PROGRAM,
+            internals.PROGRAM,
+        ):
             write_text(self.paths.directory / lua.file_name, lua.source)
         write_text(self.paths.directory / program.library_name(), library.content())
         hand_over_memory(self.paths.directory / program.library_name())

@@ -197,4 +197,5 @@ _POLICIES: dict[Cause, Callable[[RoutingContext], Awaitable[Instruction | None]]
     Cause.RANGE: _after_range,
     Cause.OLDER: _after_older,
     Cause.TRANSACTION: _after_resent_transaction,
+    Cause.UNREACHED: steps.resend,
 }

@@ -92,6 +92,17 @@ async def hand_over(ctx: RoutingContext, reason: RetryReason) -> Instruction | N
     return _respond(ctx, response) if response and response.body is not None and is_result(response) else None
 
 
+async def resend(ctx: RoutingContext) -> Instruction | None:
+    """Send a request to another node, because its own could not be reached. Return None if no retry is left."""
+    if not faults.may_retry(ctx, RetryReason.FAILED):
+        return None
+    ctx.discard(RetryReason.FAILED)
+    response = await execute(ctx, Advice())
+    if response is None or response.body is None:
+        return _repeat(ctx, Step(RetryReason.FAILED))
+    return _respond(ctx, response)
+
+
 def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instruction:
     """Instruct HAProxy to replace the first node's response with `response`, which the relay has fetched. If the fetch
     has failed, or the body exceeds HAProxy's buffer, ask for a retry of the request instead."""

@@ -112,8 +112,7 @@ class Data:
     def set_nodes(self, nodes: object) -> None:
         pass
 
-    def names_nodes(self, pool: str) -> bool:
-        return True
+    sends_host = True
 
     async def set_heights(self, heights: Mapping[str, Heights]) -> None:
         pass

@@ -88,8 +88,8 @@ def on_the_system(folder: Path, monkeypatch: pytest.MonkeyPatch, *reports: str) 
     return [script(each / "haproxy", report) for each, report in zip(folders, reports, strict=True)]
 
 
-def report_of(version: str, *, accepts_host: bool = True) -> str:
-    return GOOD.replace("2.8.1-dev", version) + ("Configuration file is valid" if accepts_host else "")
+def report_of(version: str) -> str:
+    return GOOD.replace("2.8.1-dev", version)
 
 
 @pytest.mark.parametrize("version", ["2.8.5-1ubuntu3.4", "3.0.11-1+deb13u4", "3.2.19", "3.3.0", "3.4.12-1"])
@@ -101,7 +101,7 @@ def test_the_systems_haproxy_comes_first_if_it_is_2_8_to_3_4(
     monkeypatch.setenv("PATH", str(tmp_path) if in_path else "")
     monkeypatch.setattr(binaries, "SYSTEM_PATH", () if in_path else (str(tmp_path),))
     found = find_haproxy()
-    assert (found.path, found.passed_over, found.names_nodes) == (other, (), True)
+    assert (found.path, found.passed_over) == (other, ())
 
 
 @pytest.mark.parametrize(
@@ -114,13 +114,9 @@ def test_the_systems_haproxy_comes_first_if_it_is_2_8_to_3_4(
             report_of("3.2.1").replace("+LUA", "-LUA"),
             "is HAProxy 3.2.1, built without Lua, which nodegate needs",
         ),
-        (
-            report_of("3.4.0", accepts_host=False),
-            "is HAProxy 3.4.0, in a build that cannot send each node its own Host header",
-        ),
         ("nginx version: nginx/1.22", "does not report an HAProxy version"),
     ],
-    ids=["old", "new", "far newer", "no Lua", "no Host header", "no HAProxy"],
+    ids=["old", "new", "far newer", "no Lua", "no HAProxy"],
 )
 def test_version_says_why_the_systems_haproxy_was_passed_over(
     tmp_path: Path,
@@ -143,14 +139,14 @@ def test_without_the_bundled_haproxy_an_untested_one_is_the_last_resort(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(binaries, "bundled_path", lambda: None)
-    reports = (report_of("2.6.0"), report_of("3.5.0", accepts_host=False), report_of("3.0.1"))
+    reports = (report_of("2.6.0"), report_of("3.5.0"), report_of("3.0.1"))
     old, new, tested = on_the_system(tmp_path, monkeypatch, *reports)
     too_old = f"{old} is HAProxy 2.6.0, too old: 2.8 or newer is needed"
     assert (find_haproxy().path, len(find_haproxy().passed_over)) == (tested, 2)
 
     tested.unlink()
     found = find_haproxy()
-    assert (found.path, found.passed_over, found.names_nodes) == (new, (too_old,), False)
+    assert (found.path, found.passed_over) == (new, (too_old,))
 
     new.unlink()
     with pytest.raises(Unsafe, match=r"no HAProxy found: .* too old"):

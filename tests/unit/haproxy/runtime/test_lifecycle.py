@@ -73,7 +73,7 @@ class Process(HaproxyProcess):
 class Rig:
     """A HAProxy that had a server `old`."""
 
-    def __init__(self, haproxy: HaproxyDouble, *, names_nodes: bool = True, **gateway: object) -> None:
+    def __init__(self, haproxy: HaproxyDouble, **gateway: object) -> None:
         self.haproxy = haproxy
         paths = haproxy.paths
         self.place = f"127.0.0.1:{free_port()}"
@@ -82,7 +82,6 @@ class Rig:
             path=Path("/none"),
             version="2.8.25",
             released=date(2020, 1, 1),
-            names_nodes=names_nodes,
             passed_over=("/other is too old",),
         )
         self.process = Process(binary, paths)
@@ -103,7 +102,7 @@ class Rig:
 
     def had(self, text: str | None = None) -> str:
         """The configuration that HAProxy had last, and took."""
-        self.store.prepare()
+        self.store.prepare(self.process.binary)
         self.store.put_maps({"routes": {"/": "before/0"}})
         self.store.put(text or self.shape.text([a_server("old")]))
         self.store.approve()
@@ -123,10 +122,10 @@ def rig(haproxy: HaproxyDouble) -> Rig:
 
 async def test_a_started_haproxy_is_known_and_its_listeners_are_held(rig: Rig) -> None:
     assert await rig.start() == "started HAProxy 2.8.25, process 7"
-    assert await rig.life.adopt(rig.shape) is None
+    assert await rig.life.adopt() is None
     assert (rig.listeners.taken, rig.listeners.released) == (1, 0)
     await rig.life.stop(0)
-    assert "adopted" in (await rig.life.adopt(rig.shape) or "")
+    assert "adopted" in (await rig.life.adopt() or "")
 
 
 async def test_listeners_are_released_when_haproxy_does_not_start(rig: Rig) -> None:
@@ -192,17 +191,15 @@ async def test_a_haproxy_without_tables_is_met_all_the_same(
     await rig.start()
 
 
-@pytest.mark.parametrize("names_nodes", [True, False])
 async def test_haproxys_missing_features_are_logged_once(
-    haproxy: HaproxyDouble, caplog: pytest.LogCaptureFixture, *, names_nodes: bool
+    haproxy: HaproxyDouble, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = Rig(haproxy, names_nodes=names_nodes)
+    rig = Rig(haproxy)
     for _ in range(2):
         await rig.start()
-        await rig.life.adopt(rig.shape)
+        await rig.life.adopt()
     assert caplog.text.count("passed over: /other is too old") == 1
     assert caplog.text.count("lacks all fixes since") == 1
-    assert caplog.text.count("cannot give each node its own name") == (0 if names_nodes else 1)
 
 
 async def test_a_haproxy_that_died_restarts_with_its_servers_in_the_current_config(rig: Rig) -> None:

@@ -40,7 +40,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import any_of, cond, if_found, set_var
 from nodegate.haproxy.config.language.responses import JSON, return_action
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, milliseconds, words
-from nodegate.haproxy.config.providers import quotas
+from nodegate.haproxy.config.providers import host_header, quotas
 from nodegate.haproxy.config.relay.audits import sampling_lines
 from nodegate.haproxy.config.retries import (
     failover,
@@ -69,6 +69,9 @@ which nodes return for bad parameters. A slow plain read still fails over once, 
 _LATE_RULES = {"http-response": 1, "use-server": 2}
 """The sort ranks of the directives that go to the end of a backend; all others have rank 0. HAProxy warns about a rule
 that follows one of a later phase."""
+
+_WITHOUT_AUTHORITY = words("http-request", "set-uri", "%[pathq]", "if", *cond("url_beg", "-i", "http"))
+"""The rule that strips the host from an absolute request URI, because the node would prefer it to the Host header."""
 
 _JSON_FIELD = re.compile(r"[A-Za-z0-9_]+")
 
@@ -108,7 +111,7 @@ class _LaneRules:
         self.options = gateway.settings.gateway
         self.config = gateway.guarded.lanes(name).get(lane)
         self.sticky = has_affinity(gateway.settings.pool(name), self.traffic)
-        self.once = self.config is not None and self.config.once
+        self.link = link_of(gateway, name, lane)
         # Failed transactions are normally resent to another node by the lane for writes. A pool with very many nodes
         # has one backend for all methods, where testing every request for a transaction would be slow. So that backend
         # resends only the transactions that the guard has marked as needing or preferring a trusted node.
@@ -165,7 +168,7 @@ class _LaneRules:
             conditions = (*conditions, history.IS_HISTORIC)
         if self.resends:
             return (*conditions, transactions.IS_TRANSACTION)
-        if is_never_repeated(self.config, self.traffic):
+        if self.link.is_never_repeated:
             return ()
         return conditions
 
@@ -180,8 +183,6 @@ class _LaneRules:
     def _failover_and_cache(self) -> Iterator[Words]:
         yield from self.hedging.timer
         yield from self.preference.timer
-        if self.resends:
-            yield from transactions.attempt_lines()
         by_status = status_retries.rules(self.config, self.referrals)
         if self.retries_503_by_rule:
             by_status += (self.referrals.review("elsewhere", *cond("status", 503)),)
@@ -196,6 +197,13 @@ class _LaneRules:
             streams=self.streams,
         )
         has_delay = any(line[:2] == ("tcp-response", "inspect-delay") for line in checks)
+        if self.traffic.rewrites_host:
+            can_resend = self.has_referrals and not self.traffic.grpc
+            yield from host_header.response_lines(self.link, self.referrals if can_resend else None)
+            if not has_delay and self.name not in self.gateway.screened:
+                yield words("tcp-response", "inspect-delay", failover.INSPECT_DELAY)
+        if self.resends:
+            yield from transactions.attempt_lines()
         holds_back = self.has_referrals and not self.streams and not self.traffic.grpc
         if holds_back:
             yield deadline_line(self.gateway, self.name, is_hurried=bool(self.hedging.check))
@@ -234,17 +242,16 @@ class _LaneRules:
         yield words("timeout", "server", milliseconds(self.pool.server_timeout))
         yield words("timeout", "queue", milliseconds(self.queue_timeout))
         yield words("timeout", "tunnel", milliseconds(self.pool.tunnel_timeout))
-        connections = connections_of(self.gateway, self.name, self.lane)
-        yield connections.reuse_line()
-        yield from connections.keepalive_lines()
-        if self.traffic.grpc or self.streams:
+        yield self.link.connections.reuse_line()
+        yield from self.link.connections.keepalive_lines()
+        if self.link.has_streams:
             yield NO_DELAY
         if self.streams and self.policy is not None:
             yield from api_keys.stream_lines()
 
     def _retries(self) -> Iterator[Words]:
         yield words("retries", self.retries)
-        retry_on = _retry_on(self.traffic, once=self.once and not self.resends)
+        retry_on = _retry_on(self.traffic, once=self.link.is_never_repeated)
         yield tuple(word for word in retry_on if word != "503" or not self.retries_503_by_rule)
         if self.policy is None and self.name not in self.gateway.method_keys:
             yield from _method_lines(self.traffic)
@@ -303,6 +310,9 @@ class _LaneRules:
         yield from _upstream(self.pool, self.traffic)
         if self.name in self.gateway.named:
             yield from _host_header_lines()
+        if self.traffic.rewrites_host:
+            yield _WITHOUT_AUTHORITY
+            yield from host_header.request_lines(self.gateway, self.link)
         if self.traffic.tells_server:
             yield words("http-send-name-header", SERVER)
         yield from tokens.server_lines(self.lane)
@@ -357,14 +367,30 @@ def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
     return not (lane.once and traffic.metered) or lane.transactions == lane.methods
 
 
-def is_never_repeated(lane: LaneConfig | None, traffic: Traffic) -> bool:
+def is_never_repeated(lane: LaneConfig | None, traffic: Traffic, *, has_policy: bool) -> bool:
     """Whether HAProxy retries this lane's requests only if they have not reached a node.
 
-    This holds for a lane with non-idempotent writes, in a pool whose providers have rate limits. Other pools use
-    `disable-l7-retry` for these writes. That would not work here: a request that exceeds one provider's limit is not
-    sent, and must go to another node.
+    Lanes with non-idempotent writes normally use `disable-l7-retry` for them. But that also prevents a retry after the
+    second trip has reported an unsent request, so these pools restrict `retry-on` instead:
+
+    - pools whose providers have rate limits, where a request over the limit must go to another node;
+    - pools with `Traffic.rewrites_host`, unless the relay can send their requests again.
     """
-    return lane is not None and lane.once and traffic.metered and not _resends_transactions(lane, traffic)
+    if lane is None or not lane.once or _resends_transactions(lane, traffic):
+        return False
+    return traffic.metered or (traffic.rewrites_host and (traffic.grpc or not has_policy))
+
+
+def link_of(gateway: GatewaySpec, name: str, lane: str) -> host_header.Link:
+    traffic = gateway.traffic_of(name)
+    config = gateway.guarded.lanes(name).get(lane)
+    has_policy = gateway.guarded.of(name) is not None
+    return host_header.Link(
+        connect_timeout=gateway.pool(name).connect_timeout,
+        connections=connections_of(gateway, name, lane),
+        has_streams=traffic.grpc or _has_streams(gateway, name, lane),
+        is_never_repeated=is_never_repeated(config, traffic, has_policy=has_policy),
+    )
 
 
 def _has_streams(gateway: GatewaySpec, name: str, lane: str) -> bool:
@@ -419,10 +445,12 @@ def _retry_on(traffic: Traffic, *, once: bool) -> Words:
 
     - `once`: the lane's requests may be retried only if the first node did not receive them.
     """
-    if not traffic.metered:
-        return words("retry-on", *RETRY_ON)
-    conditions = RETRY_ON[:1] if once else RETRY_ON
-    return words("retry-on", *conditions, quotas.REFUSED)
+    conditions = list[object](RETRY_ON[:1] if once else RETRY_ON)
+    if once and traffic.rewrites_host:
+        conditions.append(host_header.UNREACHED_ONCE_STATUS)
+    if traffic.metered:
+        conditions.append(quotas.REFUSED)
+    return words("retry-on", *conditions)
 
 
 def _method_lines(traffic: Traffic) -> tuple[Words, ...]:
@@ -512,12 +540,13 @@ def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
 
 
 def _host_header_lines() -> tuple[Words, ...]:
-    """Return the lines that set the Host header to the name of the chosen server, on retries too. HAProxy 3.3 and newer
-    can do that only with the workaround in `guard/host_header.zig`; without it, nodes get the client's Host header."""
+    """Return the lines that set the Host header to the name of the chosen server, on retries too.
+
+    HAProxy 3.3 would reject them. It must still start with a configuration that was saved for an earlier version, until
+    the daemon has switched the pool to the second trip."""
     return (
-        words(".if", "!version_atleast(3.3)", "||", "defined(NODEGATE_HOST_HEADER)"),
-        # Strip the host from an absolute request URI, because the node would prefer it to the Host header.
-        words("http-request", "set-uri", "%[pathq]", "if", *cond("url_beg", "-i", "http")),
+        words(".if", "!version_atleast(3.3)"),
+        _WITHOUT_AUTHORITY,
         words("http-send-name-header", "Host"),
         words(".endif"),
     )

@@ -129,7 +129,7 @@ class GuardedPools:
     """The pools that have too many nodes for separate lanes, so that all their methods share one backend."""
     plain: frozenset[str] = frozenset()
     """The pools that have no policy, but still have a separate lane for non-idempotent requests. These are REST pools,
-    and pools whose providers have rate limits."""
+    pools whose providers have rate limits, and pools with `Traffic.rewrites_host`."""
     sharing: Sharing = field(default_factory=Sharing)
     """The peers with which bans and counters are shared."""
 

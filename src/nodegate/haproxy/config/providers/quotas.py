@@ -26,7 +26,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
-from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
+from nodegate.haproxy.config.language.syntax import Backend, Words, milliseconds, stick_table, words
 from nodegate.haproxy.contract.errors import Style, body, retry_after
 from nodegate.haproxy.contract.headers import DECLINED, OWN_CALL
 from nodegate.haproxy.contract.limits import ERROR_SCAN_BYTES
@@ -134,10 +134,11 @@ def calls_of(key: str) -> Iterator[tuple[str, int]]:
         yield f"{node}/{method}", int(times or 1)
 
 
-def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
+def request_lines(terms_map: str, body_timeout: float, *, has_lua: bool) -> tuple[Words, ...]:
     """Return the rules that count a request against its provider's limits, or hold it back if it exceeds one.
 
     - `terms_map`: the map with each node's limits.
+    - `body_timeout`: the seconds that a request's body may take to arrive.
     - `has_lua`: the guard's Lua program is loaded, and can inspect the request's calls.
     """
     metered = if_found(Var.TERMS)
@@ -146,7 +147,7 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
     quota = f"var({Var.NODE}),concat(/{QUOTA}),map_str({terms_map})"
     counted = f"var({Var.COUNTED})"
     return (
-        words("option", "http-buffer-request"),
+        words("http-request", "wait-for-body", "time", milliseconds(body_timeout)),
         words("http-request", "track-sc0", f"var({Var.NODE})", "table", COOLDOWNS),
         set_var(Var.NOW, "date"),
         set_var(Var.REFUSAL, "str(provider-rests)", *cond(f"sc_get_gpt0(0),sub({Var.NOW})", "gt", 0)),

@@ -1,4 +1,4 @@
-"""Request rewriting for nodes with their own path, headers or key.
+"""Request rewriting for nodes with their own path, headers or key, or whose Host header a lane cannot set.
 
 HAProxy's rules finish before it chooses a server. So the servers of such nodes point to another frontend of the same
 HAProxy, where `txn.node` is the chosen node's id and a map describes the rewrite. All of this can change at run time.
@@ -7,10 +7,11 @@ See docs/decisions/providers.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Set
 from enum import IntEnum
 
 from nodegate.common.model.runtime_maps import (
+    HOST_ONLY,
     MAX_PATH_SEGMENTS,
     NO_NAME,
     SECRETS,
@@ -21,9 +22,9 @@ from nodegate.common.model.runtime_maps import (
 from nodegate.haproxy.config.backend.connections import Connections, ack_timeout_for
 from nodegate.haproxy.config.frontend.listeners import CLEAR_HTTP2
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
+from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, set_var_fmt, unless_found
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, milliseconds, words
-from nodegate.haproxy.config.providers import key_mask, quotas
+from nodegate.haproxy.config.providers import host_header, key_mask, quotas
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -58,6 +59,10 @@ _VOLUNTEER = ".volunteer"
 _NO_TIMEOUT = "2000000s"
 """A timeout so long that it never expires. The pool's backend enforces the real timeouts."""
 
+_HAS_LINK_BACKEND = cond(f"var({Var.LINK_BACKEND}),nbsrv", "gt", 0)
+"""The condition that a backend connects as the request's lane would. After a reload, an old worker's lane may name a
+link that no longer exists."""
+
 
 class Upstream(IntEnum):
     """The positions of the fields in `txn.upstream`, which describes how to reach a node and rewrite its requests."""
@@ -75,7 +80,8 @@ class Upstream(IntEnum):
     """The node's path for WebSockets."""
     STRIP = 8
     """The number of leading path segments to replace with the node's own path, or `whole` to replace the entire path.
-    For example, with 1 and the node's path `/v2/KEY`, `/rpc/status` becomes `/v2/KEY/status`."""
+    For example, with 1 and the node's path `/v2/KEY`, `/rpc/status` becomes `/v2/KEY/status`. `HOST_ONLY` leaves
+    all but the Host header unchanged."""
     EXTERNAL = 9
     """1 for a provider's node, which must not learn the client's identity."""
     SOCKET_PORT = 10
@@ -99,6 +105,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
     to_volunteers = (
         words("use_backend", backend + _VOLUNTEER, "if", *if_found(Var.KEY_FORMS), *quotas.IF_VOLUNTEER),
     )
+    by_link = words("use_backend", f"%[var({Var.LINK_BACKEND})]", "if", *_HAS_LINK_BACKEND)
     coded = list(dict.fromkeys(entry for each in traffic.values() for entry in each.coded_errors))
     return Frontend(
         name=FRONTEND,
@@ -115,14 +122,17 @@ def frontend(gateway: GatewaySpec) -> Frontend:
             set_var(Var.UPSTREAM, f"var({Var.NODE}),map_str({map_reference(SECRETS)})"),
             words("http-request", "reject", "if", *unless_found(Var.UPSTREAM)),
             set_var(Var.UPSTREAM, _entry(WEBSOCKET_ENTRY), *upgrade),
-            *quotas.request_lines(map_reference(SECRETS), has_lua=has_lua),
-            *quotas.response_lines(external, coded, has_lua=has_lua),
-            *key_mask.frontend_lines(map_reference(SECRETS)),
             words("http-request", "set-dst", upstream(Upstream.ADDRESS)),
             words("http-request", "set-dst-port", upstream(Upstream.PORT)),
             words("http-request", "set-dst-port", upstream(Upstream.SOCKET_PORT), "if", *upgrade),
             words("http-request", "set-header", "Host", f"%[{upstream(Upstream.HOST)}]"),
             set_var(Var.TLS_NAME, name, "!", *cond(name, "-m", "str", NO_NAME)),
+            *(_host_only_lines() if gateway.rewrites_host else ()),
+            *quotas.request_lines(
+                map_reference(SECRETS), gateway.settings.gateway.client_timeout, has_lua=has_lua
+            ),
+            *quotas.response_lines(external, coded, has_lua=has_lua),
+            *key_mask.frontend_lines(map_reference(SECRETS)),
             *_path(),
             *_query(),
             words("http-request", "del-header", "X-Forwarded-", "-m", "beg", "if", *external),
@@ -136,10 +146,23 @@ def frontend(gateway: GatewaySpec) -> Frontend:
                 *external,
             ),
             *map(_header, headers),
+            *([by_link] if gateway.rewrites_host else []),
             *(to_volunteers if _has_volunteers(gateway) else ()),
             words("use_backend", backend + key_mask.MASKED, "if", *if_found(Var.KEY_FORMS)),
             words("use_backend", backend),
         ),
+    )
+
+
+def _host_only_lines() -> tuple[Words, ...]:
+    """Return the rules that let a request skip all later ones if its node needs only its own Host header."""
+    is_host_only = if_found(Var.LINK_BACKEND)
+    backend = f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}].%[var({Var.LINK})]"
+    return (
+        *host_header.frontend_lines(),
+        set_var_fmt(Var.LINK_BACKEND, backend, *cond(upstream(Upstream.STRIP), "-m", "str", HOST_ONLY)),
+        words("http-request", "allow", "if", *is_host_only),
+        words("http-response", "allow", "if", *is_host_only),
     )
 
 
@@ -193,13 +216,49 @@ def _no_error_pages(statuses: Iterable[int] = (502, 503, 504)) -> Iterable[Words
     return (words("errorfile", status, "/dev/null") for status in statuses)
 
 
-def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
+def backends(gateway: GatewaySpec, links: Mapping[str, Set[host_header.Link]]) -> tuple[Backend, ...]:
     """Return the backends that send rewritten requests to nodes.
 
     Each combination of TLS mode, CA file and HTTP version needs its own, because these are server options. Each comes
     in up to three variants: a plain one, one that masks the node's API key in responses, and one for third parties that
-    run nodegate too.
+    run nodegate too. Nodes that need only their Host header have a further variant for each link.
+
+    - `links`: the links of the lanes, for each pool whose Host header the second trip sets.
     """
+    settings = gateway.settings
+    transports = _transports(gateway)
+    slowest = max(
+        (pool.connect_timeout for pool in settings.pools.values()), default=settings.pool("").connect_timeout
+    )
+    variants = {"": tuple(_no_error_pages()), key_mask.MASKED: (key_mask.FILTER, *_no_error_pages())}
+    if _has_volunteers(gateway):
+        variants[_VOLUNTEER] = (key_mask.FILTER, *_no_error_pages((502, 504)), *quotas.unreachable_lines())
+    connections = Connections(ack_timeout=ack_timeout_for(slowest), has_streams=True)
+    found = {
+        name + suffix: _backend_lines(options, slowest, connections, (*lines, *_websocket_lines(options)))
+        for name, options in transports.items()
+        for suffix, lines in variants.items()
+    }
+    for pool, own_links in links.items():
+        for name in _transport_names(gateway, pool) & transports.keys():
+            for link in own_links:
+                lines = (*_no_error_pages((502, 504)), *host_header.backend_lines(link))
+                found[f"{name}.{link.name}"] = _backend_lines(
+                    transports[name], link.connect_timeout, link.connections, lines
+                )
+    return tuple(Backend(name=BACKEND + name, lines=found[name]) for name in sorted(found))
+
+
+def _transport_names(gateway: GatewaySpec, pool: str) -> set[str]:
+    """Return the transports that the nodes of a pool may have."""
+    pool_with_ca = pool if gateway.pool(pool).tls_ca else None
+    http2 = gateway.traffic_of(pool).http2
+    modes = ((False, False), (True, False), (True, True))
+    return {transport_name(tls=tls, verify=verify, pool=pool_with_ca, http2=http2) for tls, verify in modes}
+
+
+def _transports(gateway: GatewaySpec) -> dict[str, Words]:
+    """Return the server options for each combination of TLS mode, CA file and HTTP version, by its name."""
     settings = gateway.settings
     transports = dict[str, Words]()
     for http2 in sorted({False, *(each.http2 for each in gateway.traffic.values())}):
@@ -224,22 +283,13 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
             for pool, file in trusted.items()
             if file is not None
         }
-    slowest = max(
-        (pool.connect_timeout for pool in settings.pools.values()), default=settings.pool("").connect_timeout
-    )
-    variants = {"": tuple(_no_error_pages()), key_mask.MASKED: (key_mask.FILTER, *_no_error_pages())}
-    if _has_volunteers(gateway):
-        variants[_VOLUNTEER] = (key_mask.FILTER, *_no_error_pages((502, 504)), *quotas.unreachable_lines())
-    return tuple(
-        _backend(name + suffix, options, slowest, lines)
-        for name, options in transports.items()
-        for suffix, lines in variants.items()
-    )
+    return transports
 
 
-def _backend(name: str, options: Words, connect_timeout: float, own_lines: Iterable[Words]) -> Backend:
-    connections = Connections(ack_timeout=ack_timeout_for(connect_timeout), has_streams=True)
-    lines = (
+def _backend_lines(
+    options: Words, connect_timeout: float, connections: Connections, own_lines: Iterable[Words]
+) -> tuple[Words, ...]:
+    return (
         words("timeout", "connect", milliseconds(connect_timeout)),
         words("timeout", "server", _NO_TIMEOUT),
         words("timeout", "tunnel", _NO_TIMEOUT),
@@ -247,11 +297,16 @@ def _backend(name: str, options: Words, connect_timeout: float, own_lines: Itera
         words("retries", 0),
         *connections.keepalive_lines(),
         *own_lines,
-        # A WebSocket cannot be retried, so it takes a server without the short TCP acknowledgement timeout.
-        words("use-server", "websocket1", "if", *cond("req.hdr(upgrade)", "-m", "found")),
-        # These use `server-template`, because nodegate takes every `server` line for a node. `set-dst` supplies the
+        # This is a `server-template`, because nodegate takes every `server` line for a node. `set-dst` supplies the
         # address.
         words("server-template", "node", 1, "0.0.0.0:0", *options, *connections.server_options()),
+    )
+
+
+def _websocket_lines(options: Words) -> tuple[Words, ...]:
+    """Return the lines that give WebSockets a server without the short TCP acknowledgement timeout, because they cannot
+    be retried."""
+    return (
+        words("use-server", "websocket1", "if", *cond("req.hdr(upgrade)", "-m", "found")),
         words("server-template", "websocket", 1, "0.0.0.0:0", *options, "weight", 0),
     )
-    return Backend(name=BACKEND + name, lines=lines)

@@ -10,6 +10,7 @@
 --   lua.nodegate_correct_status      an action on a response with a client error's status: gives a result the status
 --                                    200
 --   lua.nodegate_finish LANE         an action on the last response, if it is not the first or is still in doubt
+--   lua.nodegate_resend LANE         an action on the second trip's report of a failed connection
 --   lua.nodegate_confirm LANE        an action on the response to a resent transaction
 
 guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
@@ -390,6 +391,18 @@ do
       instruction.refusal = UNAVAILABLE
     end
     end_with(txn, instruction.refusal and error_reply(txn, instruction.refusal) or node_reply(txn, instruction))
+  end, 4)
+
+  -- Have the relay send a request to another node, although it is not repeatable: its own node has not received it.
+  core.register_action("nodegate_resend", { "http-res" }, function(txn, ...)
+    if failover.is_repeatable(txn) or txn:get_var(Var.HAS_EXECUTOR) or txn:get_var(Var.PINNED) then return end
+    local referral = { cause = "unreached", server = txn.f:srv_name(), is_repeatable = true }
+    local instruction = refer_response(txn, referrals.lane_of(...), referral)
+    if not instruction or instruction.action == "proceed" then return end
+    -- The next node may have received the request, so its client must get a 502 instead of a 503.
+    if instruction.action ~= "respond" then return act.DENY end
+    txn:set_var(Var.TRIED, instruction.tried)
+    end_with(txn, node_reply(txn, instruction))
   end, 4)
 
   -- ---- Transactions

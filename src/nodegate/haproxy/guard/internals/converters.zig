@@ -59,7 +59,7 @@ const Symbols = struct {
 var haproxy: Symbols = undefined;
 pub var are_enabled = false;
 
-/// The sample fetches that converters use. The trial of a build compares each with HAProxy's own result.
+/// The sample fetches that converters use. The trial of a build checks each for a known value.
 pub const FetchName = enum {
     method,
     pathq,

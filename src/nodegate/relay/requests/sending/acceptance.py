@@ -47,6 +47,8 @@ class Rejection(Struct, frozen=True):
     got this attempt."""
     advice: Advice = Advice()
     """Where the next attempt should go, such as a specific node or lane, as chosen by `relay.routing`."""
+    is_unsent: bool = False
+    """Whether this attempt has failed to connect, so that even a write may be repeated."""
 
     @property
     def may_have_arrived(self) -> bool:
@@ -76,6 +78,12 @@ def rejection_of(
     attempt = Attempt(server, found)
     is_recorded = found is RetryReason.FAILED and earlier[-1:] == (attempt,)
     return Rejection(earlier if is_recorded else (*earlier, attempt))
+
+
+def rejection_of_unsent(headers: Mapping[str, str]) -> Rejection:
+    """Return the rejection for HAProxy's report that it could not connect to the attempt's node."""
+    _, server, tried = parse_responder(headers.get(ANSWERED, ""))
+    return Rejection((*parse_attempts(tried), Attempt(server, RetryReason.FAILED)), is_unsent=True)
 
 
 class Spent(Struct, frozen=True):

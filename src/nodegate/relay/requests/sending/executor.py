@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.haproxy.contract.headers import CHARGED, DECISION, PICK, RESENT, RULE, TRIED, WAITED
+from nodegate.haproxy.contract.headers import CHARGED, DECISION, PICK, RESENT, RULE, TRIED, UNREACHED, WAITED
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.guard import receipts
 from nodegate.haproxy.guard.library import Guard
@@ -26,7 +26,7 @@ from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.messages.bodies import HttpResponse, hold_back, receive
 from nodegate.relay.requests.messages.log_range import ending_at
 from nodegate.relay.requests.results.gaps import FAILURE, Gaps
-from nodegate.relay.requests.sending.acceptance import Rejection, Spent, rejection_of
+from nodegate.relay.requests.sending.acceptance import Rejection, Spent, rejection_of, rejection_of_unsent
 from nodegate.relay.requests.sending.job import (
     NO_ADVICE,
     Job,
@@ -136,6 +136,7 @@ class Executor:
         self.bill.add(reply.headers.pop(CHARGED, ""))
         self._returned_decision = reply.headers.pop(DECISION, "")
         self.waited_ms = max(self.waited_ms, waited_in(reply.headers.pop(WAITED, "")))
+        is_unsent = bool(reply.headers.pop(UNREACHED, ""))
         try:
             response = await receive(reply, self.reservation, job.read)
             if response.rest is not None:
@@ -144,6 +145,8 @@ class Executor:
             return _Outcome(
                 None, rejection_of(reply.status, reply.headers, RetryReason.BROKEN, is_unbuffered=False)
             )
+        if is_unsent:
+            return _Outcome(response, rejection_of_unsent(reply.headers))
         is_unbuffered = len(job.body) > MAX_BUFFERED_BODY_BYTES
         gaps = await judge.gaps(job, response, self.guard()) if judge else None
         fault = gaps.reason if gaps else None
@@ -167,17 +170,22 @@ class Executor:
         advice = rejection.advice._replace(need=judge.needed_data if judge else ())
         headers = tried_header(rejection.attempts, advice)
         if not decision.allowed.idempotent:
-            if decision.is_batch or (guard := self.guard()) is None:
+            transaction = self._transaction_in(job, decision)
+            if transaction is None and not rejection.is_unsent:
                 return None
-            if (transaction := guard.transaction(decision.call.method, job.body)) is None:
-                return None
-            if rejection.may_have_arrived:
+            if transaction is not None and rejection.may_have_arrived:
                 headers[RESENT] = transaction
         if advice.lane:
             # The retry goes to another lane, so it has to carry a decision that names this lane. Otherwise HAProxy
             # would validate the request again, and choose its usual lane.
             job = replace(job, decision=decision.in_lane(advice.lane))
         return self._without_cost(job, headers)
+
+    def _transaction_in(self, job: Job, decision: Decision) -> str | None:
+        """Return the hash of the request's transaction, or None unless it is a single one that may be resent."""
+        if decision.is_batch or (guard := self.guard()) is None:
+            return None
+        return guard.transaction(decision.call.method, job.body)
 
     def _without_cost(self, job: Job, headers: dict[str, str]) -> Job:
         """Return the request for a retry: with these headers added, and marked so that the client is not charged twice.

@@ -1,0 +1,8 @@
+-- lua.nodegate_mark_down, an action on a response: marks the server down, because the second trip could not connect to
+-- its node. HAProxy does the same by itself after a direct connection has failed. See host_header.py.
+--
+-- The response's 5xx status then makes HAProxy check the node within a second, which brings a live one back.
+core.register_action("nodegate_mark_down", { "tcp-res" }, function(txn)
+  local server = core.backends[txn.f:be_name()].servers[txn.f:srv_name()]
+  if server then server:check_force_down() end
+end)

@@ -1,0 +1,107 @@
+"""Gives each node its own Host header on HAProxy 3.3 and later, which refuse to send a server's name in that header.
+
+All nodes of such a pool then take the second trip of `rewriting.py`. A lane's own connection always succeeds there, so
+the second trip reports a failed one in a response. The rules here make the lane treat that response like a refused
+connection. See docs/decisions/providers.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from hashlib import sha256
+
+from nodegate.haproxy.config.backend.connections import Connections
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
+from nodegate.haproxy.config.language.lua import LuaProgram
+from nodegate.haproxy.config.language.syntax import NO_DELAY, Words, milliseconds, words
+from nodegate.haproxy.config.retries.referrals import Referrals
+from nodegate.haproxy.contract.headers import LINK, UNREACHED
+from nodegate.haproxy.contract.variables import Var
+
+PROGRAM = LuaProgram("host-header", ("config/providers/host_header.lua",))
+
+UNREACHED_STATUS = 502
+"""The status with which the second trip reports a failed connection. Lanes retry repeatable requests on it."""
+
+UNREACHED_ONCE_STATUS = 504
+"""The same for a lane that never repeats a request. It retries on this status, which must therefore have no other
+cause. Only a 5xx makes HAProxy check the node again."""
+
+_NODES_TIMEOUT_STATUS = 599
+"""Stands for a node's own 504 between the second trip and a lane that retries on 504."""
+
+_ONCE = ".once"
+"""Ends the name of a link whose lanes never repeat a request."""
+
+_IS_UNREACHED = cond(f"res.hdr({UNREACHED})", "-m", "found")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Link:
+    """How a lane connects to its nodes. The second trip has a backend for each link, which connects in the same way."""
+
+    connect_timeout: float
+    connections: Connections
+    has_streams: bool
+    is_never_repeated: bool
+
+    @property
+    def name(self) -> str:
+        digest = sha256(repr(self).encode()).hexdigest()[:8]
+        return digest + _ONCE if self.is_never_repeated else digest
+
+
+def process_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    if gateway.rewrites_host:
+        yield words("lua-load-per-thread", gateway.paths.directory / PROGRAM.file_name)
+
+
+def request_lines(gateway: GatewaySpec, link: Link) -> Iterator[Words]:
+    """Yield a lane's rules that prepare a request for the second trip."""
+    yield words("http-request", "set-header", LINK, link.name)
+    if link.is_never_repeated:
+        # HAProxy can send a request again only if it had all of it before the first attempt.
+        timeout = milliseconds(gateway.settings.gateway.client_timeout)
+        is_small = cond("req.hdr_val(content-length)", f"1:{MAX_BUFFERED_BYTES}")
+        yield words("http-request", "wait-for-body", "time", timeout, "if", *is_small)
+
+
+def response_lines(link: Link, referrals: Referrals | None) -> Iterator[Words]:
+    """Yield a lane's rules for a node that the second trip could not reach. They must precede all checks of responses,
+    which would take the report for the node's own response.
+
+    - `referrals`: the lane's way to the relay, if that can send its requests again."""
+    yield words("tcp-response", "content", "lua.nodegate_mark_down", "if", *_IS_UNREACHED)
+    yield words("tcp-response", "content", "accept", "if", *_IS_UNREACHED)
+    # HAProxy has now retried what it can. It keeps no copy of a request that is large, or must not be sent twice.
+    if referrals is not None:
+        yield referrals.action("http-response", "resend", *_IS_UNREACHED)
+        yield words("http-response", f"set-var({Var.UNREACHED})", "int(1)", "if", *_IS_UNREACHED)
+        for_executor = (*if_found(Var.UNREACHED), *if_found(Var.HAS_EXECUTOR))
+        yield words("http-after-response", "set-header", UNREACHED, 1, "if", *for_executor)
+    yield words("http-response", "deny", "deny_status", 503, "if", *_IS_UNREACHED)
+    if link.is_never_repeated:
+        yield words("http-response", "set-status", 504, "if", *cond("status", _NODES_TIMEOUT_STATUS))
+
+
+def frontend_lines() -> Iterator[Words]:
+    """Yield the second trip's rules that read the lane's link, and keep nodes from imitating a failed connection."""
+    yield set_var(Var.LINK, f"req.hdr({LINK})")
+    yield words("http-request", "del-header", LINK)
+    yield words("http-response", "del-header", UNREACHED)
+    is_once = cond(f"var({Var.LINK})", "-m", "end", _ONCE)
+    yield words("http-response", "set-status", _NODES_TIMEOUT_STATUS, "if", *cond("status", 504), *is_once)
+
+
+def backend_lines(link: Link) -> Iterator[Words]:
+    """Yield the lines with which the second trip's backend for `link` keeps connections, and reports a failed one."""
+    yield link.connections.reuse_line()
+    if link.has_streams:
+        yield NO_DELAY
+    # This backend has no queue, so HAProxy's own 503 means that it could not connect.
+    yield words("http-error", "status", 503, "content-type", "text/plain", "string", "-", "hdr", UNREACHED, 1)
+    status = UNREACHED_ONCE_STATUS if link.is_never_repeated else UNREACHED_STATUS
+    yield words("http-after-response", "set-status", status, "if", *_IS_UNREACHED)
