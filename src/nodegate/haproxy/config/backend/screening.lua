@@ -64,8 +64,7 @@ end
 
 local function is_empty(txn, status, headers)
   if status == NO_CONTENT or sole(headers["content-length"]) == "0" then return true end
-  local is_complete = txn.f:internal_htx_has_eom()
-  return (is_complete == true or is_complete == 1) and txn.f:res_body_len() == 0
+  return is_true(txn.f:internal_htx_has_eom()) and txn.f:res_body_len() == 0
 end
 
 -- Whether a third party that is itself a nodegate gateway has declined the request, for example because it is full or

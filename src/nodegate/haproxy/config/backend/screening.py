@@ -22,7 +22,9 @@ from nodegate.haproxy.config.retries.referrals import has_referrals
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
-PROGRAM = LuaProgram("screening", ("guard/contract.lua", "config/backend/screening.lua"))
+PROGRAM = LuaProgram(
+    "screening", ("guard/contract.lua", "config/language/booleans.lua", "config/backend/screening.lua")
+)
 
 _CREDENTIALS = ("cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc")
 """Substrings that identify a header with credentials by its name, including headers that a proxy in front of the

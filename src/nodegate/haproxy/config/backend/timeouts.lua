@@ -14,9 +14,7 @@ end
 -- True if a response has begun, but is neither complete nor fills HAProxy's buffer.
 local function is_held_back(txn)
   local f = txn.f
-  -- HAProxy passes a boolean to Lua as a number until 3.1.0.
-  local is_complete = f:internal_htx_has_eom()
-  return f:status() and (is_complete == false or is_complete == 0) and f:internal_htx_free() >= FULL_BUFFER_FREE_BYTES
+  return f:status() and not is_true(f:internal_htx_has_eom()) and f:internal_htx_free() >= FULL_BUFFER_FREE_BYTES
 end
 
 do

@@ -26,6 +26,7 @@ HAProxy 3.1.1 and newer expect the setting, which earlier versions do not know."
 
 PARTS = (
     "guard/contract.lua",
+    "config/language/booleans.lua",
     "guard/guard.lua",
     "guard/keys/binding.lua",
     "guard/cache/binding.lua",

@@ -181,12 +181,17 @@ do
     return date_ms(txn) - (served_at[connection_key(txn)] or 0) < OVERDUE_MS and not is_in_doubt(txn)
   end
 
+  -- Send new streamed calls elsewhere, because they would keep the attempt's HTTP/2 connection from being closed. Do
+  -- nothing and return false while that connection serves other calls.
+  local function prepare_closing(txn)
+    if is_serving_others(txn) then return false end
+    preference.note_closing(txn)
+    return true
+  end
+
   -- True if the attempt's HTTP/2 connection may be closed. That would fail a streamed call, whereas HAProxy retries others.
   local function may_close_connection(txn)
-    if is_serving_others(txn) then return false end
-    -- New streamed calls must go elsewhere from now on, or they would keep the connection from being closed.
-    preference.note_closing(txn)
-    return date_ms(txn) >= (streamed_until[connection_key(txn)] or 0)
+    return prepare_closing(txn) and date_ms(txn) >= (streamed_until[connection_key(txn)] or 0)
   end
 
   -- Return the name of the client's sticky server; nil if it is unknown.
@@ -258,7 +263,7 @@ do
       return
     end
     if #attempts.of(txn) >= lane.retries or txn.f:nbsrv() < 2 then return end
-    if lane.grpc and not is_serving_others(txn) then preference.note_closing(txn) end
+    if lane.grpc then prepare_closing(txn) end
     if not await_move(txn, lane) then return end
     local has_begun, reason = txn.f:status() ~= nil, stall_reason(txn)
     attempts.add(txn, current, reason)

@@ -40,7 +40,7 @@ do
 
   function servers.is_up(f, backend, name)
     local exists, up = pcall(f.srv_is_up, f, backend .. "/" .. name)
-    return exists and (up == 1 or up == true)
+    return exists and is_true(up)
   end
 
   -- `servers.of` lists a backend's servers that take requests, sorted by name. It caches long lists here, because
