@@ -359,25 +359,28 @@ async def test_unfinished_handshakes_follow_the_memory_and_finished_ones_do_not_
         assert (await client.send("POST", "/", call("getNodeInfo"), VERSION)).status == 200
 
 
-async def test_a_greedy_address_leaves_others_the_usual_number_of_requests() -> None:
-    async with crowd(maxconn=500) as clients:
-        clients.rig.driver._builder.set_resources(Resources(memory=125 * 2**20))
+@asynccontextmanager
+async def flooded(*, maxconn: int, memory_mib: int, uploads: int) -> AsyncIterator[Crowd]:
+    """A gateway with little memory, on which one address has begun HTTP/2 uploads."""
+    async with crowd(maxconn=maxconn) as clients:
+        clients.rig.driver._builder.set_resources(Resources(memory=memory_mib * 2**20))
         await clients.rig.pass_()
-        assert clients.rig.shape.request_capacity == 1000
-        for _ in range(50):
+        for _ in range(uploads // 20):
             await begin_streams(await clients.connect(ABUSER), 20)
+        yield clients
+
+
+async def test_a_greedy_address_leaves_others_the_usual_number_of_requests() -> None:
+    async with flooded(maxconn=500, memory_mib=125, uploads=1000) as clients:
+        assert clients.rig.shape.request_capacity == 1000
         assert await clients.end_unwelcome(500) == 0
         others = [await clients.begin(OTHER) for _ in range(USUAL)]
         assert {await finish(each) for each in others} == {200}
 
 
 async def test_slow_uploads_give_way_once_they_limit_an_address() -> None:
-    async with crowd(maxconn=2000) as clients:
-        clients.rig.driver._builder.set_resources(Resources(memory=500 * 2**20))
-        await clients.rig.pass_()
+    async with flooded(maxconn=2000, memory_mib=500, uploads=2000) as clients:
         assert clients.rig.shape.request_capacity == 4000
-        for _ in range(100):
-            await begin_streams(await clients.connect(ABUSER), 20)
         assert await clients.end_unwelcome(2000, SLOW_SECONDS) == 0
         assert await clients.rig.driver.uploads.end_unwelcome(SLOW_SECONDS, is_refusing=True) == 500
         others = [await clients.begin(OTHER) for _ in range(USUAL + 100)]

@@ -99,7 +99,8 @@ class ClientUploads:
 
     async def _end_batch(self, numbers: Collection[int], listing: UnfinishedStreams) -> int:
         # HAProxy gives the name of a finished stream to the next one. So each is confirmed just before it is ended.
-        descriptors = [listing.descriptors[each] for each in numbers if each in listing.descriptors]
+        known = listing.descriptors if self._has(Internal.DESCRIPTORS) else {}
+        descriptors = [known[each] for each in numbers if each in known]
         queries = [client_sockets.show_descriptor(each) for each in descriptors]
         queries += [streams.show_stream(listing.found[each]) for each in numbers]
         replies = "\n".join(await self._runtime.send(queries))

@@ -81,8 +81,13 @@ def early_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield from uploads.detection_lines()
     if not gateway.settings.gateway.trusted_proxies:
         yield words(*_EARLY, "accept", "unless", *any_of(_COUNTED_KINDS))
-        for _, *action in _counting_rules(gateway):
-            yield (*_EARLY, *action)
+        yield from map(_as_early, _counting_rules(gateway))
+
+
+def _as_early(rule: Words) -> Words:
+    """Turn an `http-request` rule into the same `tcp-request content` rule."""
+    assert rule[0] == "http-request"
+    return (*_EARLY, *rule[1:])
 
 
 def proxied_lines(gateway: GatewaySpec) -> Iterator[Words]:

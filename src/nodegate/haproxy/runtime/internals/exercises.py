@@ -278,6 +278,7 @@ def _streams(haproxy: Scratch) -> None:
     unfinished = streams.UnfinishedStreams(range(2**32))
     unfinished.read(listing.encode())
     expect(len(unfinished.found) == 1, "one unfinished upload")
+    expect(unfinished.descriptors.keys() == unfinished.found.keys(), "the upload's descriptor")
     for name in (*unfinished.found.values(), *(each.id for each in found if each.long_lived)):
         haproxy.ask(streams.shut_down(name))
     haproxy.read(uploader)
@@ -295,6 +296,8 @@ def _descriptors(haproxy: Scratch) -> None:
     found = client_sockets.parse_idle_descriptors(listing)
     expect(len(found) == 1, "one idle HTTP/2 connection")
     expect(set(found) < set(client_sockets.parse_all_descriptors(listing)), "the other connections too")
+    single = haproxy.ask(client_sockets.show_descriptor(found[0].descriptor))
+    expect(client_sockets.parse_all_descriptors(single) == found, "one connection by its descriptor")
     _disconnect(haproxy, found[0])
     haproxy.read(idle)
     node.sendall(_RESPONSE)

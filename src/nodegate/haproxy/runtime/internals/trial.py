@@ -14,11 +14,8 @@ from pathlib import Path
 from nodegate import __version__
 from nodegate.common.errors import Malformed, Refused, Unavailable
 from nodegate.common.systemfile.private import read_private, write_private
-from nodegate.haproxy.config import internals
-from nodegate.haproxy.config.firewall.program import library_name
 from nodegate.haproxy.contract.internals import Internal
 from nodegate.haproxy.guard import library
-from nodegate.haproxy.runtime.internals.exercises import exercise, files_for
 from nodegate.haproxy.runtime.internals.scratch import CutShort, Failed, scratch_haproxy
 
 log = logging.getLogger("nodegate.dataplane")
@@ -74,8 +71,10 @@ def _try(build: Build) -> frozenset[Internal]:
         raise CutShort(failure)
     lacking = set()
     for each in Internal:
+        if _failure(build, [each]) is None:
+            continue
         # A failure is kept for good, so it must show twice.
-        if _failure(build, [each]) is not None and (failure := _failure(build, [each])) is not None:
+        if (failure := _failure(build, [each])) is not None:
             log.info("%s has failed the trial of `%s`: %s", build.path, each, failure)
             lacking.add(each)
     if (failure := _failure(build, set(Internal) - lacking)) is not None:
@@ -85,6 +84,9 @@ def _try(build: Build) -> frozenset[Internal]:
 
 def _failure(build: Build, tried: Collection[Internal]) -> str | None:
     """Return what goes wrong with these internals turned on; None if nothing does."""
+    # Most commands find a result on record, and must start fast.
+    from nodegate.haproxy.runtime.internals.exercises import exercise, files_for
+
     environment = {**build.environment, "LIBRARY": str(library.FILE)}
     files = files_for(tried, build.version)
     try:
@@ -103,7 +105,8 @@ def _digest(build: Build) -> str:
     except OSError:
         # Some systems let a program be executed, but not read.
         digest = hashlib.sha256()
-    for part in (build.report, __version__, library_name(), internals.PROGRAM.file_name, *Internal):
+    digest.update(library.content())
+    for part in (build.report, __version__, *Internal):
         digest.update(part.encode())
     return digest.hexdigest()
 
