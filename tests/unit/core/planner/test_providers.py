@@ -20,10 +20,10 @@ from nodegate.common.model import (
     ServerState,
     Traffic,
 )
-from nodegate.common.model.runtime_maps import MASK_KEY, SECRETS
+from nodegate.common.model.runtime_maps import HOST_ONLY, MASK_KEY, SECRETS, WHOLE_PATH
 from nodegate.common.settings import Settings
 from nodegate.core.planner.providers import custom_header_names, rewritten_nodes, with_upstreams
-from nodegate.core.planner.upstream import upstream_of
+from nodegate.core.planner.upstream import Hosts, upstream_of
 from support.daemon.planning import a_shape, facts_of
 
 EVM = Traffic(method_key="method", api_path="/v1/chain/evm", socket_path="/v1/chain/evm/ws")
@@ -160,3 +160,31 @@ def test_an_unusable_key_is_reported_without_revealing_it() -> None:
         with pytest.raises(Malformed, match=words) as raised:
             upstream_of(a_node(headers={"X-Key": "{key}"}, secret=secret))
         assert "schlüssel" not in str(raised.value)
+
+
+SECOND_TRIP = replace(EVM, rewrites_host=True, tells_server=True)
+
+
+def test_all_nodes_are_rewritten_in_a_pool_that_has_no_other_way_to_send_their_host() -> None:
+    facts = facts_of(
+        [a_node("ip", "http://192.0.2.7:8545"), a_node("other", "http://a.example.org", pool="b")]
+    )
+    assert rewritten_nodes(facts, a_shape(traffic={"main": SECOND_TRIP, "b": EVM})) == {"ip"}
+
+
+def test_a_node_that_needs_only_its_host_header_keeps_the_requests_path() -> None:
+    found = entries(a_node("plain", "http://[2001:db8::7]:8545"), a_node("keyed"), traffic=SECOND_TRIP)
+    plain, keyed = (found[name].split("|") for name in ("plain", "keyed"))
+    assert (plain[3], plain[7]) == ("[2001:db8::7]:8545", HOST_ONLY)
+    assert (keyed[3], keyed[7]) == ("eth.example.org", WHOLE_PATH)
+    assert [key for key in found if key.startswith("plain")] == ["plain"]
+
+
+def test_an_unprobed_nodes_server_follows_its_pool_to_the_second_trip_and_stays_usable_on_the_way_back() -> (
+    None
+):
+    node = a_node(url="https://a.example.org")
+    direct = replace(a_server(node), rewritten=False, host="a.example.org", tls=True, sni="a.example.org")
+    rewritten = Hosts(rewritten={node.id}).kept(node, direct)
+    assert rewritten == a_server(node)
+    assert Hosts(pools={"main"}).kept(node, rewritten) == a_server(node, host="n:0")

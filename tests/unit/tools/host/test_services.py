@@ -202,3 +202,31 @@ def test_a_configuration_error_of_the_services_is_passed_on_unchanged(
     answers(1, "")
     with pytest.raises(Unavailable, match="no such user"):
         services._check(Path("/opt/a"))
+
+
+@pytest.mark.parametrize(
+    ("candidate", "is_installed"),
+    [
+        ("2.4.24-0ubuntu0.22.04.2", False),
+        ("2.6.12-1+deb12u3", False),
+        ("2.8.5-1ubuntu3.4", True),
+        ("3.0.11-1+deb13u1", True),
+        ("1:3.2.9-1ppa1~noble", True),
+        ("3.5.0-1", False),
+        ("(none)", False),
+    ],
+)
+def test_the_systems_haproxy_is_installed_wherever_apt_offers_an_accepted_version(
+    monkeypatch: pytest.MonkeyPatch, candidate: str, *, is_installed: bool
+) -> None:
+    commands = []
+
+    def run(*command: str) -> str:
+        commands.append(command)
+        return f"haproxy:\n  Installed: (none)\n  Candidate: {candidate}\n" if "policy" in command else ""
+
+    monkeypatch.setattr(services, "_run", run)
+    monkeypatch.setattr(shutil, "which", lambda *_, **__: None)
+    monkeypatch.setattr(Survey, "has_unit", lambda *_: False)
+    services._install_haproxy(print)
+    assert any("install" in command for command in commands) == is_installed

@@ -35,7 +35,7 @@ def test_each_way_to_a_node_checks_its_certificate_as_the_settings_say(
     paths = Paths(directory=Path("/state"), ca_bundle=Path("/etc/ca.pem"))
     made = {
         each.name: each.lines[-1]
-        for each in backends(GatewaySpec(settings, (), {"main": Traffic(http2=http2)}, paths))
+        for each in backends(GatewaySpec(settings, (), {"main": Traffic(http2=http2)}, paths), {})
     }
     line = " ".join(made[BACKEND + transport_name(tls=tls, verify=verify, pool=pool, http2=http2)])
     assert (words or "0.0.0.0:0") in line
@@ -63,7 +63,7 @@ def test_a_provider_has_enough_when_it_says_so_and_not_of_one_call_alone(
 def test_provider_limits_are_compared_as_numbers() -> None:
     compared = [
         word
-        for line in request_lines("terms", has_lua=True)
+        for line in request_lines("terms", 30, has_lua=True)
         for word in " ".join(line).split()
         if "txn.terms" in word and "field(" in word
     ]

@@ -19,7 +19,7 @@ from nodegate.haproxy.contract.decision import (
     Decision,
     Outcome,
 )
-from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, RULE, TRIED, WAITED
+from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, RULE, TRIED, UNREACHED, WAITED
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Reply
 from nodegate.relay.memory.budget import MemoryBudget
@@ -125,6 +125,13 @@ async def test_without_a_further_node_the_client_gets_the_last_complete_response
 @pytest.mark.parametrize(("status", "rule"), [(504, "timeout"), (503, "queue"), (429, "budget")])
 async def test_timeouts_and_refusals_are_final(status: int, rule: str) -> None:
     assert (await Lane([reply({RULE: rule}, status=status)]).run()).status == status
+
+
+async def test_a_write_is_repeated_only_while_it_has_reached_no_node() -> None:
+    unsent = reply({ANSWERED: "1 a", UNREACHED: "1", RULE: "no-node"}, status=503)
+    lane = Lane([unsent, reply({TRIED: "a=failed b=failed"}, status=502), reply({})])
+    assert (await lane.run(READ.without_retries())).status == 502
+    assert [each.get(TRIED) for each in lane.sent] == [None, "a=failed"]
 
 
 async def test_a_write_is_sent_once_whatever_its_response_asks_for() -> None:
