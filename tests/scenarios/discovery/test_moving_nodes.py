@@ -10,6 +10,7 @@ import pytest
 from support import until
 from support.gateway import (
     ONE_REQUEST,
+    ROUND_ROBIN,
     UNPROBED,
     Gateway,
     flowing,
@@ -66,7 +67,7 @@ async def test_a_node_is_added_drained_and_removed_under_traffic_without_a_faile
 async def test_ten_nodes_come_and_go_under_traffic() -> None:
     async with quick_lab() as lab:
         await lab.start(12)
-        async with Gateway(lab.nodes[:2]) as gateway:
+        async with Gateway(lab.nodes[:2], toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving("iri-1", "iri-2")
             before = gateway.haproxy_pids
             movers = lab.nodes[2:]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -23,8 +24,16 @@ FALSE = responding({"result": "0xbad"})
 UNAVAILABLE = responding(MISSING, lambda body: http(body, status=503))
 
 
+@asynccontextmanager
+async def numbered_pool(toml: str = "", size: int = 3) -> AsyncIterator[RpcPool]:
+    """A pool whose nodes are in the order of their names. The hash ring's order depends on HAProxy's version."""
+    async with rpc_pool(toml, size) as pool:
+        pool.nodes.sort(key=lambda node: node.name)
+        yield pool
+
+
 async def test_a_failed_call_is_retried_only_on_a_trusted_node() -> None:
-    async with rpc_pool() as pool:
+    async with numbered_pool() as pool:
         await pool.rig.set_owners(node0="alice", node2="eve")
         retried = 0
         for number in range(1, 31):
@@ -37,7 +46,7 @@ async def test_a_failed_call_is_retried_only_on_a_trusted_node() -> None:
 
 
 async def test_an_owners_nodes_make_no_quorum_but_add_to_that_of_a_trusted_node() -> None:
-    async with rpc_pool("[methods.eth_getBalance]\nquorum = 2\n") as pool:
+    async with numbered_pool("[methods.eth_getBalance]\nquorum = 2\n") as pool:
         await pool.rig.set_owners(node1="eve", node2="eve")
         pool.reset(RIGHT, FALSE, FALSE)
         assert (await pool.call(BALANCE))["error"]["message"].startswith("no quorum")
@@ -46,7 +55,7 @@ async def test_an_owners_nodes_make_no_quorum_but_add_to_that_of_a_trusted_node(
 
 
 async def test_a_quorum_read_is_charged_even_if_its_lane_lacks_the_first_voter() -> None:
-    async with rpc_pool("[methods.eth_getBalance]\nquorum = 2\n", size=4) as pool:
+    async with numbered_pool("[methods.eth_getBalance]\nquorum = 2\n", size=4) as pool:
         await pool.rig.set_owners(node1="alice", node2="bob", node3="carol")
         await pool.rig.do(ChangeKind.SET_STATE, drained(pool.rig.wanted["pool_main", "node0"]))
         assert (await pool.call(BALANCE))["result"] == "0x1"
@@ -69,7 +78,7 @@ async def client_of(pool: RpcPool, index: int) -> str:
 
 
 async def test_status_503_takes_no_client_to_a_third_party() -> None:
-    async with rpc_pool() as pool:
+    async with numbered_pool() as pool:
         await pool.rig.set_owners(node0="alice", node2="eve")
         client = await client_of(pool, 0)
         pool.reset(UNAVAILABLE, RIGHT, FALSE)
@@ -82,7 +91,7 @@ async def test_status_503_takes_no_client_to_a_third_party() -> None:
 async def test_an_error_fails_over_to_a_third_party_only_while_no_trusted_node_serves(
     failure: Callable[[Request], bytes | None], has_relay: bool
 ) -> None:
-    async with rpc_pool() as pool:
+    async with numbered_pool() as pool:
         await pool.rig.set_owners(node0="alice", node2="bob")
         client = await client_of(pool, 0)
         if not has_relay:
@@ -118,7 +127,7 @@ async def test_an_error_that_correct_nodes_return_never_fails_over_to_a_third_pa
         return "result" in (document if form == "single" else document[1])
 
     padding = 200_000 if form == "late in a batch" else 1
-    async with rpc_pool() as pool:
+    async with numbered_pool() as pool:
         await pool.rig.set_owners(node0="alice", node1="bob", node2="eve")
         await pool.rig.driver.set_heights({"main": Heights(head=head)})
         client = await client_of(pool, 0)
@@ -136,7 +145,7 @@ def servers_of(pool: RpcPool, node: str) -> list[Server]:
 
 
 async def test_a_not_found_never_fails_over_to_a_third_party() -> None:
-    async with rpc_pool() as pool:
+    async with numbered_pool() as pool:
         await pool.rig.set_owners(node0="alice", node1="bob", node2="eve")
         client = await client_of(pool, 0)
         pool.reset(responding({"result": None}), FALSE, FALSE)
@@ -148,7 +157,7 @@ async def test_a_not_found_never_fails_over_to_a_third_party() -> None:
 async def test_a_third_party_gets_no_client_by_failing_a_retry_that_was_meant_for_a_dead_node(
     own: int,
 ) -> None:
-    async with rpc_pool(size=5) as pool:
+    async with numbered_pool(size=5) as pool:
         await pool.rig.set_owners(**{node.name: node.name for node in pool.nodes[:2]})
         client = await client_of(pool, own)
         for trusted in pool.nodes[2:]:
@@ -164,7 +173,7 @@ async def test_a_third_party_gets_no_client_by_failing_a_retry_that_was_meant_fo
 
 
 async def test_a_writer_returns_to_its_own_node_once_the_trusted_one_with_its_transaction_has_died() -> None:
-    async with rpc_pool() as pool:
+    async with numbered_pool() as pool:
         await pool.rig.set_owners(node0="alice", node2="eve")
         clients = [await client_of(pool, 0), await client_of(pool, 2)]
         volunteers = [each for each in pool.rig.wanted.values() if each.name != "node1"]
@@ -183,7 +192,7 @@ async def test_a_writer_returns_to_its_own_node_once_the_trusted_one_with_its_tr
 
 
 async def test_a_lane_without_the_clients_node_gives_it_a_trusted_one() -> None:
-    async with rpc_pool('[methods.eth_gasPrice]\nclass = "read"\nfeature = "rare"\n') as pool:
+    async with numbered_pool('[methods.eth_gasPrice]\nclass = "read"\nfeature = "rare"\n') as pool:
         await pool.rig.set_owners(node0="alice", node2="eve")
         (lane,) = (name for name, config in pool.rig.lanes.items() if config.feature == "rare")
         server = pool.rig.wanted[f"pool_main:{lane}", "node0"]

@@ -33,6 +33,8 @@ from nodegate.core.planner.plan import endpoint
 from nodegate.core.planner.quotas import terms_entries
 from nodegate.core.planner.upstream import at_verified_url, host_header, key_forms, upstream_of
 
+MAX_FORMER_HOSTS = 2000
+
 
 def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
     """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, their calls
@@ -128,6 +130,7 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
         for key, value in known.items()
         if (node_id := key.partition("/")[0]) in servers and node_id not in entries
     }
+    wanted |= _former_hosts(known, servers.keys())
     for each in entries.values():
         wanted |= each
     if facts.index.providers:
@@ -139,6 +142,18 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
     )
     changes = sorted((change, *plan.changes), key=lambda each: each.kind is not ChangeKind.RELOAD)
     return replace(plan, changes=tuple(changes))
+
+
+def _former_hosts(known: Mapping[str, str], current: Set[str]) -> dict[str, str]:
+    """Return the entries of the latest former nodes that needed only their Host header.
+
+    After a reload, the old worker still has their servers, and its second trips go through the new one."""
+    former = [
+        (key, value)
+        for key, value in known.items()
+        if key not in current and "/" not in key and f"|{HOST_ONLY}|0|" in value
+    ]
+    return dict(former[-MAX_FORMER_HOSTS:])
 
 
 def _entries_of(node: Node, server: Server, facts: ReconcileFacts, topology: Topology) -> dict[str, str]:

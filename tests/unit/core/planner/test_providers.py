@@ -188,3 +188,10 @@ def test_an_unprobed_nodes_server_follows_its_pool_to_the_second_trip_and_stays_
     rewritten = Hosts(rewritten={node.id}).kept(node, direct)
     assert rewritten == a_server(node)
     assert Hosts(pools={"main"}).kept(node, rewritten) == a_server(node, host="n:0")
+
+
+def test_a_removed_node_stays_reachable_for_an_old_worker_unless_it_has_a_key() -> None:
+    known = entries(a_node("plain", "http://192.0.2.7:8545"), a_node("keyed"), traffic=SECOND_TRIP)
+    facts = facts_of([], Routing(config_hash="s", servers={}, maps={SECRETS: known}))
+    (change,) = with_upstreams(Plan(), facts, a_shape(traffic={"main": SECOND_TRIP})).changes
+    assert change.entries == {"plain": known["plain"]}

@@ -123,6 +123,11 @@ def localpeer_line(sharing: Sharing) -> Words:
     return words("localpeer", sharing.me or STANDALONE_NAME)
 
 
+_OFF_FROM_3_0 = (words(".if", "version_atleast(3.0)"), words("disabled"), words(".endif"))
+"""From 3.0 on, HAProxy hands only one `peers` section over to its next worker. In a cluster, that must be the one with
+the clients' home gateways and the bans. The other's counters then restart at a reload."""
+
+
 def sections(sharing: Sharing, paths: Paths) -> tuple[Peers, ...]:
     """The `peers` sections: one for the successor process, and one for other gateways if there can be any.
     HAProxy cannot change them at run time, so adding a gateway needs a reload."""
@@ -131,6 +136,7 @@ def sections(sharing: Sharing, paths: Paths) -> tuple[Peers, ...]:
         lines=(
             words("bind", paths.peers_socket, "mode", "600"),
             words("server", sharing.me or STANDALONE_NAME),
+            *(_OFF_FROM_3_0 if sharing.listen else ()),
         ),
     )
     if sharing.listen:

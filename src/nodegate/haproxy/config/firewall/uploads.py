@@ -33,6 +33,10 @@ BODY_TIMEOUTS = 10
 CLIENT_RULES = ("network-denied", "network-not-allowed", "key-required", "key-unknown")
 """The guard's rules that refuse a request for who sends it. Their response does not depend on the body."""
 
+_RESTARTS_BODY_TIMER = ("version_atleast(3.3)", "||", "version_atleast(2.8.25)", "&&", "version_before(2.9)")
+"""The HAProxy versions that are known to give each `wait-for-body` rule its own time. In others, such as Debian 13's, the
+first rule's short time would limit the whole body."""
+
 _MAY_HAVE_BODY = "may_have_body"
 """The ACL for requests whose headers do not rule out a body. With HTTP/2, they never do."""
 
@@ -42,7 +46,9 @@ def wait_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
     shorter timeout, which ends a trickling upload early."""
     timeout = gateway.settings.gateway.client_timeout
     wait = ("http-request", "wait-for-body", "time")
+    yield words(".if", *_RESTARTS_BODY_TIMER)
     yield words(*wait, milliseconds(timeout), "at-least", FIRST_BODY_BYTES, *if_clause(when))
+    yield words(".endif")
     yield words(*wait, milliseconds(timeout * BODY_TIMEOUTS), *if_clause(when))
 
 

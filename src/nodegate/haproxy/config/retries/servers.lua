@@ -168,10 +168,7 @@ do
 
   core.register_converters("nodegate_server_name", function(id, backend)
     local server = servers.with_id(backend, tonumber(id))
-    if not server then return end
-    local is_draining = server:is_draining()
-    -- `is_draining` is a boolean or a number, depending on HAProxy's version.
-    if is_draining ~= true and is_draining ~= 1 then return server:get_name() end
+    if server and not is_true(server:is_draining()) then return server:get_name() end
   end)
 
   core.register_action("nodegate_serving_node", { "http-req" }, function(txn)
