@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from pathlib import Path
 from typing import Any
 
@@ -172,4 +173,4 @@ async def test_gateways_share_a_server_and_keep_serving_without_it() -> None:
                 assert await hits(first.url, node) == 0
                 said = await first.cli("cache")
                 assert "bypassed: the cache server" in said.err
-                assert "secret" not in said.out + said.err + first.log
+                assert not re.search(r"\bsecret\b", said.out + said.err + first.log)

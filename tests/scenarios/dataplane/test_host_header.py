@@ -79,8 +79,13 @@ async def test_each_node_gets_its_own_host_header_and_responses_and_metrics_show
         assert {line["node"] for line in rig.lines()} == {"n1", "n2"}
 
 
+def naming_rig(**pool: object) -> Rig:
+    """A rig whose HAProxy sends servers' names as Host headers. test_second_trip.py covers the later versions."""
+    return Rig({"gateway": {"haproxy": str(haproxy("wheel"))}, "pools": {"main": pool}})
+
+
 async def test_http2_and_websockets_come_with_the_nodes_name_too() -> None:
-    async with Rig() as rig:
+    async with naming_rig() as rig:
         node = await rig.node("n")
         await rig.add(server(node, host="node.example.org"))
         async with rig.client() as client:
@@ -94,7 +99,7 @@ async def test_http2_and_websockets_come_with_the_nodes_name_too() -> None:
 
 
 async def test_a_request_that_goes_to_a_second_node_gets_that_ones_name() -> None:
-    async with Rig({"pools": {"main": {"balance": "first"}}}) as rig:
+    async with naming_rig(balance="first") as rig:
         nodes = await two(rig)
         async with rig.client() as client:
             chosen = (await client.send("POST", "/", call("getNodeInfo"))).headers["x-nodegate-node"]
@@ -132,7 +137,7 @@ async def test_a_pool_can_forward_the_clients_host_header_or_set_one_for_all_nod
 
 
 async def test_a_nodes_host_header_changes_without_a_reload_or_a_lost_request() -> None:
-    async with Rig() as rig:
+    async with naming_rig() as rig:
         node = await rig.node("n")
         before = server(node, host="old.example.org")
         after = server(node, host="new.example.org")

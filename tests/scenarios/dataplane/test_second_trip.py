@@ -9,6 +9,7 @@ import json
 import os
 import re
 import signal
+import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
@@ -18,6 +19,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from nodegate.common.addresses import split_host_port
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import free_port, until
@@ -178,7 +180,9 @@ async def test_a_write_that_a_node_has_received_is_not_sent_again(version: str, 
 @pytest.mark.parametrize("name", ["read", "write", "large write"])
 async def test_a_client_gets_503_if_all_nodes_are_dead(version: str, name: str) -> None:
     async with evm_pool(haproxy(version)) as (gateway, fronts), aiohttp.ClientSession() as client:
-        assert (await post(gateway, CALLS["large write"]))[0] == 200
+        # HAProxy sends no error after a failure on a reused connection, so the lane must have had a call.
+        for each in ("large write", name):
+            assert (await post(gateway, CALLS[each]))[0] == 200
         with without_daemon(gateway):
             for front in fronts:
                 await front.stop()
@@ -255,6 +259,30 @@ async def test_haproxy_alone_brings_a_restarted_node_back(version: str) -> None:
             assert await responder() == "n2"
             await primaries[0].start()
             await until(is_back, what="the node serves again", within=10)
+
+
+@on_both
+async def test_a_graceful_stop_completes_a_call_that_has_not_reached_its_node_yet(version: str) -> None:
+    body = json.dumps(CALLS["write"]).encode()
+    async with evm_pool(haproxy(version)) as (gateway, _):
+        host, port = split_host_port(gateway.listen)
+
+        def is_refusing() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex((host, port)) != 0
+
+        reader, writer = await asyncio.open_connection(host, port)
+        head = (
+            f"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n"
+        )
+        writer.write(f"{head}Expect: 100-continue\r\n\r\n".encode())
+        assert b" 100 " in await reader.readuntil(b"\r\n\r\n")
+        stop = asyncio.create_task(gateway.down())
+        await until(is_refusing, what="HAProxy is stopping")
+        writer.write(body)
+        assert b" 200 " in await reader.readline()
+        writer.close()
+        assert (await stop).code == 0
 
 
 async def test_nodes_keep_their_host_header_when_the_package_changes_its_version(tmp_path: Path) -> None:

@@ -35,6 +35,9 @@ from nodegate.core.planner.upstream import at_verified_url, host_header, key_for
 
 MAX_FORMER_HOSTS = 2000
 
+_STRIP_FIELD = 7
+"""The index of `rewriting.Upstream.STRIP` in a map entry."""
+
 
 def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
     """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, their calls
@@ -148,12 +151,12 @@ def _former_hosts(known: Mapping[str, str], current: Set[str]) -> dict[str, str]
     """Return the entries of the latest former nodes that needed only their Host header.
 
     After a reload, the old worker still has their servers, and its second trips go through the new one."""
-    former = [
-        (key, value)
-        for key, value in known.items()
-        if key not in current and "/" not in key and f"|{HOST_ONLY}|0|" in value
-    ]
+    former = [(key, value) for key, value in known.items() if key not in current and _is_host_only(value)]
     return dict(former[-MAX_FORMER_HOSTS:])
+
+
+def _is_host_only(entry: str) -> bool:
+    return entry.split("|")[_STRIP_FIELD : _STRIP_FIELD + 1] == [HOST_ONLY]
 
 
 def _entries_of(node: Node, server: Server, facts: ReconcileFacts, topology: Topology) -> dict[str, str]:

@@ -105,7 +105,7 @@ class Hosts:
         """Return the running server of a node whose health is unknown, normally unchanged. If its pool has changed the
         way in which nodes get their Host header, the server follows."""
         is_named = node.pool in self.pools
-        if current.rewritten or (node.id in self.rewritten and not is_named):
+        if current.rewritten or node.id in self.rewritten:
             host = node.id + REWRITE_HOST_SUFFIX if is_named else None
             wanted = replace(current, host=host, rewritten=True, tls=False, verify=True, sni=None)
             return current if wanted == current else wanted

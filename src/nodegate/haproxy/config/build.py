@@ -102,7 +102,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("default-path", "config"),
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),
-        *sizing.process_lines(settings.gateway, gateway.resources, trips=2 if gateway.rewrites_host else 1),
+        *sizing.process_lines(settings.gateway, gateway.resources, sizing.trips_of(gateway.traffic)),
         words("mworker-max-reloads", MAX_RELOADS),
         words("tune.bufsize", buffers.buffer_size(gateway)),
         # Disable the cache of pattern matches: a lookup in it is slower than nearly all of the matches.

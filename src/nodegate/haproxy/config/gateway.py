@@ -118,12 +118,12 @@ class GatewaySpec:
 
     @cached_property
     def named(self) -> frozenset[str]:
-        """The pools whose servers are named after their nodes' Host headers."""
-        return named_pools(self.settings, self.pools, self.services) - self.rewrites_host
+        """The pools that send each node its own Host header."""
+        return named_pools(self.settings, self.pools, self.services)
 
     @cached_property
     def rewrites_host(self) -> frozenset[str]:
-        """The pools whose nodes get their own Host headers on a second trip instead."""
+        """Those of them that need a second trip for it."""
         return frozenset(name for name in self.pools if self.traffic_of(name).rewrites_host)
 
     @cached_property

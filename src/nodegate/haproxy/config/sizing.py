@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
+from nodegate.common.model import Traffic
 from nodegate.common.model.resources import Resources
 from nodegate.common.settings import GatewaySettings, Settings
 from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
@@ -37,10 +38,13 @@ LENIENT_LIMITS = "no strict-limits"
 limit covers the worst case: all connections in use, plus a health check of every server."""
 
 
-def process_lines(options: GatewaySettings, resources: Resources, *, trips: int = 1) -> Iterator[Words]:
-    """The `global` lines that depend on the machine.
+def trips_of(traffic: Mapping[str, Traffic]) -> int:
+    """Return how often an ordinary request may pass through HAProxy, each time on a connection of its own."""
+    return 2 if any(each.rewrites_host for each in traffic.values()) else 1
 
-    - `trips`: how often every request passes through HAProxy, each time on a connection of its own."""
+
+def process_lines(options: GatewaySettings, resources: Resources, trips: int = 1) -> Iterator[Words]:
+    """The `global` lines that depend on the machine."""
     yield words("maxconn", trips * (options.maxconn + RESERVED_CONNECTIONS))
     yield words(*LENIENT_LIMITS.split())
     threads = options.threads or min(resources.usable_cores, max(1, resources.memory // MEMORY_PER_THREAD))
@@ -60,35 +64,37 @@ def with_lenient_limits(text: str) -> str:
     return text.replace("global\n", f"global\n    {LENIENT_LIMITS}\n", 1)
 
 
-def files_needed(maxconn: int, servers: int = 0) -> int:
-    """Return the number of open files that HAProxy needs: two per connection, one per server's health check, and its
-    own."""
-    return 2 * (maxconn + RESERVED_CONNECTIONS) + OWN_FILES + servers
+def files_needed(maxconn: int, servers: int = 0, trips: int = 1) -> int:
+    """Return the number of open files that HAProxy needs: two per connection and trip, one per server's health check,
+    and its own."""
+    return 2 * trips * (maxconn + RESERVED_CONNECTIONS) + OWN_FILES + servers
 
 
-def fitted_maxconn(maxconn: int, open_files: int | None) -> int:
+def fitted_maxconn(maxconn: int, open_files: int | None, trips: int = 1) -> int:
     """Return `maxconn`, lowered if necessary to fit the open-file limit. The result ignores the number of servers,
     whose health checks need files too. Otherwise adding a node would change `maxconn`, which needs a reload."""
-    if open_files is None or files_needed(maxconn) <= open_files:
+    if open_files is None or files_needed(maxconn, trips=trips) <= open_files:
         return maxconn
-    usable = int(open_files * (1 - SPARE_FILE_SHARE)) - files_needed(0)
-    return max(1, usable // 2)
+    usable = int(open_files * (1 - SPARE_FILE_SHARE)) - files_needed(0, trips=trips)
+    return max(1, usable // (2 * trips))
 
 
-def fitted(settings: Settings, resources: Resources) -> Settings:
+def fitted(settings: Settings, resources: Resources, trips: int = 1) -> Settings:
     """Return the settings with `gateway.maxconn` lowered to fit the open-file limit. The connection limits of single
     clients are derived from that value too."""
-    maxconn = fitted_maxconn(settings.gateway.maxconn, resources.open_files)
+    maxconn = fitted_maxconn(settings.gateway.maxconn, resources.open_files, trips)
     return settings.model_copy(update={"gateway": settings.gateway.model_copy(update={"maxconn": maxconn})})
 
 
-def file_warning(options: GatewaySettings, open_files: int | None, servers: int) -> str | None:
+def file_warning(
+    options: GatewaySettings, open_files: int | None, servers: int, trips: int = 1
+) -> str | None:
     """Return a warning with a remedy if HAProxy's open-file limit is too low, otherwise None."""
-    needed = files_needed(options.maxconn, servers)
+    needed = files_needed(options.maxconn, servers, trips)
     if open_files is None or needed <= open_files:
         return None
     effect = "so connections may fail under full load"
-    if (maxconn := fitted_maxconn(options.maxconn, open_files)) < options.maxconn:
+    if (maxconn := fitted_maxconn(options.maxconn, open_files, trips)) < options.maxconn:
         effect = f"so it accepts only {maxconn:,} connections"
     remedy = "raise the hard limit (`ulimit -Hn`, or a container's `nofile`), and restart the gateway"
     if not options.start_haproxy:

@@ -11,7 +11,7 @@ from nodegate.common.model.resources import Resources
 from nodegate.common.routes import PlacedRoute
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config import buffers, pools, sizing
-from nodegate.haproxy.config.backend.backends import connections_of, pool_ca_bundle
+from nodegate.haproxy.config.backend.backends import lane_connections, pool_ca_bundle
 from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
@@ -41,6 +41,10 @@ class StaticConfig(Topology):
     request_capacity: int = 0
     """The number of open requests for which HAProxy has memory."""
 
+    @property
+    def trips(self) -> int:
+        return sizing.trips_of(self.traffic)
+
     def text(self, servers: Iterable[Server] = ()) -> str:
         """Render the configuration file with the valid ones among `servers`."""
         return render(self.config, self.writable(servers), self.transports)
@@ -66,7 +70,7 @@ def build_static_config(
     reject or misread."""
     guarded = guarded or GuardedPools()
     resources = resources or Resources()
-    settings = sizing.fitted(settings, resources)
+    settings = sizing.fitted(settings, resources, sizing.trips_of(traffic))
     gateway = GatewaySpec(
         settings, tuple(names), traffic, paths, guarded, services, dominant_client or {}, resources
     )
@@ -108,7 +112,7 @@ def _transport(gateway: GatewaySpec, pool: str, lane: str) -> Transport:
         ca_bundle=pool_ca_bundle(gateway.settings, pool, paths),
         http2=traffic.http2,
         providers=str(socket),
-        connections=connections_of(gateway, pool, lane),
+        connections=lane_connections(gateway, pool, lane),
     )
 
 

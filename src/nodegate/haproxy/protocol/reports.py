@@ -18,7 +18,7 @@ from nodegate.haproxy.config.cluster import forwarding, peers_port
 from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.firewall.sharing import Sharing, gateway_number
 from nodegate.haproxy.config.frontend import acme, health, registration
-from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
+from nodegate.haproxy.config.frontend.listeners import CLIENTS, RESERVED_CONNECTIONS
 from nodegate.haproxy.config.providers import rewriting
 from nodegate.haproxy.config.relay import grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.protocol.wire import check_reply
@@ -391,6 +391,14 @@ own."""
 def count_requests(stat: str) -> int:
     """The requests of all frontends in the reply to `show stat`. Raises Malformed."""
     return sum(frontend_counts(stat, "req_tot").values())
+
+
+def without_second_trips(info: Info, stat: str) -> Info:
+    """Leave the second trips out of the number of connections and its limit, by the reply to `show stat`. Raises
+    Malformed."""
+    trips = frontend_counts(stat, "scur").get(rewriting.FRONTEND, 0)
+    limit = frontend_counts(stat, "slim").get(CLIENTS, info.max_connections)
+    return replace(info, connections=max(0, info.connections - trips), max_connections=limit)
 
 
 def frontend_counts(stat: str, column: str) -> dict[str, int]:

@@ -18,7 +18,7 @@ from nodegate.haproxy.protocol.client_sockets import ClientSocket
 from nodegate.haproxy.protocol.streams import Connection
 from nodegate.haproxy.protocol.uploads import Exclusion
 from nodegate.haproxy.runtime.exclusions import bans_of, exclusions_of
-from nodegate.haproxy.runtime.lifecycle import read_info
+from nodegate.haproxy.runtime.lifecycle import read_load
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_counter
 
@@ -53,8 +53,7 @@ class ClientConnections:
         HTTP/1 needs no such help, because HAProxy itself turns keep-alive off at the same connection counts."""
         if not self._static().guarded.used or not self._has(Internal.DESCRIPTORS):
             return 0
-        (reply,) = await self._runtime.send([wire.SHOW_INFO])
-        info = read_info(reply)
+        info = await read_load(self._runtime, self._static())
         excess = info.connections - kept_of(info.max_connections)
         by_address = await self._excess_by_address(info.connections, info.max_connections)
         if excess <= 0 and not by_address:

@@ -204,6 +204,8 @@ class HaproxyDriver:
             # Large replies are parsed off the event loop: 10,000 servers take 0.1 s, which must not delay probes.
             report = await offload(len(stat), reports.parse_servers, state, stat, self._report)
             requests = reports.count_requests(stat)
+            if self._static.trips > 1:
+                info = reports.without_second_trips(info, stat)
             maps = {
                 name: self._maps.read(name, reply)
                 for name, reply in zip(names, map_replies, strict=True)
@@ -240,7 +242,9 @@ class HaproxyDriver:
                 self._builder.set_resources(resources_of(pid))
         resources = self._builder.resources
         self.old_workers.granted_bytes = resources.memory
-        warning = sizing.file_warning(self._settings.gateway, resources.open_files, len(self._known))
+        warning = sizing.file_warning(
+            self._settings.gateway, resources.open_files, len(self._known), self._static.trips
+        )
         if warning and not self._file_warning:
             log.warning("%s", warning)
         self._file_warning = warning

@@ -28,6 +28,7 @@ from nodegate.haproxy.runtime.firewall import HaproxyFirewall
 from nodegate.haproxy.runtime.listeners import offered_addresses, wait_for_addresses
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.served_certificate import ServedCertificate
+from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, write_text
 
 log = logging.getLogger("nodegate.dataplane")
@@ -263,6 +264,15 @@ class Lifecycle:
                 f"HAProxy (process {found.master}) does not respond on {self._process.paths.runtime_socket}"
             )
         await self._process.stop(grace=0)
+
+
+async def read_load(runtime: RuntimeSocket, static: StaticConfig) -> reports.Info:
+    """Return `show info` with the connections that count towards `gateway.maxconn`. Raises NodegateError."""
+    if static.trips == 1:
+        (reply,) = await runtime.send([wire.SHOW_INFO])
+        return read_info(reply)
+    reply, stat = await runtime.send([wire.SHOW_INFO, wire.SHOW_FRONTENDS])
+    return reports.without_second_trips(read_info(reply), stat)
 
 
 def read_info(reply: str) -> reports.Info:

@@ -9,18 +9,20 @@ import os
 import re
 import signal
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
-from nodegate.common.errors import Conflict, Malformed, Refused, Unavailable, Unsafe
+from nodegate.common.errors import Conflict, Malformed, NodegateError, Refused, Unavailable, Unsafe
 from nodegate.common.programs import spawn_detached
+from nodegate.haproxy.config.frontend.listeners import CLIENTS
 from nodegate.haproxy.config.frontend.log_format import DESCRIPTOR
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.haproxy.protocol import reports, wire
+from nodegate.haproxy.protocol import reports, streams, wire
 from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive, end_processes, gone, send_signal, until
-from nodegate.haproxy.runtime.binary import Binary
+from nodegate.haproxy.runtime.binary import Binary, sends_host
 from nodegate.haproxy.runtime.listeners import LISTEN_ERRORS, Listeners, offered_addresses, wait_for_addresses
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
@@ -174,6 +176,7 @@ class HaproxyProcess:
         async def idle() -> bool:
             return await gone(pids) or not await self._busy(workers)
 
+        await self._drain_second_trips(grace / 2)
         send_signal([found.master], signal.SIGUSR1)
         await until(idle, grace)
         await until(partial(gone, pids), min(grace, IDLE_GRACE))
@@ -184,6 +187,20 @@ class HaproxyProcess:
 
         await until(is_log_written, TERM_TIMEOUT)
         return True
+
+    async def _drain_second_trips(self, seconds: float) -> None:
+        """Refuse new clients, and wait for the requests in flight, if all take a second trip. A soft stop would close
+        that trip's listener, and so fail those that have not reached their node yet."""
+
+        async def is_idle() -> bool:
+            (listing,) = await self.runtime.send([streams.LIST_STREAMS])
+            return not streams.has_requests(listing)
+
+        with suppress(NodegateError):
+            (reply,) = await self.runtime.send([wire.SHOW_INFO])
+            if not sends_host(reports.parse_info(reply).version):
+                await self.runtime.send([f"disable frontend {CLIENTS}"])
+                await until(is_idle, seconds)
 
     async def _busy(self, workers: Iterable[int]) -> bool:
         """Whether requests are in flight. A worker that cannot be queried counts as busy."""

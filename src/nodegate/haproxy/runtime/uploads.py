@@ -12,7 +12,7 @@ from nodegate.haproxy.protocol import client_sockets, streams, uploads, wire
 from nodegate.haproxy.protocol.streams import UnfinishedStreams
 from nodegate.haproxy.protocol.uploads import Upload
 from nodegate.haproxy.runtime.exclusions import exclusions_of
-from nodegate.haproxy.runtime.lifecycle import read_info
+from nodegate.haproxy.runtime.lifecycle import read_load
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_counter
 
@@ -78,9 +78,9 @@ class ClientUploads:
     ) -> list[Upload]:
         if not slow:
             return []
-        replies = await self._runtime.send([wire.SHOW_INFO, wire.show_entry(TOTALS, ALL_ADDRESSES)])
-        info = read_info(replies[0])
-        requests = read_counter(replies[1], "conn_cur").get(ALL_ADDRESSES, 0)
+        info = await read_load(self._runtime, static)
+        (totals,) = await self._runtime.send([wire.show_entry(TOTALS, ALL_ADDRESSES)])
+        requests = read_counter(totals, "conn_cur").get(ALL_ADDRESSES, 0)
         maxconn, capacity = info.max_connections, static.request_capacity
         # A gateway that is merely busy limits only addresses with many requests, and there may be none.
         limit = busy_level(capacity, maxconn) if is_refusing else capacity

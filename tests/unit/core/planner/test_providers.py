@@ -185,9 +185,9 @@ def test_an_unprobed_nodes_server_follows_its_pool_to_the_second_trip_and_stays_
 ):
     node = a_node(url="https://a.example.org")
     direct = replace(a_server(node), rewritten=False, host="a.example.org", tls=True, sni="a.example.org")
-    rewritten = Hosts(rewritten={node.id}).kept(node, direct)
-    assert rewritten == a_server(node)
-    assert Hosts(pools={"main"}).kept(node, rewritten) == a_server(node, host="n:0")
+    rewritten = Hosts(pools={"main"}, rewritten={node.id}).kept(node, direct)
+    assert rewritten == a_server(node, host="n:0")
+    assert Hosts(pools={"main"}).kept(node, rewritten) is rewritten
 
 
 def test_a_removed_node_stays_reachable_for_an_old_worker_unless_it_has_a_key() -> None:

@@ -242,8 +242,9 @@ class _LaneRules:
         yield words("timeout", "server", milliseconds(self.pool.server_timeout))
         yield words("timeout", "queue", milliseconds(self.queue_timeout))
         yield words("timeout", "tunnel", milliseconds(self.pool.tunnel_timeout))
-        yield self.link.connections.reuse_line()
-        yield from self.link.connections.keepalive_lines()
+        connections = lane_connections(self.gateway, self.name, self.lane)
+        yield connections.reuse_line()
+        yield from connections.keepalive_lines()
         if self.link.has_streams:
             yield NO_DELAY
         if self.streams and self.policy is not None:
@@ -308,11 +309,11 @@ class _LaneRules:
             yield from keeping_lines(self.gateway, self.name)
             yield from credentials.keeping_lines(self.gateway, self.name)
         yield from _upstream(self.pool, self.traffic)
-        if self.name in self.gateway.named:
-            yield from _host_header_lines()
         if self.traffic.rewrites_host:
             yield _WITHOUT_AUTHORITY
             yield from host_header.request_lines(self.gateway, self.link)
+        elif self.name in self.gateway.named:
+            yield from _host_header_lines()
         if self.traffic.tells_server:
             yield words("http-send-name-header", SERVER)
         yield from tokens.server_lines(self.lane)
@@ -385,8 +386,10 @@ def link_of(gateway: GatewaySpec, name: str, lane: str) -> host_header.Link:
     traffic = gateway.traffic_of(name)
     config = gateway.guarded.lanes(name).get(lane)
     has_policy = gateway.guarded.of(name) is not None
+    pool = gateway.pool(name)
     return host_header.Link(
-        connect_timeout=gateway.pool(name).connect_timeout,
+        # A lane's timeout includes the second trip's connecting, which must fail first to cause a retry.
+        connect_timeout=min(pool.connect_timeout, 0.8 * pool.server_timeout),
         connections=connections_of(gateway, name, lane),
         has_streams=traffic.grpc or _has_streams(gateway, name, lane),
         is_never_repeated=is_never_repeated(config, traffic, has_policy=has_policy),
@@ -417,6 +420,13 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
     if balance == "source":
         return (words("balance", balance), words("hash-type", "consistent"))
     return (words("balance", balance),)
+
+
+def lane_connections(gateway: GatewaySpec, name: str, lane: str) -> Connections:
+    """Return the options for the connections that a lane makes itself."""
+    if gateway.traffic_of(name).rewrites_host:
+        return Connections(is_local=True)
+    return connections_of(gateway, name, lane)
 
 
 def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:

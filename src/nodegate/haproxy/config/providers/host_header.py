@@ -18,6 +18,7 @@ from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Words, milliseconds, words
 from nodegate.haproxy.config.retries.referrals import Referrals
+from nodegate.haproxy.contract.errors import GRPC_CODES
 from nodegate.haproxy.contract.headers import LINK, UNREACHED
 from nodegate.haproxy.contract.variables import Var
 
@@ -33,8 +34,14 @@ cause. Only a 5xx makes HAProxy check the node again."""
 _NODES_TIMEOUT_STATUS = 599
 """Stands for a node's own 504 between the second trip and a lane that retries on 504."""
 
+_TIMEOUT_MARGIN_MS = 5000
+"""How long the second trip outlasts its lane's timeout. It does not notice that the lane has given up while a frozen
+node blocks an upload."""
+
 _ONCE = ".once"
 """Ends the name of a link whose lanes never repeat a request."""
+
+_CONTENT = ("content-type", "text/plain", "string", "-")
 
 _IS_UNREACHED = cond(f"res.hdr({UNREACHED})", "-m", "found")
 
@@ -61,7 +68,7 @@ def process_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def request_lines(gateway: GatewaySpec, link: Link) -> Iterator[Words]:
     """Yield a lane's rules that prepare a request for the second trip."""
-    yield words("http-request", "set-header", LINK, link.name)
+    yield words("http-request", "set-header", LINK, f"{link.name},%[cur_server_timeout]")
     if link.is_never_repeated:
         # HAProxy can send a request again only if it had all of it before the first attempt.
         timeout = milliseconds(gateway.settings.gateway.client_timeout)
@@ -89,7 +96,8 @@ def response_lines(link: Link, referrals: Referrals | None) -> Iterator[Words]:
 
 def frontend_lines() -> Iterator[Words]:
     """Yield the second trip's rules that read the lane's link, and keep nodes from imitating a failed connection."""
-    yield set_var(Var.LINK, f"req.hdr({LINK})")
+    yield set_var(Var.LINK, f"req.hdr({LINK},1)")
+    yield set_var(Var.LINK_TIMEOUT, f"req.hdr_val({LINK},2),add({_TIMEOUT_MARGIN_MS})")
     yield words("http-request", "del-header", LINK)
     yield words("http-response", "del-header", UNREACHED)
     is_once = cond(f"var({Var.LINK})", "-m", "end", _ONCE)
@@ -97,11 +105,23 @@ def frontend_lines() -> Iterator[Words]:
 
 
 def backend_lines(link: Link) -> Iterator[Words]:
-    """Yield the lines with which the second trip's backend for `link` keeps connections, and reports a failed one."""
+    """Yield the lines with which the second trip's backend for `link` keeps connections, and limits their waits."""
     yield link.connections.reuse_line()
     if link.has_streams:
         yield NO_DELAY
-    # This backend has no queue, so HAProxy's own 503 means that it could not connect.
-    yield words("http-error", "status", 503, "content-type", "text/plain", "string", "-", "hdr", UNREACHED, 1)
+    yield words("http-request", "set-timeout", "server", f"var({Var.LINK_TIMEOUT})")
+
+
+def unreached_lines(link: Link, *, http2: bool) -> Iterator[Words]:
+    """Yield the lines with which the second trip reports a failed connection to the lane."""
+    # Its backends have no queue, so HAProxy's own 503 means that it could not connect.
+    yield words("http-error", "status", 503, "hdr", UNREACHED, 1, *_CONTENT)
+    if http2:
+        # HAProxy takes a refused HTTP/2 connection for an invalid response.
+        is_refused = cond("bc_err_str", "-m", "beg", "ECONNREFUSED", "ENETUNREACH")
+        yield words("http-error", "status", 502, "hdr", "grpc-status", GRPC_CODES[502], *_CONTENT)
+        yield words(
+            "http-after-response", "set-header", UNREACHED, 1, "if", *cond("status", 502), *is_refused
+        )
     status = UNREACHED_ONCE_STATUS if link.is_never_repeated else UNREACHED_STATUS
     yield words("http-after-response", "set-status", status, "if", *_IS_UNREACHED)

@@ -7,8 +7,9 @@ See docs/decisions/providers.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from enum import IntEnum
+from itertools import product
 
 from nodegate.common.model.runtime_maps import (
     HOST_ONLY,
@@ -56,12 +57,10 @@ country."""
 _VOLUNTEER = ".volunteer"
 """The name suffix of the backends that lead to volunteers' gateways. These backends also mask keys in responses."""
 
+_NODE_ERRORS = (502, 503, 504)
+
 _NO_TIMEOUT = "2000000s"
 """A timeout so long that it never expires. The pool's backend enforces the real timeouts."""
-
-_HAS_LINK_BACKEND = cond(f"var({Var.LINK_BACKEND}),nbsrv", "gt", 0)
-"""The condition that a backend connects as the request's lane would. After a reload, an old worker's lane may name a
-link that no longer exists."""
 
 
 class Upstream(IntEnum):
@@ -101,11 +100,6 @@ def frontend(gateway: GatewaySpec) -> Frontend:
     external = cond(upstream(Upstream.EXTERNAL), "-m", "str", "1")
     name = upstream(Upstream.NAME)
     upgrade = cond("req.hdr(upgrade)", "-m", "found")
-    backend = f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}]"
-    to_volunteers = (
-        words("use_backend", backend + _VOLUNTEER, "if", *if_found(Var.KEY_FORMS), *quotas.IF_VOLUNTEER),
-    )
-    by_link = words("use_backend", f"%[var({Var.LINK_BACKEND})]", "if", *_HAS_LINK_BACKEND)
     coded = list(dict.fromkeys(entry for each in traffic.values() for entry in each.coded_errors))
     return Frontend(
         name=FRONTEND,
@@ -127,6 +121,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
             words("http-request", "set-dst-port", upstream(Upstream.SOCKET_PORT), "if", *upgrade),
             words("http-request", "set-header", "Host", f"%[{upstream(Upstream.HOST)}]"),
             set_var(Var.TLS_NAME, name, "!", *cond(name, "-m", "str", NO_NAME)),
+            set_var_fmt(Var.NODE_BACKEND, f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}]"),
             *(_host_only_lines() if gateway.rewrites_host else ()),
             *quotas.request_lines(
                 map_reference(SECRETS), gateway.settings.gateway.client_timeout, has_lua=has_lua
@@ -146,24 +141,34 @@ def frontend(gateway: GatewaySpec) -> Frontend:
                 *external,
             ),
             *map(_header, headers),
-            *([by_link] if gateway.rewrites_host else []),
-            *(to_volunteers if _has_volunteers(gateway) else ()),
-            words("use_backend", backend + key_mask.MASKED, "if", *if_found(Var.KEY_FORMS)),
-            words("use_backend", backend),
+            *_destination_lines(gateway),
         ),
     )
 
 
 def _host_only_lines() -> tuple[Words, ...]:
     """Return the rules that let a request skip all later ones if its node needs only its own Host header."""
-    is_host_only = if_found(Var.LINK_BACKEND)
-    backend = f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}].%[var({Var.LINK})]"
+    is_host_only = cond(upstream(Upstream.STRIP), "-m", "str", HOST_ONLY)
     return (
         *host_header.frontend_lines(),
-        set_var_fmt(Var.LINK_BACKEND, backend, *cond(upstream(Upstream.STRIP), "-m", "str", HOST_ONLY)),
         words("http-request", "allow", "if", *is_host_only),
         words("http-response", "allow", "if", *is_host_only),
     )
+
+
+def _destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rules that choose the backend for the node's transport and variant, and for the lane's link."""
+    backend = f"var({Var.NODE_BACKEND})"
+    keyed = if_found(Var.KEY_FORMS)
+    yield set_var(Var.NODE_BACKEND, f"{backend},concat({key_mask.MASKED})", *keyed)
+    if _has_volunteers(gateway):
+        to_volunteer = f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}]{_VOLUNTEER}"
+        yield set_var_fmt(Var.NODE_BACKEND, to_volunteer, *keyed, *quotas.IF_VOLUNTEER)
+    if gateway.rewrites_host:
+        # After a reload, an old worker's lane may name a link that no longer exists.
+        by_link = f"{backend},concat(.,{Var.LINK})"
+        yield words("use_backend", f"%[{by_link}]", "if", *cond(f"{by_link},nbsrv", "gt", 0))
+    yield words("use_backend", f"%[{backend}]")
 
 
 def _has_volunteers(gateway: GatewaySpec) -> bool:
@@ -209,7 +214,7 @@ def _header(name: str) -> Words:
     return words("http-request", "set-header", name, f"%[{value}]", "if", *cond(value, "-m", "found"))
 
 
-def _no_error_pages(statuses: Iterable[int] = (502, 503, 504)) -> Iterable[Words]:
+def _no_error_pages(statuses: Iterable[int] = _NODE_ERRORS) -> Iterable[Words]:
     """Return the lines that make the internal frontend for providers close the connection if a node fails, instead of
     sending an error page. The pool's backend, which is its client, then retries on another node, or sends an error in
     the format of the pool's API."""
@@ -221,7 +226,7 @@ def backends(gateway: GatewaySpec, links: Mapping[str, Set[host_header.Link]]) -
 
     Each combination of TLS mode, CA file and HTTP version needs its own, because these are server options. Each comes
     in up to three variants: a plain one, one that masks the node's API key in responses, and one for third parties that
-    run nodegate too. Nodes that need only their Host header have a further variant for each link.
+    run nodegate too. A pool whose Host header the second trip sets has all of them again for each link.
 
     - `links`: the links of the lanes, for each pool whose Host header the second trip sets.
     """
@@ -230,23 +235,34 @@ def backends(gateway: GatewaySpec, links: Mapping[str, Set[host_header.Link]]) -
     slowest = max(
         (pool.connect_timeout for pool in settings.pools.values()), default=settings.pool("").connect_timeout
     )
-    variants = {"": tuple(_no_error_pages()), key_mask.MASKED: (key_mask.FILTER, *_no_error_pages())}
-    if _has_volunteers(gateway):
-        variants[_VOLUNTEER] = (key_mask.FILTER, *_no_error_pages((502, 504)), *quotas.unreachable_lines())
+    variants = ("", key_mask.MASKED, *([_VOLUNTEER] if _has_volunteers(gateway) else []))
     connections = Connections(ack_timeout=ack_timeout_for(slowest), has_streams=True)
-    found = {
-        name + suffix: _backend_lines(options, slowest, connections, (*lines, *_websocket_lines(options)))
-        for name, options in transports.items()
-        for suffix, lines in variants.items()
-    }
+    found = {}
+    for (name, options), variant in product(transports.items(), variants):
+        lines = (*_variant_lines(variant), *_websocket_lines(options))
+        found[name + variant] = _backend_lines(options, slowest, connections, lines)
     for pool, own_links in links.items():
-        for name in _transport_names(gateway, pool) & transports.keys():
-            for link in own_links:
-                lines = (*_no_error_pages((502, 504)), *host_header.backend_lines(link))
-                found[f"{name}.{link.name}"] = _backend_lines(
-                    transports[name], link.connect_timeout, link.connections, lines
-                )
+        http2 = gateway.traffic_of(pool).http2
+        for name, variant, link in product(
+            _transport_names(gateway, pool) & transports.keys(), variants, own_links
+        ):
+            unreached = tuple(host_header.unreached_lines(link, http2=http2))
+            lines = (*_variant_lines(variant, unreached), *host_header.backend_lines(link))
+            found[f"{name}{variant}.{link.name}"] = _backend_lines(
+                transports[name], link.connect_timeout, link.connections, lines
+            )
     return tuple(Backend(name=BACKEND + name, lines=found[name]) for name in sorted(found))
+
+
+def _variant_lines(variant: str, unreached: Sequence[Words] = ()) -> tuple[Words, ...]:
+    """Return a backend's lines that mask keys and report failures.
+
+    - `unreached`: the lines that report a failed connection, if the lane expects that."""
+    if variant == _VOLUNTEER:
+        unreached = quotas.unreachable_lines()
+    reported = {int(line[2]) for line in unreached if line[0] == "http-error"}
+    silent = _no_error_pages(status for status in _NODE_ERRORS if status not in reported)
+    return (*([key_mask.FILTER] if variant else []), *silent, *unreached)
 
 
 def _transport_names(gateway: GatewaySpec, pool: str) -> set[str]:

@@ -52,6 +52,7 @@ class Scratch:
     """The running HAProxy. Its methods raise Failed, or an OSError that `scratch_haproxy` interprets."""
 
     folder: Path
+    runtime_path: str
     addresses: Mapping[str, tuple[str, int]]
     """By name, the addresses of the listeners `plain` and `tls`, and of the `node`."""
     node: socket.socket
@@ -62,7 +63,7 @@ class Scratch:
         """Run a runtime command, and return its reply."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(TIMEOUT)
-            connection.connect(str(self.folder / "runtime"))
+            connection.connect(self.runtime_path)
             connection.sendall(f"{command}\n".encode())
             with connection.makefile("rb") as reply:
                 return reply.read(MAX_REPLY_BYTES).decode(errors="replace")
@@ -159,9 +160,13 @@ def _start(
     stack: ExitStack, program: Path, environment: Mapping[str, str], folder: Path
 ) -> tuple[Scratch, subprocess.Popen[bytes]]:
     node = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    # A socket's path has at most 107 bytes, which a long TMPDIR would exceed.
+    handle = os.open(folder, os.O_RDONLY)
+    stack.callback(os.close, handle)
+    runtime_path = f"/proc/self/fd/{handle}/runtime"
     # HAProxy inherits bound sockets, so no port can be taken meanwhile, and a client need not wait for the start.
     with (
-        socket.create_server(str(folder / "runtime"), family=socket.AF_UNIX) as runtime,
+        socket.create_server(runtime_path, family=socket.AF_UNIX) as runtime,
         socket.create_server(("127.0.0.1", 0)) as plain,
         socket.create_server(("127.0.0.1", 0)) as tls,
         (folder / "output").open("wb") as output,
@@ -179,13 +184,22 @@ def _start(
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
+            start_new_session=True,
         )
-    stack.callback(process.wait)
-    stack.callback(process.kill)
+    stack.callback(_end, process)
     with suppress(OSError):
         resource.prlimit(process.pid, resource.RLIMIT_CORE, (0, 0))
         resource.prlimit(process.pid, resource.RLIMIT_CPU, (MAX_CPU_SECONDS, 2 * MAX_CPU_SECONDS))
-    return Scratch(folder=folder, addresses=addresses, node=node, stack=stack), process
+    return Scratch(
+        folder=folder, runtime_path=runtime_path, addresses=addresses, node=node, stack=stack
+    ), process
+
+
+def _end(process: subprocess.Popen[bytes]) -> None:
+    # The whole group is killed, because the program may be a script that has started HAProxy.
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
 
 
 def _verdict(process: subprocess.Popen[bytes], error: Exception, output: Path) -> Failed | CutShort:
