@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 
 from nodegate.common.model import ChangeKind
-from nodegate.haproxy.runtime.binary import sends_host
+from nodegate.haproxy.runtime.binary import needs_second_trip
 from nodegate.tools.host.doctor.gather.gateway import tls_servers
 from support import free_port, until
 from support.certificates import Authority
@@ -26,7 +26,9 @@ pytestmark = pytest.mark.scenario
 
 PASSED_ON = ("Content-Type", "X-IOTA-API-Version")
 GET_NODE_INFO = "getNodeInfo"
-NAMING_VERSIONS = [name for name, version in ALL_VERSIONS.items() if sends_host(version)]
+NAMING_VERSIONS = [
+    name for name, version in ALL_VERSIONS.items() if not needs_second_trip(version, http2=False)
+]
 
 H2_TO_RPC_EXAMPLE_ORG = (
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

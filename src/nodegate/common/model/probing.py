@@ -228,7 +228,7 @@ class Traffic:
     headers: frozenset[str] = frozenset()
     tells_server: bool = False
     rewrites_host: bool = False
-    """All nodes take the second trip through HAProxy, because this version cannot otherwise set their Host headers."""
+    """All nodes take the second trip through HAProxy, which sets their Host headers (`binary.needs_second_trip`)."""
     metered: bool = False
     paid: bool = False
     """Some node has a `Node.paid_plan`."""

@@ -89,7 +89,7 @@ class DesiredConfigBuilder:
         """The pool's traffic profile; `routed` means that services' routes lead to it."""
         default = adapter_of(kind).traffic
         needs_host = not routed and bool(named_pools(self._settings, [pool], None))
-        rewrites_host = needs_host and not self._driver.sends_host
+        rewrites_host = needs_host and self._driver.needs_second_trip(http2=default.http2)
         return replace(
             default,
             idempotent=default.idempotent | idempotent_methods(kind),

@@ -33,6 +33,9 @@ PREFERRED_VERSIONS = "{}.{} to {}.{}".format(*MIN_VERSION, *NEWEST_VERSION)
 NO_HOST_HEADER_VERSION = (3, 3)
 """The first HAProxy version that refuses to send a server's name as the Host header."""
 
+NO_HTTP2_RETRY_VERSION = (3, 2)
+"""The first HAProxy version that takes a refused HTTP/2 connection for an invalid response, and so does not retry it."""
+
 SYSTEM_PATH = ("/usr/local/sbin", "/usr/sbin")
 """Directories that are searched for HAProxy after PATH, which includes them only for root."""
 
@@ -254,9 +257,9 @@ def is_preferred(version: str) -> bool:
     return MIN_VERSION <= _parse_version(version) <= NEWEST_VERSION
 
 
-def sends_host(version: str) -> bool:
-    """Whether this version of HAProxy can send a server's name as the Host header."""
-    return _parse_version(version) < NO_HOST_HEADER_VERSION
+def needs_second_trip(version: str, *, http2: bool) -> bool:
+    """Whether this version of HAProxy needs the second trip for ordinary nodes, which speak HTTP/2 or not."""
+    return _parse_version(version) >= (NO_HTTP2_RETRY_VERSION if http2 else NO_HOST_HEADER_VERSION)
 
 
 def _parse_version(version: str) -> tuple[int, int]:

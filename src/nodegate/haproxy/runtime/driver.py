@@ -45,7 +45,7 @@ from nodegate.haproxy.contract.paths import GUARD, MAPS, Paths
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.latency import SHOW_LATENCY, parse_votes
 from nodegate.haproxy.runtime.binaries import Binaries
-from nodegate.haproxy.runtime.binary import Binary, sends_host
+from nodegate.haproxy.runtime.binary import Binary, needs_second_trip
 from nodegate.haproxy.runtime.bundled_tls import BundledTls
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.certificate import system_ca_bundle
@@ -400,10 +400,9 @@ class HaproxyDriver:
     def pools_with_subscriptions(self) -> tuple[str, ...]:
         return subscriptions.pools(self._static.guarded)
 
-    @property
-    def sends_host(self) -> bool:
-        """Whether the HAProxy that will read the next configuration can send a server's name as the Host header."""
-        return sends_host(self._binaries.next_version)
+    def needs_second_trip(self, *, http2: bool) -> bool:
+        """Whether the HAProxy that will read the next configuration needs the second trip for ordinary nodes."""
+        return needs_second_trip(self._binaries.next_version, http2=http2)
 
     def storage_faults(self) -> tuple[str, ...]:
         faults = list(self.access_log.faults)

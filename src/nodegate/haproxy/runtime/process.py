@@ -22,7 +22,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol import reports, streams, wire
 from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive, end_processes, gone, send_signal, until
-from nodegate.haproxy.runtime.binary import Binary, sends_host
+from nodegate.haproxy.runtime.binary import Binary, needs_second_trip
 from nodegate.haproxy.runtime.listeners import LISTEN_ERRORS, Listeners, offered_addresses, wait_for_addresses
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
@@ -189,7 +189,7 @@ class HaproxyProcess:
         return True
 
     async def _drain_second_trips(self, seconds: float) -> None:
-        """Refuse new clients, and wait for the requests in flight, if all take a second trip. A soft stop would close
+        """Refuse new clients, and wait for the requests in flight, if they may take a second trip. A soft stop would close
         that trip's listener, and so fail those that have not reached their node yet."""
 
         async def is_idle() -> bool:
@@ -198,7 +198,7 @@ class HaproxyProcess:
 
         with suppress(NodegateError):
             (reply,) = await self.runtime.send([wire.SHOW_INFO])
-            if not sends_host(reports.parse_info(reply).version):
+            if needs_second_trip(reports.parse_info(reply).version, http2=True):
                 await self.runtime.send([f"disable frontend {CLIENTS}"])
                 await until(is_idle, seconds)
 

@@ -112,7 +112,8 @@ class Data:
     def set_nodes(self, nodes: object) -> None:
         pass
 
-    sends_host = True
+    def needs_second_trip(self, *, http2: bool) -> bool:
+        return False
 
     async def set_heights(self, heights: Mapping[str, Heights]) -> None:
         pass

@@ -387,9 +387,11 @@ def link_of(gateway: GatewaySpec, name: str, lane: str) -> host_header.Link:
     config = gateway.guarded.lanes(name).get(lane)
     has_policy = gateway.guarded.of(name) is not None
     pool = gateway.pool(name)
+    # A lane waits for a response while the second trip connects. So that must fail before the lane's timeout and, by
+    # default, within the two seconds for which the lane `read` inspects responses.
+    timeouts = (pool.connect_timeout, ack_timeout_for(pool.connect_timeout), 0.8 * pool.server_timeout)
     return host_header.Link(
-        # A lane's timeout includes the second trip's connecting, which must fail first to cause a retry.
-        connect_timeout=min(pool.connect_timeout, 0.8 * pool.server_timeout),
+        connect_timeout=min(timeouts),
         connections=connections_of(gateway, name, lane),
         has_streams=traffic.grpc or _has_streams(gateway, name, lane),
         is_never_repeated=is_never_repeated(config, traffic, has_policy=has_policy),

@@ -2,7 +2,7 @@
 
 All nodes of such a pool then take the second trip of `rewriting.py`. A lane's own connection always succeeds there, so
 the second trip reports a failed one in a response. The rules here make the lane treat that response like a refused
-connection. See docs/decisions/providers.md.
+connection. Pools of HTTP/2 nodes need that from 3.2 on, which no longer retries theirs. See docs/decisions/providers.md.
 """
 
 from __future__ import annotations
@@ -40,8 +40,6 @@ node blocks an upload."""
 
 _ONCE = ".once"
 """Ends the name of a link whose lanes never repeat a request."""
-
-_CONTENT = ("content-type", "text/plain", "string", "-")
 
 _IS_UNREACHED = cond(f"res.hdr({UNREACHED})", "-m", "found")
 
@@ -115,13 +113,12 @@ def backend_lines(link: Link) -> Iterator[Words]:
 def unreached_lines(link: Link, *, http2: bool) -> Iterator[Words]:
     """Yield the lines with which the second trip reports a failed connection to the lane."""
     # Its backends have no queue, so HAProxy's own 503 means that it could not connect.
-    yield words("http-error", "status", 503, "hdr", UNREACHED, 1, *_CONTENT)
+    yield words("http-error", "status", 503, "hdr", UNREACHED, 1)
     if http2:
-        # HAProxy takes a refused HTTP/2 connection for an invalid response.
-        is_refused = cond("bc_err_str", "-m", "beg", "ECONNREFUSED", "ENETUNREACH")
-        yield words("http-error", "status", 502, "hdr", "grpc-status", GRPC_CODES[502], *_CONTENT)
-        yield words(
-            "http-after-response", "set-header", UNREACHED, 1, "if", *cond("status", 502), *is_refused
-        )
+        # HAProxy takes a failed HTTP/2 connection for an invalid response. But only a completed handshake gives the
+        # kernel a round-trip time.
+        has_no_handshake = (*cond("status", 502), *cond("bc_rtt(us)", "eq", 0))
+        yield words("http-error", "status", 502, "hdr", "grpc-status", GRPC_CODES[502])
+        yield words("http-after-response", "set-header", UNREACHED, 1, "if", *has_no_handshake)
     status = UNREACHED_ONCE_STATUS if link.is_never_repeated else UNREACHED_STATUS
     yield words("http-after-response", "set-status", status, "if", *_IS_UNREACHED)
