@@ -5,6 +5,7 @@ const cache = @import("lookup.zig");
 const api = @import("../lua.zig");
 const haproxy = @import("../internals/converters.zig");
 const dispatch = @import("dispatch.zig");
+const heap = @import("../internals/heap.zig");
 const sessions = @import("../keys/sessions.zig");
 const pools = @import("../pools.zig");
 const clock = @import("../clock.zig");
@@ -281,18 +282,8 @@ fn pushLines(lua: *Lua, kind: @FieldType(dispatch.Operation, "kind")) c_int {
 /// argument matches all entries.
 fn luaPurge(lua: *Lua) callconv(.c) c_int {
     const count = executeShort(.{ .purge = .{ .method = toString(lua, 1), .text = toString(lua, 2) } });
-    trimHeap();
+    heap.trim();
     return api.pushString(lua, count);
-}
-
-/// Return freed memory to the system with libc's `malloc_trim`. The function is looked up in libc explicitly, because
-/// HAProxy overrides it with a version that does nothing in some builds.
-fn trimHeap() void {
-    const libc = std.c.dlopen("libc.so.6", .{ .LAZY = true, .NOLOAD = true }) orelse return;
-    defer _ = std.c.dlclose(libc);
-    const symbol = std.c.dlsym(libc, "malloc_trim") orelse return;
-    const trim: *const fn (usize) callconv(.c) c_int = @ptrCast(@alignCast(symbol));
-    _ = trim(0);
 }
 
 pub const functions = .{
