@@ -29,6 +29,8 @@ MAX_RELOADS = 2**31 - 1
 """Reloads that an HAProxy worker may outlive: in effect unlimited, because the daemon ends old workers itself
 (`runtime.old_workers`)."""
 
+MAX_RULES_AT_ONCE = 1_000_000
+
 KEEP_ALIVE_TIMEOUT = 60.0
 """Seconds that the internal listeners keep an idle connection. Clients have `gateway.keep_alive_timeout`."""
 
@@ -107,6 +109,11 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("tune.bufsize", buffers.buffer_size(gateway)),
         # Disable the cache of pattern matches: a lookup in it is slower than nearly all of the matches.
         words("tune.pattern.cache-size", 0),
+        # HAProxy otherwise pauses a request after every 50 rules. If a Lua action has slept before such a pause, the
+        # worker spins until its watchdog kills it.
+        words(".if", "version_atleast(3.2)"),
+        words("tune.max-rules-at-once", MAX_RULES_AT_ONCE),
+        words(".endif"),
         # Jitter the health checks, or servers that are added together would always be checked together.
         words("spread-checks", 50),
         words("ssl-server-verify", "required"),
