@@ -86,7 +86,7 @@ async def test_web3_reads_the_chain_and_sends_a_transaction_through_the_gateway(
             assert receipt["status"] == 1
             assert receipt["blockNumber"] >= first
             assert await client.eth.get_balance(receiver) == before + 10**18
-            block = await client.eth.get_block(receipt["blockNumber"])
+            block = await client.eth.get_block(receipt["blockHash"])
             assert sent in block["transactions"]
         serving = 0
         for node in nodes:

@@ -339,7 +339,7 @@ async def test_a_restarted_haproxy_whose_servers_have_the_names_of_before_gets_t
             gateway.config.write_text(gateway.config.read_text().replace("preserve_host = true\n", ""))
             await gateway.start()
             lines = gateway.state / "haproxy" / "haproxy.cfg"
-            await until(lambda: "server iri-" not in lines.read_text(), what="servers have new names")
+            await until(lambda: "server iri-1 " not in lines.read_text(), what="servers have new names")
             await gateway.until_serving(*ids(lab.nodes))
             async with gateway.load() as stream:
                 await served_by(stream, *ids(lab.nodes))

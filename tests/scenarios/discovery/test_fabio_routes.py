@@ -481,7 +481,7 @@ async def test_a_request_id_is_preserved_only_from_a_trusted_proxy() -> None:
 async def test_headers_pass_up_to_the_limit_which_can_be_fabios(rig: FabioRig) -> None:
     await rig.serve({"web-1": ["urlprefix-/"]})
     assert len((await rig.get("/", Cookie="a" * 64_000)).sent["cookie"]) == 64_000
-    assert (await rig.get("/", Cookie="a" * 80_000)).status == 400
+    assert (await rig.get("/", Cookie="a" * 80_000)).status in {400, 431}  # the latter in newer HAProxies
     many = {f"X_Header_{number}": "x" for number in range(900)}
     assert len((await rig.get("/", **many)).sent) > 900
     async with FabioRig({"fabio": {"max_header_bytes": 1_048_576}}) as large:

@@ -8,6 +8,7 @@ import os
 import pytest
 
 from nodegate.haproxy.config.sizing import LENIENT_LIMITS, files_needed
+from nodegate.haproxy.runtime.binary import find_haproxy, needs_second_trip
 from support import until
 from support.gateway import NODEGATE, ONE_REQUEST, QUICK, Gateway, ids, quick_lab
 
@@ -19,11 +20,12 @@ def limited_to(files: int) -> tuple[str, ...]:
     return (*unprivileged, "prlimit", f"--nofile={files}")
 
 
-@pytest.mark.parametrize(
-    ("files", "effect"),
-    [(1024, "accepts only 329 connections"), (files_needed(1000), "may fail under full load")],
-)
-async def test_a_gateway_warns_and_still_reloads_and_restarts(files: int, effect: str) -> None:
+@pytest.mark.parametrize("is_lowered", [True, False])
+async def test_a_gateway_warns_and_still_reloads_and_restarts(*, is_lowered: bool) -> None:
+    trips = 2 if needs_second_trip(find_haproxy().version, http2=False) else 1
+    files = 1024 if is_lowered else files_needed(1000, trips=trips)
+    accepted = {1: 329, 2: 139}[trips]
+    effect = f"accepts only {accepted} connections" if is_lowered else "may fail under full load"
     async with quick_lab() as lab:
         nodes = await lab.start(10)
         async with Gateway(nodes, toml="[gateway]\nmaxconn = 1000\n" + QUICK, start=False) as gateway:

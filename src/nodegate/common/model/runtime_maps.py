@@ -45,6 +45,9 @@ WHOLE_PATH = "whole"
 HOST_ONLY = "host"
 """In the place of `WHOLE_PATH`: the node needs only its own Host header."""
 
+_STRIP_FIELD = 7
+"""The index of the field that has `WHOLE_PATH` or `HOST_ONLY` (`rewriting.Upstream.STRIP`)."""
+
 NO_NAME = "."
 
 MAX_PATH_SEGMENTS = 8
@@ -68,6 +71,11 @@ MAX_ENTRY_BYTES = 7_000
 
 MASK_KEY = ":forms"
 """Key suffix after `NODE/`: the strings to mask. Not a valid header name."""
+
+
+def is_host_only(value: str) -> bool:
+    """Whether a value of the map `SECRETS` describes a node that needs only its own Host header."""
+    return value.split("|")[_STRIP_FIELD : _STRIP_FIELD + 1] == [HOST_ONLY]
 
 
 def mask_entries(node_id: str, forms: Iterable[str]) -> dict[str, str]:

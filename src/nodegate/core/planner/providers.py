@@ -20,6 +20,7 @@ from nodegate.common.model.runtime_maps import (
     WEBSOCKET_ENTRY,
     WHOLE_PATH,
     header_key,
+    is_host_only,
     mask_entries,
     transport_name,
 )
@@ -34,9 +35,6 @@ from nodegate.core.planner.quotas import terms_entries
 from nodegate.core.planner.upstream import at_verified_url, host_header, key_forms, upstream_of
 
 MAX_FORMER_HOSTS = 2000
-
-_STRIP_FIELD = 7
-"""The index of `rewriting.Upstream.STRIP` in a map entry."""
 
 
 def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
@@ -151,12 +149,8 @@ def _former_hosts(known: Mapping[str, str], current: Set[str]) -> dict[str, str]
     """Return the entries of the latest former nodes that needed only their Host header.
 
     After a reload, the old worker still has their servers, and its second trips go through the new one."""
-    former = [(key, value) for key, value in known.items() if key not in current and _is_host_only(value)]
+    former = [(key, value) for key, value in known.items() if key not in current and is_host_only(value)]
     return dict(former[-MAX_FORMER_HOSTS:])
-
-
-def _is_host_only(entry: str) -> bool:
-    return entry.split("|")[_STRIP_FIELD : _STRIP_FIELD + 1] == [HOST_ONLY]
 
 
 def _entries_of(node: Node, server: Server, facts: ReconcileFacts, topology: Topology) -> dict[str, str]:
@@ -165,7 +159,7 @@ def _entries_of(node: Node, server: Server, facts: ReconcileFacts, topology: Top
     verified = at_verified_url(node, facts.observations.get(node.id))
     default_path = _default_path(node.pool, facts.settings, traffic)
     if traffic.rewrites_host and not _is_rewritten(node, verified.url, default_path):
-        return {node.id: _map_entry(verified, server, facts, traffic, is_host_only=True)}
+        return {node.id: _map_entry(verified, server, facts, traffic, keeps_request=True)}
     headers = upstream_of(node).headers
     # A provider that has shut down an endpoint may respond with an HTML page. HAProxy checks for that only if the
     # node's map entries name a policy. Leave the name out in REST pools, where HTML may be a valid response.
@@ -227,7 +221,7 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
 
 
 def _map_entry(
-    node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic, *, is_host_only: bool = False
+    node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic, *, keeps_request: bool = False
 ) -> str:
     """Return the map value that tells HAProxy how to reach the node: the fields of `rewriting.Upstream`, joined by
     `|`."""
@@ -238,7 +232,7 @@ def _map_entry(
     path = upstream.path.replace("|", "%7C")
     socket = ""
     cut: str | int = min(_default_path(node.pool, settings, traffic).count("/"), MAX_PATH_SEGMENTS)
-    if is_host_only:
+    if keeps_request:
         cut = HOST_ONLY
     elif traffic.method_key is not None:
         cut = WHOLE_PATH

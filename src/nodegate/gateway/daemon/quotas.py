@@ -25,7 +25,7 @@ from nodegate.common.model import (
     SharedUsage,
     Usage,
 )
-from nodegate.common.model.runtime_maps import SECRETS
+from nodegate.common.model.runtime_maps import SECRETS, is_host_only
 from nodegate.common.model.usage import DAY, own_calls_key
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.core.node_index import NodeIndex
@@ -84,7 +84,7 @@ class Quotas:
     async def update(self, index: NodeIndex, running: Running, now: Instant) -> ProviderState:
         """Update the usage and return the nodes' current allowances. Raises Unavailable if HAProxy does not respond."""
         nodes = [node for node in index.providers if node.provider is not None]
-        if not nodes and not running.routing.maps.get(SECRETS):
+        if not nodes and all(map(is_host_only, running.routing.maps.get(SECRETS, {}).values())):
             self._probes.clear()
             return ProviderState()
         if self._ledger is None:
