@@ -159,7 +159,7 @@ def _entries_of(node: Node, server: Server, facts: ReconcileFacts, topology: Top
     verified = at_verified_url(node, facts.observations.get(node.id))
     default_path = _default_path(node.pool, facts.settings, traffic)
     if traffic.rewrites_host and not _is_rewritten(node, verified.url, default_path):
-        return {node.id: _map_entry(verified, server, facts, traffic, keeps_request=True)}
+        return {node.id: _host_only_entry(verified, server, facts, traffic)}
     headers = upstream_of(node).headers
     # A provider that has shut down an endpoint may respond with an HTML page. HAProxy checks for that only if the
     # node's map entries name a policy. Leave the name out in REST pools, where HTML may be a valid response.
@@ -220,24 +220,29 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
     }
 
 
-def _map_entry(
-    node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic, *, keeps_request: bool = False
-) -> str:
+def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
     """Return the map value that tells HAProxy how to reach the node: the fields of `rewriting.Upstream`, joined by
     `|`."""
-    settings = facts.settings
     upstream = upstream_of(node)
-    target = endpoint(node.url)
-    pool = settings.pool(node.pool)
     path = upstream.path.replace("|", "%7C")
     socket = ""
-    cut: str | int = min(_default_path(node.pool, settings, traffic).count("/"), MAX_PATH_SEGMENTS)
-    if keeps_request:
-        cut = HOST_ONLY
-    elif traffic.method_key is not None:
+    cut: str | int = min(_default_path(node.pool, facts.settings, traffic).count("/"), MAX_PATH_SEGMENTS)
+    if traffic.method_key is not None:
         cut = WHOLE_PATH
         socket = traffic.socket_path_of(path) or "/"
         path = path or "/"
+    entry = _with_address(f"{path}|{socket}|{cut}", node, server, facts, traffic)
+    return f"{entry}|{upstream.query}" if upstream.query else entry
+
+
+def _host_only_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
+    return _with_address(f"||{HOST_ONLY}", node, server, facts, traffic)
+
+
+def _with_address(paths: str, node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
+    """Surround a map value's three fields about paths with those that say how to connect to the node."""
+    target = endpoint(node.url)
+    pool = facts.settings.pool(node.pool)
     host = host_header(node.url)
     if node.key is None and pool.upstream_host:
         host = pool.upstream_host
@@ -248,12 +253,8 @@ def _map_entry(
         transport_name(tls=target.tls, verify=node.tls_verify, pool=pool_with_ca, http2=traffic.http2),
         host,
         target.sni or NO_NAME,
-        path,
-        socket,
-        cut,
+        paths,
         int(node.is_provider),
         websocket_port(node, facts) or server.port,
     ]
-    if upstream.query:
-        fields.append(upstream.query)
     return "|".join(map(str, fields))

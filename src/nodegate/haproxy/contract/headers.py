@@ -51,7 +51,7 @@ DECLINED = "x-nodegate-declined"
 """Response header with the original HTTP status of a call that a volunteer's gateway has declined."""
 
 LINK = "x-nodegate-link"
-"""Tells the second trip how the request's lane connects to nodes (`host_header.Link`), and its timeout in ms."""
+"""For the second trip: the name of the lane's `host_header.Link`, and the request's timeout in ms."""
 
 UNREACHED = "x-nodegate-unreached"
 """Marks the response to a request that was not sent, because the second trip could not connect to the node."""
