@@ -93,8 +93,8 @@ async def hand_over(ctx: RoutingContext, reason: RetryReason) -> Instruction | N
 
 
 async def resend(ctx: RoutingContext) -> Instruction | None:
-    """Send a request to another node, because its own could not be reached. Return None if no retry is left."""
-    if not faults.may_retry(ctx, RetryReason.FAILED):
+    """Send a request to another node, because its own could not be reached. Return None if that is impossible."""
+    if ctx.referral.body is None or not faults.may_retry(ctx, RetryReason.FAILED):
         return None
     ctx.discard(RetryReason.FAILED)
     response = await execute(ctx, Advice())

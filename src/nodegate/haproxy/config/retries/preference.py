@@ -74,8 +74,10 @@ def _request_lines(referrals: Referrals, movable: Sequence[Words], *, is_rest: b
         yield set_var(Var.DIVERTED, "str(movable)", *any_of((*_IS_DIVERTED, *each) for each in movable))
     if is_rest:
         # A large REST or gRPC body may bypass the relay, so that nobody has a copy of it.
-        is_large = (*unless_found(Var.HAS_EXECUTOR), *cond("req.body_size", "gt", MAX_BUFFERED_BODY_BYTES))
-        yield set_var(Var.DIVERTED, "str(streamed)", *if_equals(Var.DIVERTED, "movable"), *is_large)
+        # Without a Content-Length, its size so far may still be small.
+        is_direct = (*if_equals(Var.DIVERTED, "movable"), *unless_found(Var.HAS_EXECUTOR))
+        signs = (cond("req.body_size", "gt", MAX_BUFFERED_BODY_BYTES), ("!", *cond("internal.htx.has_eom")))
+        yield set_var(Var.DIVERTED, "str(streamed)", *any_of((*is_direct, *sign) for sign in signs))
     yield set_var(Var.OWN_KEY, f"var({Var.HASH_KEY})", *_IS_DIVERTED)
     is_open = (*unless_found(Var.PINNED), *unless_found(Var.STEERED_TO))
     yield words("http-request", "lua.nodegate_prefer_trusted", "if", *_IS_PREFERRED, *is_open)

@@ -70,8 +70,9 @@ def keeping_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
         return
     if traffic.method_key is None:
         yield set_var(Var.HEADERS, "req.hdrs")
-    # A body above `MAX_BUFFERED_BYTES` is not kept, because HAProxy may have only a part of it.
-    yield set_var(Var.RESEND, "req.body", *cond("req.body_size", "le", MAX_BUFFERED_BYTES))
+    # Only a whole body is kept. The size of a chunked one is that of its part so far.
+    is_whole = (*cond("req.body_size", "le", MAX_BUFFERED_BYTES), *cond("internal.htx.has_eom"))
+    yield set_var(Var.RESEND, "req.body", *is_whole)
 
 
 def header_lines() -> tuple[Words, ...]:
