@@ -22,8 +22,6 @@ from aiohttp import web
 
 from nodegate.common.addresses import split_host_port
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.haproxy.protocol import wire
-from nodegate.haproxy.protocol.reports import frontend_counts
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import free_port, until
 from support.dataplane.dataplane_support import WEBSOCKET, CutOff, Node, http
@@ -326,16 +324,12 @@ async def test_nodes_keep_their_host_header_when_the_package_changes_its_version
 
 
 @pytest.mark.parametrize("version", ["wheel", "debian-testing", "debian-experimental"])
-async def test_a_grpc_call_leaves_dead_nodes_and_no_idle_connection_behind(version: str) -> None:
+async def test_a_grpc_call_leaves_dead_nodes(version: str) -> None:
     async with quick_lab() as lab:
         *dead, _ = nodes = await lab.start(3, "rebased-grpc")
         ports = [split_host_port(node.url.partition("//")[2])[1] for node in nodes]
         async with Gateway(toml=config(haproxy(version), "rebased-grpc", ports)) as gateway:
             await until_all_are_added(gateway, len(nodes))
-
-            async def has_no_second_trips() -> bool:
-                (stat,) = await runtime_of(gateway).send([wire.SHOW_FRONTENDS])
-                return frontend_counts(stat, "scur")["providers"] == 0
 
             async with grpc.aio.insecure_channel(gateway.listen) as channel:
                 get_health = channel.unary_unary("/iota.grpc.v1.ledger_service.LedgerService/GetHealth")
@@ -346,4 +340,3 @@ async def test_a_grpc_call_leaves_dead_nodes_and_no_idle_connection_behind(versi
                     call = get_health(b"")
                     await call
                     assert dict(await call.initial_metadata())["x-nodegate-node"] == "n2"
-                    await until(has_no_second_trips, what="no connection is left", within=10)

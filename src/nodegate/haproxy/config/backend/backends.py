@@ -425,10 +425,11 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
 
 
 def lane_connections(gateway: GatewaySpec, name: str, lane: str) -> Connections:
-    """Return the options for the connections that a lane makes itself."""
+    """Return the options for the connections that a lane makes itself. Those to the second trip cannot get lost."""
+    to_nodes = connections_of(gateway, name, lane)
     if gateway.traffic_of(name).rewrites_host:
-        return Connections(is_local=True)
-    return connections_of(gateway, name, lane)
+        return Connections(are_kept=to_nodes.are_kept)
+    return to_nodes
 
 
 def connections_of(gateway: GatewaySpec, name: str, lane: str) -> Connections:

@@ -58,9 +58,6 @@ class Connections:
     minutes."""
     has_streams: bool = False
     has_slow_calls: bool = True
-    is_local: bool = False
-    """Whether they lead to the second trip, which keeps the connections to nodes. They are then never kept idle:
-    that would take a slot of HAProxy's, and after a failure on a reused one HAProxy sends the client no error."""
 
     def reuse_line(self) -> Words:
         return words("http-reuse", "always") if self.are_kept else words("option", "http-server-close")
@@ -75,8 +72,6 @@ class Connections:
         return (words("option", "srvtcpka"), words("srvtcpka-idle", idle), words("srvtcpka-intvl", interval))
 
     def server_options(self) -> Words:
-        if self.is_local:
-            return words("pool-max-conn", 0)
         if self.ack_timeout is None:
             return ()
         return words(ACK_TIMEOUT_KEYWORD, milliseconds(self.ack_timeout), "pool-purge-delay", IDLE_HALF_LIFE)

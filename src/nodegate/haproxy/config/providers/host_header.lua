@@ -5,4 +5,7 @@
 core.register_action("nodegate_mark_down", { "tcp-res" }, function(txn)
   local server = core.backends[txn.f:be_name()].servers[txn.f:srv_name()]
   if server then server:check_force_down() end
+  -- A retry without a server would end in no response at all, if this attempt has reused a connection. Lanes do not retry
+  -- on 500.
+  if txn.f:nbsrv() == 0 then txn.http:res_set_status(500) end
 end)

@@ -20,6 +20,7 @@ from nodegate.common.model.runtime_maps import (
     WHOLE_PATH,
     transport_name,
 )
+from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.backend.connections import Connections, ack_timeout_for
 from nodegate.haproxy.config.frontend.listeners import CLEAR_HTTP2
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -106,7 +107,8 @@ def frontend(gateway: GatewaySpec) -> Frontend:
         lines=(
             words("bind", paths.providers_socket, "mode", "600"),
             words("bind", paths.providers_by_header_socket, "mode", "600", "name", BY_HEADER),
-            words("maxconn", gateway.settings.gateway.maxconn),
+            # Where all requests come here, the lanes' idle connections need room too.
+            words("maxconn", sizing.trips_of(traffic) * gateway.settings.gateway.maxconn),
             words("timeout", "client", _NO_TIMEOUT),
             *([CLEAR_HTTP2] if any(each.http2 for each in traffic.values()) else []),
             *_no_error_pages(),
