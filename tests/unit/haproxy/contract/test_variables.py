@@ -74,6 +74,8 @@ def configurations() -> Iterator[str]:
     yield to_text(
         build(GatewaySpec(secure, ("main",), traffic, PATHS, main, resources=Resources(memory=2**30)))
     )
+    hosted = replace(kinds["iri"].traffic, rewrites_host=True, tells_server=True)
+    yield to_text(build(GatewaySpec(one, ("main",), {"main": hosted}, PATHS, main)))
     mixed = replace(kinds["hornet"].traffic, third_parties=True)
     rest = GuardedPools(names={"main": "hornet"}, policies=policies)
     yield to_text(build(GatewaySpec(one, ("main",), {"main": mixed}, PATHS, rest)))

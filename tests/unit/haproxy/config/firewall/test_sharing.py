@@ -50,7 +50,12 @@ def test_a_standalone_gateway_syncs_only_with_its_successor_and_has_plain_keys()
 def test_the_section_does_not_depend_on_the_order_in_which_gateways_were_heard_of() -> None:
     successor, section = sections(TWO, PATHS)
     _, other = sections(Sharing(me="b", listen="10.0.0.2:7", others=TWO.others[::-1]), PATHS)
-    assert successor.lines[-1] == ("server", "b")
+    assert successor.lines[1:] == (
+        ("server", "b"),
+        (".if", "version_atleast(3.0)"),
+        ("disabled",),
+        (".endif",),
+    )
     assert section == other
     assert section.lines == (
         ("bind", "10.0.0.2:7"),
