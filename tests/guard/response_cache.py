@@ -33,6 +33,15 @@ class _Seen(ctypes.Structure):
     )
 
 
+class _Epoch(ctypes.Structure):
+    _fields_ = (
+        ("number", ctypes.c_uint64),
+        ("first_height", ctypes.c_uint64),
+        ("until", ctypes.c_int64),
+        ("allows_changing", ctypes.c_bool),
+    )
+
+
 @cache
 def _library() -> ctypes.CDLL:
     library = ctypes.CDLL(str(FILE))
@@ -54,6 +63,8 @@ def _library() -> ctypes.CDLL:
         "cache_update_pool": (None, (_Text, ctypes.POINTER(_Seen), now)),
         "cache_announce": (None, (_Text, ctypes.c_uint64, _Text, _Text, now)),
         "cache_set_trust": (None, (_Text, ctypes.c_uint64, _Text, now)),
+        "cache_set_epoch": (None, (_Text, ctypes.POINTER(_Epoch))),
+        "routing_report": (ctypes.c_bool, (_Text, _Text, _Text, ctypes.c_uint64, now)),
         "cache_read": (ctypes.c_size_t, (ctypes.c_uint64, now, out, ctypes.c_size_t)),
         "routing_update": (ctypes.c_bool, (_Text, _Text, now)),
         "cache_purge": (ctypes.c_size_t, (_Text, _Text, out, ctypes.c_size_t)),
@@ -118,6 +129,17 @@ class ResponseCache:
         """Set the pool's state as the daemon does: the height that nodes have reached, and how long a block lasts (ms)."""
         seen = _Seen(generation, reached, 600, block, level, affine, paid)
         _library().cache_update_pool(_text(self.pool), ctypes.byref(seen), self.now)
+
+    def enter_epoch(self, number: int, first_height: int, *, lasts: int, changing: bool = False) -> None:
+        """Set the pool's epoch, which may end in `lasts` ms."""
+        epoch = _Epoch(number, first_height, self.now + lasts, changing)
+        _library().cache_set_epoch(_text(self.pool), ctypes.byref(epoch))
+
+    def report(self, height: int, node: str = "1") -> None:
+        """A response shows that `node` has this block."""
+        assert _library().routing_report(
+            _text(self.pool), _text(node), _text(f"node-{node}"), height, self.now
+        )
 
     def announce(self, height: int, node: str = "1") -> None:
         """Announce a block that `node` has to subscribers."""

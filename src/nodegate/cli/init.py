@@ -106,7 +106,9 @@ listen = {text(list(settings.gateway.listen))}
 # Dashboard and admin API; keep them off the internet.
 admin = {text(settings.gateway.admin)}
 """
-    pools = (_pool(name, pool) for name, pool in settings.pools.items())
+    rebased = [node.pool for node in settings.nodes if node.kind == "rebased"]
+    names = dict.fromkeys([*settings.pools, *rebased])
+    pools = (_pool(name, settings.pool(name), is_rebased=name in rebased) for name in names)
     slack = (urlsplit(alerts).hostname or "").endswith(".slack.com")
     channel = f"""\
 # Test it with: nodegate alerts test
@@ -120,12 +122,17 @@ url = {text(alerts)}
     return "\n".join(sections)
 
 
-def _pool(name: str, pool: PoolSettings) -> str:
+def _pool(name: str, pool: PoolSettings, *, is_rebased: bool) -> str:
     lines = [f"[pools.{name}]"]
     if pool.upstream_path:
         lines += ["# Path of the API on the nodes.", f"upstream_path = {json.dumps(pool.upstream_path)}"]
     if pool.chain is not None:
         lines += ["# Only nodes on this chain serve.", f"chain = {json.dumps(pool.chain)}"]
+    if is_rebased:
+        lines += [
+            "# Serve the system state and coins' metadata from the cache, up to five seconds old.",
+            "cache_changing_state = true",
+        ]
     return "\n".join([*lines, ""])
 
 

@@ -46,6 +46,10 @@ from nodegate.haproxy.contract.url_calls import Encoding
 SMALL_BODY_BYTES = 6144
 """A body of this size fits into the buffer beside the largest head."""
 
+_NEWER_KEYS = {"epoch_cache", "changes_in_epoch"}
+"""The keys of a method that 0.8.0 lacks. They count towards a policy's version only through the program, where they have
+an effect, because gateways of that release forward clients only between equal versions."""
+
 
 def request_buffer_bytes(policy: Policy) -> int:
     """Bytes of head and body that a buffer must hold. So must a REST response from a node with more history."""
@@ -65,7 +69,8 @@ def guard_entries(
     `compile_policy`."""
     name = name or policy.kind
     parts = program_parts(policy, keyless_pools)
-    version = hashlib.sha256("\n".join([*parts, policy.model_dump_json()]).encode()).hexdigest()[:16]
+    document = policy.model_dump_json(exclude={"methods": {"__all__": _NEWER_KEYS}})
+    version = hashlib.sha256("\n".join([*parts, document]).encode()).hexdigest()[:16]
     entries = {f"{name}/{version}/{number}": text for number, text in enumerate(parts)}
     return {name: f"{version} {len(parts)}", **entries}
 
@@ -302,6 +307,8 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "gaps": [(argument(path), MAX_TRANSACTIONS) for path in lists_with_gaps(policy, method)],
         "rest": None,
     }
+    if method.is_cached_for_epoch:
+        part["epoch"] = "changing" if method.changes_in_epoch else "constant"
     if method.range is not None:
         part["range"] = {
             **{key: argument(getattr(method.range, key)) for key in ("start", "end", "unless")},

@@ -131,6 +131,8 @@ class Reading:
     """Like `final_slash`, for the path of that endpoint."""
     unsettled: int | None = None
     epoch: int | None = None
+    epoch_due: Instant | None = None
+    """The chain's time before which `epoch` does not end."""
     rested: Seconds | None = None
     hashes: tuple[str, ...] = ()
     may_have_more: bool = False

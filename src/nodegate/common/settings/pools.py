@@ -94,6 +94,10 @@ class PoolSettings(Section):
     check_log_index: bool | None = None
     """Send `eth_getLogs` for new blocks only to nodes that have [indexed them](concepts/consistency.md#complete-logs). The check
     takes about three calls per node and block, so if unset it is on, except in pools with a provider."""
+    cache_changing_state: bool = False
+    """On IOTA Rebased, serve the system state and coins' metadata [from the cache](concepts/caching.md#results-of-an-epoch),
+    up to five seconds old. They are never from an earlier epoch, and a client that has just sent a transaction gets them from a
+    node. `init` and `setup` turn this on."""
     degraded_weight: float = Field(0.1, ge=0, le=1)
     """Fraction of its weight that a degraded node keeps."""
     probation_share: float = Field(0.25, gt=0, le=1)

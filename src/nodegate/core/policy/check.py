@@ -262,6 +262,10 @@ def _cached(policy: Policy) -> Iterable[RawFinding]:
     for name, method in _open_methods(policy):
         if method.cache and not policy.is_read(method):
             yield _warning(("methods", name, "cache"), "has no effect: only reads are cached")
+        if method.epoch_cache and policy.kind != "rebased":
+            yield _warning(
+                ("methods", name, "epoch_cache"), "has no effect: only the kind rebased has such epochs"
+            )
         if method.persist and policy.persisted(method) is None:
             yield _warning(
                 ("methods", name, "persist"), "has no effect: only idempotent reads from one node are cached"

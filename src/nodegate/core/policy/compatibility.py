@@ -23,6 +23,8 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
         if name not in methods or not isinstance(overrides, Mapping):
             continue
         methods[name] = _without_failover(_without_replaced_options(methods[name], overrides), overrides)
+        if "cache" in overrides:  # also 0, which disables caching
+            methods[name] = merge(methods[name], {UNSET: ["epoch_cache"]})
         parts = [part for part, table in methods.items() if table.get("part_of") == name]
         has_same_path = overrides.get("path") in (None, methods[name].get("path"))
         if has_same_path and not any(_names_method(own, part) for part in parts):

@@ -313,6 +313,8 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("null means missing data", lambda method: method.null_is_missing or "never", None),
     ("cached", lambda method: f"{method.cache} s", None),
     ("cache entries outlive the head", lambda method: _format_value(method.final), None),
+    ("cached within an epoch", lambda method: f"{method.epoch_cache} s", None),
+    ("changes within an epoch", lambda method: _format_value(method.changes_in_epoch), None),
     ("stale while revalidating", lambda method: f"{method.stale} s", None),
     ("height in the response", lambda method: method.height or "none", None),
     ("cached only for the latest block, named by", lambda method: method.block or "nothing", None),

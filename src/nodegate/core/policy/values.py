@@ -363,6 +363,12 @@ class Method(Section):
     final: bool = False
     """The response can never change, like a block that is requested by its hash. Other cache entries also expire
     when the pool's head moves, and after one block time."""
+    epoch_cache: int = Field(0, ge=0, le=86_400)
+    """Seconds for which a response may be [served within its epoch](concepts/caching.md#results-of-an-epoch), however
+    the head moves. `cache` and `final` take precedence. Only for the kind `rebased`."""
+    changes_in_epoch: bool = False
+    """The result also changes within an epoch. `epoch_cache` then applies only in pools with `cache_changing_state`, and
+    not to a client that has just sent a transaction."""
     stale: int = Field(0, ge=0, le=86_400)
     """Seconds for which an expired response is still served while it is refreshed (stale-while-revalidate)."""
     height: HeightFields | None = None
@@ -548,6 +554,10 @@ class Method(Section):
     @property
     def is_resendable(self) -> bool:
         return self.resend and not self.batchable
+
+    @property
+    def is_cached_for_epoch(self) -> bool:
+        return self.epoch_cache > 0 and not self.cache and not self.final
 
     @property
     def lookup_ids(self) -> tuple[str, ...]:
@@ -979,7 +989,7 @@ class Policy(Section):
         limited = [key.methods for key in self.keys.values() if key.methods is not None]
         is_private = self.client.key_required and not all(self.is_named(name, each) for each in limited)
         if self.is_read(method) and not is_private:
-            return method.cache
+            return method.epoch_cache if method.is_cached_for_epoch else method.cache
         return 0
 
     def persisted(self, method: Method) -> str | None:

@@ -24,6 +24,7 @@ from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
+from nodegate.enforcement.program import guard_entries
 from nodegate.gateway.daemon.previous_policies import PreviousPolicies, read_previous_policies
 from nodegate.haproxy.config.firewall.identity import PolicyIdentity, document_digest, recalled_identity
 from nodegate.haproxy.config.firewall.policies import (
@@ -36,7 +37,7 @@ from nodegate.haproxy.runtime.alive import until
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.nodes.kinds import adapters, conventions_of
-from nodegate.nodes.kinds.policies import closed_policy, load_policy
+from nodegate.nodes.kinds.policies import closed_policy, load_policy, released_policy
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -232,9 +233,12 @@ class Policies(active.Policies):
         document = document_digest(compiled.kind, operator.data if operator else {}, kind_file, keyless_pools)
         files = [kind_files.folder / f"{compiled.kind}.toml"] if kind_file and kind_files.folder else []
         is_edited = path is None or self._previous.differs(name, keyless_pools, [path, *files])
-        return recalled_identity(
+        identity = recalled_identity(
             self._previous.entries, name, compiled.map_entry, document, is_edited=is_edited
         )
+        if not identity.earlier and (released := released_policy(compiled.kind, operator)):
+            return replace(identity, earlier=guard_entries(released, name, keyless_pools)[name])
+        return identity
 
     def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
         """An invalid document falls back to the shipped policy: usually stricter, and always better than none."""

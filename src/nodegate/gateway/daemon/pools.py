@@ -22,6 +22,7 @@ from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import criteria_of
 from nodegate.haproxy.config.backend.affinity import has_affinity
+from nodegate.haproxy.config.caching.epochs import current_epoch
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.nodes.kinds import adapter_of, adapters
 
@@ -87,11 +88,14 @@ def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
         if not serving:
             continue
         view = facts.health.pools.get(pool) or PoolView(pool=pool)
+        observations = {name: facts.observations[name] for name in serving if name in facts.observations}
         seen[pool] = PoolSnapshot(
             view=view,
             level=all((health.height or 0) >= (view.height or 0) for health in serving.values()),
             paid=any(_is_paid(node, serving.get(node.id)) for node in providers.get(pool, ())),
             affine=pool in facts.affine,
+            epoch=current_epoch(observations, view.trust, facts.clock_error),
+            caches_changing_state=facts.settings.pool(pool).cache_changing_state,
         )
     return seen
 

@@ -200,6 +200,12 @@ def set_cache_state(pool: str, *numbers: int) -> str:
     return f"nodegate seen {command_word(pool)} {' '.join(map(str, numbers))}"
 
 
+def set_cache_epoch(pool: str, number: int, first_height: int, until: float, *, allows_changing: bool) -> str:
+    """The command that sends the head cache a pool's current epoch. `Epoch` in `guard/cache/epochs.zig` explains the
+    arguments."""
+    return f"nodegate epoch {command_word(pool)} {number} {first_height} {int(1000 * until)} {int(allows_changing)}"
+
+
 def purge_cache_entries(method: str, text: str) -> str:
     """The command that deletes the head cache's entries for calls of `method` that contain `text`. An empty argument
     matches everything."""

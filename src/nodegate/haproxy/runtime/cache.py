@@ -59,8 +59,8 @@ class Cache:
         trust: Mapping[str, Cacheable],
         servers: Mapping[int, Server],
     ) -> None:
-        """Send the guard each pool's head, its chain id, and the nodes whose responses must not be cached, so that it
-        can invalidate entries of the head cache. Nothing is sent if they are unchanged. Raises Refused or Unavailable.
+        """Send the guard each pool's head, epoch and chain id, and the nodes whose responses must not be cached, so that
+        it can invalidate entries of the head cache. Nothing is sent if they are unchanged. Raises Refused or Unavailable.
 
         - `process`: the current worker's pid. A new worker gets the whole state again.
         - `pools`: the current state of each pool's chain.
@@ -74,6 +74,17 @@ class Cache:
                 distrusted[pool].append(number)
         commands = [
             *(wire.set_cache_state(pool, *each) for pool, each in self._generations.numbers().items()),
+            *(
+                wire.set_cache_epoch(
+                    name,
+                    epoch.number,
+                    epoch.first_height,
+                    epoch.until,
+                    allows_changing=pool.caches_changing_state,
+                )
+                for name, pool in pools.items()
+                if (epoch := pool.epoch)
+            ),
             *(
                 wire.set_cache_trust(pool, trust[pool].chain, sorted(ids)[:MAX_DISTRUSTED])
                 for pool, ids in distrusted.items()

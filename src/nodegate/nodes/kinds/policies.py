@@ -23,6 +23,7 @@ from nodegate.nodes.kinds.files.adapter import FileKind
 FALLBACK_POLICY = ("nodegate.nodes.kinds", "http.toml")
 """The fallback policy for kinds that ship none; it allows almost nothing."""
 
+_RELEASED = resources.files(__package__) / "data/released.toml"
 
 BUDGETS: Mapping[str, tuple[int, int]] = {"beacon": (6000, 24_000), "http": (2000, 6000)}
 """Cost units per 10 s and per minute. Policies shipped them until 0.2; documents that set only one window rely on them."""
@@ -66,8 +67,23 @@ def _shipped(kind: str, package: str, name: str) -> Document:
 
 def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPolicy:
     """The shipped policy, overlaid with the operator's document or file. Raises BadDocument."""
-    base = default_document(kind)
     own = load(operator) if isinstance(operator, Path) else operator
+    return _overlaid(kind, default_document(kind), own)
+
+
+def released_policy(kind: str, operator: Document | None) -> Policy | None:
+    """The policy that release 0.8.0 makes of the operator's document; None if that is today's, or there is none."""
+    reversal = _parse_shipped(_RELEASED.read_text(encoding="utf-8"), file=_RELEASED.name).data.get(kind)
+    if reversal is None:
+        return None
+    base = default_document(kind)
+    try:
+        return _overlaid(kind, replace(base, data=merge(base.data, reversal)), operator).policy
+    except BadDocument:
+        return None
+
+
+def _overlaid(kind: str, base: Document, own: Document | None) -> LoadedPolicy:
     base = with_shipped_errors(_with_default_chain(base, own), own)
     if own is None:
         return LoadedPolicy(policy=validate(Policy, base), document=base)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 
 from nodegate.common.model import FleetHealth, Node, PoolView
+from nodegate.haproxy.config.caching.epochs import Epoch
 
 MAX_LEAD_SECONDS = 60.0
 """How far a block in a node's response may be ahead of the pool's height at the last reconciliation, for the head cache
@@ -33,6 +34,9 @@ class PoolSnapshot:
     """Whether the pool's calls go to a metered provider."""
     affine: bool = False
     """Whether the pool has sticky sessions."""
+    epoch: Epoch | None = None
+    caches_changing_state: bool = False
+    """Whether results that change within an epoch may be cached."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -161,6 +161,7 @@ command("seen", 8, "POOL GENERATION HEIGHT MAX_LEAD BLOCK_MS IN_SYNC STICKY PAID
 command("trust", 2, "POOL CHAIN,SERVER_ID,...: set a pool's chain id, and the nodes whose responses are not cached", function(pool, numbers)
   guard.set_trust(pool, string.match(numbers, "^(%d+),?(.*)$"))
 end)
+command("epoch", 5, "POOL NUMBER FIRST_HEIGHT UNTIL ALLOWS_CHANGING: set a pool's current epoch", guard.set_epoch)
 command("stats", 0, ": list the cache's counters as POOL HITS MISSES COALESCED ENTRIES BYTES", guard.stats)
 command("entries", 0, ": list cache entries as POOL METHOD BYTES", guard.list)
 command("forget", 1, "METHOD|TEXT: purge cache entries; both are hex-encoded, empty matches all", function(words)

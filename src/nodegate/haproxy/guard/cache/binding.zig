@@ -248,6 +248,18 @@ fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
+/// set_epoch(POOL, NUMBER, FIRST_HEIGHT, UNTIL, ALLOWS_CHANGING): set a pool's current epoch. UNTIL is a Unix time in
+/// ms. `Epoch` in `epochs.zig` explains the arguments.
+fn luaSetEpoch(lua: *Lua) callconv(.c) c_int {
+    _ = executeShort(.{ .set_epoch = .{ .pool = toString(lua, 1), .epoch = .{
+        .number = api.toUnsigned(lua, 2),
+        .first_height = api.toUnsigned(lua, 3),
+        .until = api.toInteger(lua, 4) -| clock.sinceEpoch() +| clock.monotonic(),
+        .allows_changing = api.toInteger(lua, 5) != 0,
+    } } });
+    return 0;
+}
+
 /// announce(POOL, HEIGHT, ID, SERVER, HASHES, IS_REORG, ADDRESSES): record a block that subscribers are about to
 /// receive. `Announcement` in `store.zig` explains the arguments.
 fn luaAnnounce(lua: *Lua) callconv(.c) c_int {
@@ -295,6 +307,7 @@ pub const functions = .{
     .{ "read", luaRead },
     .{ "update_pool", luaUpdatePool },
     .{ "set_trust", luaSetTrust },
+    .{ "set_epoch", luaSetEpoch },
     .{ "announce", luaAnnounce },
     .{ "list", luaList },
     .{ "stats", luaStats },

@@ -4,6 +4,7 @@
 const std = @import("std");
 const storage = @import("store.zig");
 const cache = @import("lookup.zig");
+const Epoch = @import("epochs.zig").Epoch;
 const guard = @import("../guard.zig");
 const recent_hashes = @import("../chain/recent_hashes.zig");
 const policies = @import("../validation/policy.zig");
@@ -29,6 +30,7 @@ pub const Operation = struct {
         end: struct { miss_line: []const u8, disconnected: bool },
         update_pool: struct { pool: []const u8, state: storage.PoolState },
         set_trust: struct { pool: []const u8, chain: u64, distrusted: []const u8 },
+        set_epoch: struct { pool: []const u8, epoch: Epoch },
         read: u64,
         announce: struct { pool: []const u8, block: storage.Announcement },
         purge: struct { method: []const u8, text: []const u8 },
@@ -64,6 +66,7 @@ pub const Operation = struct {
         switch (self.kind) {
             .update_pool => |args| try store.updatePool(args.pool, args.state, self.now),
             .set_trust => |args| try store.setTrust(args.pool, args.chain, args.distrusted, self.now),
+            .set_epoch => |args| store.setEpoch(args.pool, args.epoch),
             .announce => |args| {
                 store.announce(args.pool, args.block, self.now);
                 recent_hashes.add(args.pool, args.block.hashes, self.now);
@@ -215,6 +218,10 @@ export fn cache_set_trust(pool: guard.String, chain: u64, distrusted: guard.Stri
         .chain = chain,
         .distrusted = distrusted.slice(),
     } });
+}
+
+export fn cache_set_epoch(pool: guard.String, epoch: *const Epoch) void {
+    executeSilently(0, .{ .set_epoch = .{ .pool = pool.slice(), .epoch = epoch.* } });
 }
 
 export fn cache_read(id: u64, now: i64, out: [*]u8, capacity: usize) usize {

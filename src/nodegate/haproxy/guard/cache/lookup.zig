@@ -27,6 +27,7 @@ const responses = @import("responses.zig");
 const storage = @import("store.zig");
 const Miss = @import("miss.zig").Miss;
 const Action = @import("miss.zig").Action;
+const Epoch = @import("epochs.zig").Epoch;
 const Leader = @import("coalescing.zig").Leader;
 const Piece = @import("delivery.zig").Piece;
 const Writer = std.Io.Writer;
@@ -47,6 +48,11 @@ const max_inline_bytes = 8 * 1024;
 /// Space in HAProxy's buffer for a response's headers.
 const header_bytes = 1024;
 pub const max_output_bytes = 32 * 1024;
+/// The most ms that a call which is cached for an epoch waits for an identical one. That one may be at another client's
+/// node, whose slowness must not hold everybody up.
+const max_epoch_wait_ms = 1000;
+/// An entry for an epoch is refreshed in the last fifth of its TTL, while it still serves all other requests.
+const refresh_divisor = 5;
 
 /// The size limit in bytes for a cache lookup's output, which must fit into an HAProxy buffer.
 pub fn outputLimit(policy: *const policies.Policy) usize {
@@ -104,10 +110,10 @@ fn sharedStateOf(name: []const u8) struct { u64, bool } {
 }
 
 /// True if all clients share this call's cache entry, and may wait for each other's identical requests, whichever node
-/// they stick to. That needs a result that never changes, and a pool without third parties, which could forge or delay
-/// the result.
+/// they stick to. That needs a result that outlives the head, and a pool without third parties, which could forge or
+/// delay the result.
 fn isShared(pool: *const storage.Pool, call: *const keys.Call) bool {
-    return call.method.final and !pool.has_third_parties;
+    return call.method.outlivesHead() and !pool.has_third_parties;
 }
 
 fn stampOf(pool: []const u8, now: i64) u64 {
@@ -176,8 +182,8 @@ const Request = struct {
     calls: []const keys.Call,
     is_batch: bool,
 
-    fn isFinal(self: *const Request) bool {
-        for (self.calls) |call| if (!call.method.final) return false;
+    fn outlivesHead(self: *const Request) bool {
+        for (self.calls) |call| if (!call.method.outlivesHead()) return false;
         return true;
     }
 
@@ -220,10 +226,11 @@ pub const Cache = struct {
         const store = lock();
         defer unlock();
         const pool = store.pools.getPtr(requester.pool) orelse return;
+        for (request.calls) |call| if (!self.fitsEpoch(pool, &requester, call)) return;
         var miss = missOf(&requester, pool, store.generationOf(pool), if (bypass) .own else .alone, self.now);
         if (bypass) {
             if (!request.namesBlock()) return;
-        } else if (request.isFinal() or !writes.isWriter(requester.pool, requester.client, self.now)) {
+        } else if (request.outlivesHead() or !writes.isWriter(requester.pool, requester.client, self.now)) {
             var served = self.serve(store, pool, &miss, request, .hit, out);
             if (!served and request.calls.len == 1) {
                 const leader = self.coalesce(store, &miss, null);
@@ -236,6 +243,15 @@ pub const Cache = struct {
             }
         }
         try self.writeMiss(store, &miss, request, text, out);
+    }
+
+    /// False if the call is cached for an epoch, but not now or not for this client. A client's own transaction may
+    /// have changed a result that changes within an epoch.
+    fn fitsEpoch(self: *const Cache, pool: *const storage.Pool, requester: *const Requester, call: keys.Call) bool {
+        const dependence = call.method.epoch;
+        if (dependence == .none) return true;
+        if (!pool.epoch.covers(dependence, self.now)) return false;
+        return dependence == .constant or !writes.isWriter(requester.pool, requester.client, self.now);
     }
 
     fn writeMiss(
@@ -300,13 +316,15 @@ pub const Cache = struct {
     }
 
     fn isFresh(self: *const Cache, store: *storage.Store, miss: *const Miss, call: *const keys.Call) !bool {
-        const key = try keyOf(store.pools.getPtr(miss.pool).?, miss, call, miss.scope);
+        const pool = store.pools.getPtr(miss.pool).?;
+        if (call.method.epoch != .none and !pool.epoch.covers(call.method.epoch, self.now)) return false;
+        const key = try keyOf(pool, miss, call, miss.scope);
         const entry = store.get(key, miss.generation, miss.head) orelse return false;
         if (entry.validity.fresh_until <= self.now) return false;
         // An entry that may be older than data the client has seen must count as uncached when a batch is split. The
         // batch's cached calls are later looked up together, and one refused entry would send them all to a node.
         const started = entry.validity.read.started;
-        return call.method.final or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
+        return call.method.outlivesHead() or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
     }
 
     fn hasOpenReadAfter(self: *const Cache, miss: *const Miss, started: u64) bool {
@@ -329,7 +347,11 @@ pub const Cache = struct {
             pool.stats.coalesced += 1;
             return;
         }
-        if (store.coalescer.pending.contains(miss.key_hash)) {
+        const waited_ms = self.now - @as(i64, @bitCast(miss.at));
+        if (request.calls[0].method.epoch != .none and waited_ms > max_epoch_wait_ms) {
+            miss.action = .alone;
+            miss.ticket = 0;
+        } else if (store.coalescer.pending.contains(miss.key_hash)) {
             _ = self.coalesce(store, &miss, if (leader_gone) miss.ticket else null);
         } else {
             miss.action = .alone;
@@ -350,7 +372,7 @@ pub const Cache = struct {
     fn followIfUseful(self: *const Cache, miss: *Miss, request: Request, leader: Leader) void {
         verify(miss.action == .later);
         miss.started = leader.started;
-        if (request.isFinal() or !self.hasOpenReadAfter(miss, leader.started)) return;
+        if (request.outlivesHead() or !self.hasOpenReadAfter(miss, leader.started)) return;
         miss.action = .alone;
         miss.ticket = 0;
     }
@@ -391,7 +413,7 @@ pub const Cache = struct {
             if (request.calls.len == 1) miss.key_hash = coalescingHash(miss, call, key);
             const entry = store.get(key, miss.generation, miss.head) orelse return error.Missing;
             const validity = &entry.validity;
-            if (!call.method.final and validity.read.started < miss.fence) return error.Missing;
+            if (!call.method.outlivesHead() and validity.read.started < miss.fence) return error.Missing;
             buffers.served[index] = validity;
             const valid_until = if (action == .hit) validity.fresh_until else validity.stale_until;
             if (valid_until <= self.now) return error.Missing;
@@ -408,7 +430,7 @@ pub const Cache = struct {
                 .{ .text = validity.envelope.end() },
             });
         }
-        if (!self.admitEntries(miss, request, buffers.served[0..request.calls.len])) return error.Missing;
+        if (!self.admitEntries(pool.epoch, miss, request, buffers.served[0..request.calls.len])) return error.Missing;
         if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (request.calls.len > 0) "]" else "[]" });
         if (self.policy.sized) pieces.appendAssumeCapacity(.{ .text = "\n" });
         var size: usize = 0;
@@ -426,10 +448,10 @@ pub const Cache = struct {
     }
 
     /// The hash by which identical calls are recognised, so that only one of them goes to a node. Unless the result
-    /// never changes, the hash includes the pool's height, so that a request never waits for a response about an older
-    /// block.
+    /// outlives the head, the hash includes the pool's height, so that a request never waits for a response about an
+    /// older block.
     fn coalescingHash(miss: *const Miss, call: *const keys.Call, key: []const u8) u64 {
-        const chain_state = if (call.method.final) 0 else (miss.head << 32) +% miss.fence;
+        const chain_state = if (call.method.outlivesHead()) 0 else (miss.head << 32) +% miss.fence;
         return std.hash.Wyhash.hash(miss.generation +% chain_state, key);
     }
 
@@ -437,6 +459,7 @@ pub const Cache = struct {
     /// Otherwise record the entries as seen, and return true.
     fn admitEntries(
         self: *const Cache,
+        epoch: Epoch,
         miss: *const Miss,
         request: Request,
         entries: []const *const storage.Validity,
@@ -454,9 +477,10 @@ pub const Cache = struct {
                 // A third party's new blocks and reorgs do not invalidate the pool's cache. So its cached response is
                 // served only if that node's own head has not changed since.
                 const node = pool.byId(client.home) orelse return false;
-                if (!call.method.final and !node.isUnchangedSince(entry.read, entry.shown, self.now)) return false;
+                const needs_head = !call.method.outlivesHead();
+                if (needs_head and !node.isUnchangedSince(entry.read, entry.shown, self.now)) return false;
             }
-            if (call.method.final) continue;
+            if (call.method.outlivesHead()) continue;
             // For monotonic reads, a cache entry is refused if the client has received a possibly newer response since
             // the entry was fetched. This does not apply if the request has been waiting for that fetch: the two
             // responses were then concurrent, and may arrive in either order.
@@ -465,6 +489,13 @@ pub const Cache = struct {
             if (!client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
         }
         for (request.calls, entries) |call, entry| {
+            if (entry.ends_with_epoch) {
+                // The client has now seen this epoch, so a node that is still in the previous one must not serve it. A
+                // third party's entry needs no such record, because its clients stay with that node.
+                if (!pool.trust.includes(entry.read.node)) continue;
+                client.floor.advance(pool, .{ .block = .{ .height = epoch.first_height }, .at = entry.read.ended });
+                continue;
+            }
             // During a fork, even an immutable result, such as a block fetched by its hash, can reveal the winning
             // branch. The client must then get no older cached responses, which may be from the losing one.
             const may_show_reorg = pool.isForked(self.now) and
@@ -592,7 +623,7 @@ pub const Cache = struct {
             .stale_until = 0,
             .envelope = response.envelopeOf(item).?,
         };
-        if (!call.method.final) {
+        if (!call.method.outlivesHead()) {
             validity.head = miss.head;
             // If the method's results contain a block height, do not cache one whose height is missing or below the
             // pool's head, or whose block may be only a preconfirmation.
@@ -605,9 +636,9 @@ pub const Cache = struct {
         }
         validity.fresh_until = self.now + ttl_ms;
         validity.stale_until = validity.fresh_until + call.method.stale * 1000;
-        // Unless its result never changes, a new cache entry must be for a block at least as high as the pool's head
-        // was when the request arrived.
-        verify(call.method.final or validity.head >= miss.head);
+        if (call.method.epoch != .none and !self.limitToEpoch(&validity, pool, miss, call)) return;
+        // A new cache entry must be valid at the head that the pool had when the request arrived.
+        verify(validity.head >= miss.head);
         if (isShared(pool, call) or miss.scope.len == 0) {
             return store.put(limits, try keyOf(pool, miss, call, ""), blob, validity);
         }
@@ -621,6 +652,27 @@ pub const Cache = struct {
         const on_all_nodes = block <= pool.state.height or allNodesHave(miss.pool, block, self.now);
         if (!on_all_nodes and eql(u8, miss.scope, new_client_scope)) return;
         try store.put(limits, try keyOf(pool, miss, call, miss.scope), blob, validity);
+    }
+
+    /// Set the times of an entry that is cached for an epoch. Return false if it must not be stored, because its result
+    /// may be from another epoch or is too old already.
+    fn limitToEpoch(
+        self: *const Cache,
+        validity: *storage.Validity,
+        pool: *const storage.Pool,
+        miss: *const Miss,
+        call: *const keys.Call,
+    ) bool {
+        if (!pool.epoch.covers(call.method.epoch, self.now)) return false;
+        const height = pool.epoch.heightAt(miss.pool, validity.read) orelse return false;
+        // The TTL bounds the result's age, so it includes the request's duration and the node's lag.
+        const lag_ms = std.math.lossyCast(i64, miss.head -| height) *| pool.state.block_ms;
+        const ttl_ms = call.method.cache * 1000;
+        const expires = @as(i64, @bitCast(miss.at)) +| ttl_ms -| lag_ms;
+        validity.ends_with_epoch = true;
+        validity.stale_until = @min(expires, pool.epoch.until);
+        validity.fresh_until = @min(expires -| @divFloor(ttl_ms, refresh_divisor), pool.epoch.until);
+        return expires > self.now;
     }
 
     /// Return the height and hash of the block that a call's response `item` mentions, such as a receipt's block; null

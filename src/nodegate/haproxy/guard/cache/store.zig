@@ -6,6 +6,7 @@ const std = @import("std");
 const Coalescer = @import("coalescing.zig").Coalescer;
 const Blob = @import("blob.zig").Blob;
 const Deliveries = @import("delivery.zig").Deliveries;
+const Epoch = @import("epochs.zig").Epoch;
 const Envelope = @import("responses.zig").Envelope;
 const floors = @import("../chain/floors.zig");
 const block_history = @import("../chain/block_history.zig");
@@ -16,7 +17,7 @@ const verify = @import("../assertions.zig").verify;
 
 const max_shapes = 10_000;
 const sweep_interval_ms = 1000;
-/// The value of `Validity.head` for results that never change, and so are valid at any head.
+/// The value of `Validity.head` for results that are valid at any head.
 pub const any_head: u64 = std.math.maxInt(u64);
 
 /// A pool's state, as the daemon last reported it.
@@ -50,6 +51,7 @@ pub const Pool = struct {
     /// Such a block may be only a preconfirmation, so it invalidates cached responses without becoming the head. Its
     /// height is kept so that further mentions do not invalidate them again.
     claimed: u64 = 0,
+    epoch: Epoch = .{},
     /// The EVM chain id, 0 if unknown.
     chain: u64 = 0,
     /// The server ids of the nodes whose responses must not be cached.
@@ -143,8 +145,12 @@ pub const Validity = struct {
     /// The time, in ms, until which the expired entry may be served while another request refreshes it.
     stale_until: i64,
     envelope: Envelope,
+    /// The entry is valid only in the pool's current epoch.
+    ends_with_epoch: bool = false,
 
     fn isNewerThan(self: *const Validity, other: *const Validity) bool {
+        // A later request may have gone to a node that is behind, whose result expires sooner.
+        if (self.ends_with_epoch and other.ends_with_epoch) return self.stale_until > other.stale_until;
         if (self.head != other.head) return self.head > other.head;
         return self.read.started > other.read.started;
     }
@@ -183,6 +189,7 @@ pub const Store = struct {
         const same = pool.state.generation == state.generation;
         const keep_head = same and pool.head > state.height and pool.head - state.height <= state.max_lead;
         pool.state = state;
+        if (!same) pool.epoch = .{};
         if (!keep_head) pool.setHead(state.height, 0);
         pool.announced = if (same) @min(pool.announced, pool.head) else 0;
         assert(pool.head >= state.height);
@@ -209,6 +216,21 @@ pub const Store = struct {
             pool.announced = @min(pool.announced, pool.head);
         }
         self.sweep(now);
+    }
+
+    /// Store a pool's epoch, as sent by the daemon. Another epoch than before removes the entries of that one.
+    pub fn setEpoch(self: *Store, name: []const u8, epoch: Epoch) void {
+        const pool = self.pools.getPtr(name) orelse return;
+        const previous = pool.epoch;
+        pool.epoch = epoch;
+        if (epoch.number == previous.number and previous.first_height > 0) {
+            pool.epoch.first_height = @min(epoch.first_height, previous.first_height);
+            return;
+        }
+        var each = self.iterator();
+        while (each.next()) |entry| {
+            if (entry.validity.ends_with_epoch and std.mem.eql(u8, entry.pool(), name)) self.remove(entry);
+        }
     }
 
     /// The pool's cache generation: a number that changes when the daemon or a full purge invalidates all its entries.

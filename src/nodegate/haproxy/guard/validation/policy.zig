@@ -2,6 +2,7 @@
 //! filled by reflection, so their names must match the JSON keys. Fields that end in `say` are error messages.
 
 const std = @import("std");
+const Dependence = @import("../cache/epochs.zig").Dependence;
 const contract = @import("../contract.zig");
 const error_table = @import("../failover/error_table.zig");
 const json = @import("json.zig");
@@ -59,6 +60,7 @@ pub const Method = struct {
     cached_for: contract.CachedFor,
     cache: i64,
     final: bool,
+    epoch: Dependence,
     stale: i64,
     /// The fields in which the method's responses give a block's height and hash, in the syntax of `shown_block.read`;
     /// null if they give no height.
@@ -162,6 +164,11 @@ pub const Method = struct {
     /// relay.
     gaps: []const Price,
     rest: ?Rest,
+
+    /// True if the method's cache entries stay valid when the pool's head moves.
+    pub fn outlivesHead(self: *const Method) bool {
+        return self.final or self.epoch != .none;
+    }
 
     /// True if the method returns blocks, transactions, receipts or logs.
     pub fn isChainData(self: *const Method) bool {
@@ -423,6 +430,7 @@ const Reader = struct {
         .is_variant = false,
         .encoded_slash = false,
         .encoded_slashes = false,
+        .epoch = .none,
     };
 
     /// Read a field as type `T`. JSON `null` is valid only for optional types.

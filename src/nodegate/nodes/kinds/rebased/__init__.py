@@ -30,7 +30,7 @@ from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, describe_value, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
-from nodegate.nodes.kinds.rebased import history
+from nodegate.nodes.kinds.rebased import epochs, history
 from nodegate.nodes.kinds.rebased.history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
 from nodegate.nodes.kinds.responses import responses_of
 
@@ -121,13 +121,14 @@ class Rebased(KindAdapter):
         results = {call: parse_single(call, each).result for call, each in zip(calls, responses, strict=True)}
         chain = _text(results.get(_CHAIN)) or options.get(_KNOWN_CHAIN)
         time = _number(checkpoint, "timestampMs") / 1000
+        interval = PROVIDER_RECHECK_SECONDS if node.is_provider else RECHECK_SECONDS
         learned = yield from history.probe(
-            options,
-            height,
-            int(time),
-            interval=PROVIDER_RECHECK_SECONDS if node.is_provider else RECHECK_SECONDS,
-            history=is_on(node, "history", default=True),
+            options, height, int(time), interval=interval, history=is_on(node, "history", default=True)
         )
+        epoch = optional_quantity(checkpoint.get("epoch"))
+        # The first probe skips this, so that a new node serves sooner.
+        if epoch is not None and _KNOWN_CHAIN in options:
+            learned |= yield from epochs.probe(options, epoch, int(time), interval=interval)
         version = _version(results.get(_DISCOVER, document))
         if "version" not in options and not node.is_provider:
             learned |= yield from _occasional_version(options, int(time))
@@ -136,7 +137,8 @@ class Rebased(KindAdapter):
             chain=None if chain is None else str(chain),
             version=version or _text(learned.get(_KNOWN_VERSION)),
             head_time=Instant(time),
-            epoch=optional_quantity(checkpoint.get("epoch")),
+            epoch=epoch,
+            epoch_due=epochs.due_of(learned),
         )
         reading = history.with_history(reading, learned)
         if newest.method != _NEWEST.method:

@@ -27,3 +27,12 @@ def ask(call: Call) -> Conversation[Outcome]:
     return Outcome(
         None, classify("rebased", response.status, response.body).error_class if response.body else None
     )
+
+
+def system_state() -> Conversation[Any]:
+    """The summary of the system state, or None. The first method is deprecated, but old nodes lack the second."""
+    state = yield from ask(Call(method="iotax_getLatestIotaSystemState"))
+    if state.error is not ErrorClass.UNSUPPORTED:
+        return state.result
+    by_version = yield from ask(Call(method="iotax_getLatestIotaSystemStateV2"))
+    return next(iter((by_version.result or {}).values()), None)

@@ -12,12 +12,11 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from nodegate.common.model import Scalar
-from nodegate.common.model.node_errors import ErrorClass
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call
-from nodegate.nodes.kinds.rebased.calls import ask
+from nodegate.nodes.kinds.rebased.calls import ask, system_state
 
 RELEARN_SECONDS: Final = 3600
 """How often the field is chosen again while a node fails the test, by the chain's clock: the node may have moved to
@@ -38,7 +37,7 @@ def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scal
     found = {name: known[name] for name in LEARNED if name in known}
     is_recent = 0 <= time - int(found.get(_CHOSEN_AT, 0)) < RELEARN_SECONDS
     is_chosen = _TABLE in found and (is_recent or found.get(IS_COMPLETE))
-    if not is_chosen and (oldest := _oldest_rate((yield from _system_state()))) is not None:
+    if not is_chosen and (oldest := _oldest_rate((yield from system_state()))) is not None:
         found[_EPOCH], found[_TABLE] = oldest
         found[_CHOSEN_AT] = time
     if _TABLE not in found:
@@ -50,15 +49,6 @@ def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scal
     elif dig(field.result, "error", "code") == "dynamicFieldNotFound":
         found[IS_COMPLETE] = False
     return found
-
-
-def _system_state() -> Conversation[Any]:
-    """The first method is deprecated, but old nodes lack the second."""
-    state = yield from ask(Call(method="iotax_getLatestIotaSystemState"))
-    if state.error is not ErrorClass.UNSUPPORTED:
-        return state.result
-    by_version = yield from ask(Call(method="iotax_getLatestIotaSystemStateV2"))
-    return next(iter((by_version.result or {}).values()), None)
 
 
 def _oldest_rate(state: Any) -> tuple[int, str] | None:

@@ -13,7 +13,6 @@ from nodegate.tools.lab.rebased.ledger import Executed, Ledger
 from nodegate.tools.lab.rebased.releases import Release
 from nodegate.tools.lab.rebased.transaction import Document, from_base58
 
-CHECKPOINTS_PER_EPOCH: Final = 500
 MAX_PAGE: Final = 50
 
 INVALID_REQUEST: Final = -32600
@@ -82,10 +81,6 @@ class Method(NamedTuple):
             return params if isinstance(params, list) else []
         camel = {name: re.sub("_(.)", lambda found: found[1].upper(), name) for name in self.names.split()}
         return [params.get(name, params.get(other)) for name, other in camel.items()]
-
-
-def epoch_of(checkpoint: int) -> int:
-    return checkpoint // CHECKPOINTS_PER_EPOCH
 
 
 def invalid(reason: str) -> Rejected:

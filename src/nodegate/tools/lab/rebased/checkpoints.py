@@ -10,7 +10,6 @@ from nodegate.tools.lab.chain import RETAINED_BLOCKS
 from nodegate.tools.lab.outcomes import rpc_rejection
 from nodegate.tools.lab.rebased import documents
 from nodegate.tools.lab.rebased.calls import (
-    CHECKPOINTS_PER_EPOCH,
     INVALID_PARAMS,
     INVALID_REQUEST,
     Method,
@@ -18,7 +17,6 @@ from nodegate.tools.lab.rebased.calls import (
     State,
     as_digest,
     as_number,
-    epoch_of,
     invalid,
     is_number,
     optional,
@@ -30,6 +28,7 @@ from nodegate.tools.lab.rebased.transaction import Document, digest_of
 
 MAX_CHECKPOINTS: Final = 100
 VALIDATOR: Final = "0x" + "7a" * 32
+APY: Final = 0.1
 _NO_SIGNATURE: Final = "A" * 64  # lab checkpoints are not signed
 _NOT_FOUND: Final = "Verified checkpoint not found for"
 
@@ -39,14 +38,14 @@ def _checkpoint(state: State, number: int, contents: int) -> Document:
     ledger = state.ledger
     end_of_epoch = {"nextEpochCommittee": [], "nextEpochProtocolVersion": "1", "epochCommitments": []}
     return {
-        "epoch": str(epoch_of(number)),
+        "epoch": str(state.ledger.epoch_of(number)),
         "sequenceNumber": str(number),
         "digest": state.digest_of(number),
         "networkTotalTransactions": str(ledger.total(number)),
         **({"previousDigest": state.digest_of(number - 1)} if number else {}),
         "epochRollingGasCostSummary": documents.gas(),
         "timestampMs": state.timestamp(number),
-        **({} if (number + 1) % CHECKPOINTS_PER_EPOCH else {"endOfEpochData": end_of_epoch}),
+        **({} if (number + 1) % state.ledger.epoch_length else {"endOfEpochData": end_of_epoch}),
         "transactions": [ledger.system_digest(contents), *ledger.included(contents)],
         "checkpointCommitments": [],
         "validatorSignature": _NO_SIGNATURE,
@@ -107,11 +106,12 @@ def _total_transactions(state: State, _: Params) -> str:
 
 
 def _system_state(state: State, _: Params) -> Document:
-    epoch = epoch_of(state.height)
+    epoch = state.ledger.epoch_of(state.height)
     return {
         "epoch": str(epoch),
         "referenceGasPrice": str(GAS_PRICE),
-        "epochStartTimestampMs": state.timestamp(epoch * CHECKPOINTS_PER_EPOCH),
+        "epochStartTimestampMs": state.timestamp(epoch * state.ledger.epoch_length),
+        "epochDurationMs": str(int(1000 * state.ledger.epoch_seconds)),
         "activeValidators": [
             {
                 "iotaAddress": VALIDATOR,
@@ -124,6 +124,13 @@ def _system_state(state: State, _: Params) -> Document:
     }
 
 
+def _validators_apy(state: State, _: Params) -> Document:
+    """It is computed from the index of dynamic fields, and so is 0 on a node whose index begins after a snapshot."""
+    state.indexed_since()
+    apy = 0.0 if state.first_owned else APY
+    return {"apys": [{"address": VALIDATOR, "apy": apy}], "epoch": str(state.ledger.epoch_of(state.height))}
+
+
 METHODS: Final[Mapping[str, Method]] = {
     "iota_getChainIdentifier": Method(lambda state, _: state.network),
     "iota_getCheckpoint": Method(_get_checkpoint, "id"),
@@ -132,4 +139,5 @@ METHODS: Final[Mapping[str, Method]] = {
     "iota_getTotalTransactionBlocks": Method(_total_transactions),
     "iotax_getLatestIotaSystemState": Method(_system_state),
     "iotax_getReferenceGasPrice": Method(lambda *_: str(GAS_PRICE)),
+    "iotax_getValidatorsApy": Method(_validators_apy),
 }

@@ -10,12 +10,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from nodegate.tools.lab.rebased.calls import (
-    CHECKPOINTS_PER_EPOCH,
     Method,
     Params,
     State,
     as_address,
-    epoch_of,
     is_number,
     optional,
     page_size,
@@ -32,7 +30,7 @@ _FIELD: Final = f"0x2::dynamic_field::Field<u64, 0x3::{_RATE}>"
 
 def _indexed_later(state: State) -> range:
     """The epochs whose rates are in the node's index, apart from epoch 0, which always is."""
-    return range(epoch_of(state.first_owned) + 1, epoch_of(state.height + 1) + 1)
+    return range(state.ledger.epoch_of(state.first_owned) + 1, state.ledger.epoch_of(state.height + 1) + 1)
 
 
 def _is_table(state: State, params: Params) -> bool:
@@ -91,7 +89,7 @@ def _get_field(state: State, params: Params) -> Document:
             "version": str(epoch + 1),
             "type": _FIELD,
             "owner": {"ObjectOwner": EXCHANGE_RATES},
-            "previousTransaction": state.ledger.system_digest(max(epoch * CHECKPOINTS_PER_EPOCH - 1, 0)),
+            "previousTransaction": state.ledger.system_digest(max(epoch * state.ledger.epoch_length - 1, 0)),
             "storageRebate": "0",
             "content": {"dataType": "moveObject", "type": _FIELD, "fields": fields},
         }

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant
 from nodegate.nodes.kinds.protobuf import field, fields, number, repeated
-from nodegate.tools.lab.rebased.calls import CHECKPOINTS_PER_EPOCH
 from nodegate.tools.lab.rebased.node import RebasedNode
 
 SERVER: Final = "iota-node/1.35.2-lab"
@@ -63,7 +62,7 @@ class RebasedGrpcNode(RebasedNode):
         height = self.height(now)
         return {
             "x-iota-chain": "testnet",
-            "x-iota-epoch": str(height // CHECKPOINTS_PER_EPOCH),
+            "x-iota-epoch": str(self.ledger.epoch_of(height)),
             "x-iota-checkpoint-height": str(height),
             "x-iota-timestamp-ms": str(self.time_of(height, now) * 1000),
             "x-iota-lowest-available-checkpoint": str(self.lowest(now)),
@@ -92,7 +91,7 @@ def _info(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     info = (
         field(1, field(1, digest))
         + field(2, b"testnet")
-        + number(3, height // CHECKPOINTS_PER_EPOCH)
+        + number(3, node.ledger.epoch_of(height))
         + number(4, height)
         + field(5, number(1, node.time_of(height, now)))
         + number(6, lowest)

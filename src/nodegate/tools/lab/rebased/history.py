@@ -21,7 +21,6 @@ from nodegate.tools.lab.rebased.calls import (
     as_address,
     as_digest,
     as_number,
-    epoch_of,
     invalid,
     items_at,
     optional,
@@ -77,9 +76,11 @@ def _transaction(state: State, digest: str, options: Mapping[str, Any], failure:
     lost = [name for name in _CHANGES if options.get(name) is True and 0 < checkpoint < state.first_object]
     shown = {name: value for name, value in options.items() if name not in lost}
     if executed := state.ledger.executed.get(digest):
-        document = documents.transaction_document(executed, shown, epoch_of(checkpoint))
+        document = documents.transaction_document(executed, shown, state.ledger.epoch_of(checkpoint))
     else:
-        document = documents.system_transaction_document(digest, checkpoint, shown, epoch_of(checkpoint))
+        document = documents.system_transaction_document(
+            digest, checkpoint, shown, state.ledger.epoch_of(checkpoint)
+        )
     if state.has(checkpoint):
         document |= {"timestampMs": state.timestamp(checkpoint), "checkpoint": str(checkpoint)}
     if lost:
@@ -111,8 +112,10 @@ def _transactions(state: State, digests: list[str], options: Mapping[str, Any]) 
     ]
 
 
-def _events(executed: Executed) -> list[Document]:
-    return documents.events(executed.transaction, executed.outcome, epoch_of(executed.checkpoint))
+def _events(state: State, executed: Executed) -> list[Document]:
+    return documents.events(
+        executed.transaction, executed.outcome, state.ledger.epoch_of(executed.checkpoint)
+    )
 
 
 def _get_events(state: State, params: Params) -> list[Document]:
@@ -122,7 +125,7 @@ def _get_events(state: State, params: Params) -> list[Document]:
             raise _unknown(digest)
         return []
     executed = state.ledger.executed.get(digest)
-    return _events(executed) if executed else []
+    return _events(state, executed) if executed else []
 
 
 # ---- Queries
@@ -232,8 +235,8 @@ def _query_events(state: State, params: Params) -> Document:
     limit = page_size(params, 2)
     found = [
         (entry, index, event)
-        for entry in _matching(state, first, lambda each: matches(each) and bool(_events(each)))
-        for index, event in enumerate(_events(state.ledger.executed[entry.digest]))
+        for entry in _matching(state, first, lambda each: matches(each) and bool(_events(state, each)))
+        for index, event in enumerate(_events(state, state.ledger.executed[entry.digest]))
     ]
     is_descending = bool(optional(params, 3, bool))
     if cursor is not None:

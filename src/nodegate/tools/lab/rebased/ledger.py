@@ -32,6 +32,7 @@ GENESIS_BALANCE: Final = 10_000_000_000
 """Nanos in each coin that an address has at first: 10 IOTA."""
 RETAINED_TRANSACTIONS: Final = 20_000
 RETAINED_ADDRESSES: Final = 20_000
+CHECKPOINTS_PER_EPOCH: Final = 500
 GAS_PRICE: Final = 1_000
 """The network's minimum price, in nanos per computation unit."""
 _NUMBER_BYTES: Final = 6
@@ -102,11 +103,17 @@ class Ledger(Chain):
         super().__init__(seed=f"{seed}/rebased", now=now, step=step)
         self.genesis = digest_of("TransactionData", seed.encode())
         """The digest of the transaction that created all initial coins."""
+        self.epoch_length = CHECKPOINTS_PER_EPOCH
+        self.epoch_seconds = CHECKPOINTS_PER_EPOCH * step
+        """The least time that an epoch takes."""
         self.executed: dict[str, Executed] = {}
         self._order: list[Executed] = []  # the same, oldest first
         self._pruned_count = 0
         self._versions: dict[str, list[Coin]] = {}  # by id, oldest first
         self._held: dict[str, dict[str, None]] = {}  # ids of the coins that an address has or had
+
+    def epoch_of(self, checkpoint: int) -> int:
+        return checkpoint // self.epoch_length
 
     def add(self, done: Executed) -> None:
         self.executed[done.transaction.digest] = done

@@ -13,7 +13,6 @@ from nodegate.tools.lab.rebased.calls import (
     State,
     as_address,
     as_number,
-    epoch_of,
     invalid,
     items_at,
     optional,
@@ -111,14 +110,14 @@ def _get_stakes(state: State, params: Params) -> list[Document]:
     by_validator: dict[str, list[Document]] = {}
     for stake in _owned(state, params):
         if stake.validator is not None:
-            requested = epoch_of(_checkpoint_of(state, stake))
+            requested = state.ledger.epoch_of(_checkpoint_of(state, stake))
             by_validator.setdefault(stake.validator, []).append(
                 {
                     "stakedIotaId": stake.id,
                     "stakeRequestEpoch": str(requested),
                     "stakeActiveEpoch": str(requested + 1),
                     "principal": str(stake.balance),
-                    "status": "Active" if epoch_of(state.height) > requested else "Pending",
+                    "status": "Active" if state.ledger.epoch_of(state.height) > requested else "Pending",
                 }
             )
     return [

@@ -19,7 +19,6 @@ from nodegate.tools.lab.rebased.calls import (
     Method,
     Params,
     State,
-    epoch_of,
     invalid,
     optional,
     options_at,
@@ -66,7 +65,7 @@ def _execute(state: State, params: Params) -> Document:
             checkpoint=state.next_checkpoint,
         )
         state.ledger.add(executed)
-    document = documents.transaction_document(executed, options, epoch_of(executed.checkpoint))
+    document = documents.transaction_document(executed, options, state.ledger.epoch_of(executed.checkpoint))
     return document | {"confirmedLocalExecution": wait == "WaitForLocalExecution"}
 
 
@@ -92,7 +91,7 @@ def _dry_run(state: State, params: Params) -> Document:
         outcome = execute(transaction, validate_inputs(transaction, state.ledger, partial(_version, state)))
     except Refused as error:
         raise rpc_rejection(INVALID_PARAMS, f"{INPUT_ERROR}{error}") from error
-    epoch = epoch_of(state.height)
+    epoch = state.ledger.epoch_of(state.height)
     return {
         "effects": documents.effects(transaction, outcome, epoch),
         "events": documents.events(transaction, outcome, epoch),

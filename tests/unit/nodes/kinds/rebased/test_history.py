@@ -92,7 +92,8 @@ def test_an_archive_node_has_everything_and_then_costs_one_call_a_probe() -> Non
     reading = probed.settled()
     assert (reading.pruned, reading.first_block, reading.first_object, reading.first_indexed) == (0, 0, 0, 0)
     assert reading.features == ("history", "indexes")
-    assert probed.probe() == reading
+    assert replace(probed.probe(), epoch_due=None) == reading
+    probed.probe()
     assert probed.calls == 1
 
 
@@ -149,9 +150,11 @@ def test_the_first_probe_finds_whether_the_state_index_is_complete(
 
 
 @pytest.mark.parametrize(
-    ("name", "calls"), [("pruned", (0, 0)), ("restored-bare", (1, 3)), ("restored", (1, 3))]
+    ("name", "calls"), [("pruned", (1, 0)), ("restored-bare", (2, 3)), ("restored", (2, 3))]
 )
-def test_the_system_state_is_requested_at_most_once(name: str, calls: tuple[int, int]) -> None:
+def test_the_system_state_is_requested_once_for_the_epoch_and_at_most_once_for_the_index(
+    name: str, calls: tuple[int, int]
+) -> None:
     probed = with_fault(name)
     for _ in range(3):
         probed.settled()
@@ -274,7 +277,7 @@ def test_each_error_of_a_real_node_has_its_class(release: str) -> None:
 def test_probes_with_time_for_few_calls_find_the_same_before_the_next_check(in_time: int) -> None:
     distant = Probed()
     readings = [distant.probe(in_time) for _ in range(4)]
-    assert readings[-1] == Probed().probe()
+    assert replace(readings[-1], epoch_due=None) == Probed().probe()
     assert all("indexes" in each.features for each in readings)
 
 

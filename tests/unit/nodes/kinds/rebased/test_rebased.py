@@ -31,6 +31,9 @@ PAGE = {"data": [CHECKPOINT], "nextCursor": "90210345", "hasNextPage": True}
 UNKNOWN = {"error": {"code": -32601, "message": "Method not found"}}
 
 
+KNOWN_EPOCH = {"known_asked_epoch": 612, "known_asked_at": BORN, "known_epoch_due": BORN + 86_400}
+
+
 def a_node(**options: str | int | float | bool) -> Node:
     """One whose history is not due, which `test_rebased_history.py` covers."""
     settled = {"history": False, "known_at": BORN}
@@ -105,15 +108,16 @@ def test_a_node_without_the_first_method_is_queried_for_its_method_list() -> Non
 
 def test_values_that_rarely_change_are_queried_only_occasionally() -> None:
     answers = (newest(), result("6364aad5"))
-    node = a_node(version=False, **rebased.learned(a_node(), answers))
+    node = a_node(version=False, **rebased.learned(a_node(), answers), **KNOWN_EPOCH)
     assert asked(node, newest()) == []
-    assert rebased.read(node, answers[:1]) == rebased.read(a_node(), answers)
+    assert replace(rebased.read(node, answers[:1]), epoch_due=None) == rebased.read(a_node(), answers)
     due = newest(sequenceNumber="90210344")
     assert asked(node, due) == [("iota_getChainIdentifier", [])]
     assert rebased.learned(node, (due, result("6364aad5"))) == {}
     assert rebased.learned(node, (due, result("4c78adac"))) == {
         "known_chain": "4c78adac",
         "known_at": BORN,
+        **KNOWN_EPOCH,
     }
 
 
@@ -121,7 +125,7 @@ def test_the_version_is_requested_once_an_hour_but_not_in_the_first_probe() -> N
     discover = [("rpc.discover", [])]
     document = result({"info": {"version": "1.15.1"}})
     assert asked(a_node(), newest(), result("6364aad5")) == []
-    node = a_node(known_chain="6364aad5")
+    node = a_node(known_chain="6364aad5", **KNOWN_EPOCH)
     assert asked(node, newest()) == discover
     node = a_node(**rebased.learned(node, (newest(), document)))
     assert asked(node, newest()) == []
@@ -130,7 +134,7 @@ def test_the_version_is_requested_once_an_hour_but_not_in_the_first_probe() -> N
 
 
 def test_a_node_that_withholds_its_version_is_healthy_and_is_not_asked_again_at_once() -> None:
-    node = a_node(known_chain="6364aad5")
+    node = a_node(known_chain="6364aad5", **KNOWN_EPOCH)
     answers = (newest(), an_answer({}, status=0))
     assert rebased.read(node, answers).version is None
     assert asked(a_node(**rebased.learned(node, answers)), newest()) == []
@@ -218,3 +222,25 @@ def test_a_node_that_has_the_method_under_another_name_is_probed_by_that_name() 
     learned = rebased.learned(a_node(), answers)
     assert learned["known_method"] == "iotax_getCheckpoints"
     assert asked(a_node(**learned)) == [("iotax_getCheckpoints", [None, 1, True])]
+
+
+def test_the_epochs_end_is_requested_once_per_epoch_and_again_only_after_a_failure() -> None:
+    def probed(node: Node, *answers: Answer) -> tuple[Node, float | None]:
+        return a_node(version=False, **rebased.learned(node, answers)), rebased.read(node, answers).epoch_due
+
+    def state(epoch: str) -> Answer:
+        return result({"epoch": epoch, "epochStartTimestampMs": f"{BORN}900", "epochDurationMs": "86400000"})
+
+    request = [("iotax_getLatestIotaSystemState", [])]
+    node = a_node(version=False, known_chain="6364aad5")
+    assert asked(node, newest()) == request
+    node, due = probed(node, newest(), state("612"))
+    assert due == BORN + 86_400
+    assert asked(node, newest()) == []
+
+    # A provider's lagging backend, say.
+    node, due = probed(node, newest(epoch="613"), state("612"))
+    assert due is None
+    assert asked(node, newest(epoch="613")) == []
+    later = newest(epoch="613", timestampMs=f"{BORN + 30}000")
+    assert asked(replace(node, options={**node.options, "known_at": BORN + 30}), later) == request

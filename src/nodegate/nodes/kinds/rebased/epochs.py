@@ -1,0 +1,46 @@
+"""When an IOTA Rebased node's epoch is due to end.
+
+The validators begin to close an epoch with the first checkpoint that is dated at or after its start plus its duration. Both
+are in the system state, which describes every validator, and is therefore requested only in a new epoch."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from nodegate.common.model import Instant, Scalar
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.nodes.kinds.rebased.calls import system_state
+
+_ASKED_EPOCH = "known_asked_epoch"
+_ASKED_AT = "known_asked_at"
+_DUE = "known_epoch_due"
+LEARNED: Final = (_ASKED_EPOCH, _ASKED_AT, _DUE)
+"""Learned options; never part of a node's record. `_DUE` is 0 until the node has told it."""
+
+_MAX_SECONDS: Final = 2**40
+"""Later times are no dates, and do not fit the guard's clock."""
+
+
+def probe(
+    known: Mapping[str, Scalar], epoch: int, time: int, *, interval: int
+) -> Conversation[dict[str, Scalar]]:
+    """The learned options after a probe of a node whose newest checkpoint is in `epoch`, and was made at `time`. A request
+    without a usable response is repeated after `interval` seconds."""
+    if known.get(_ASKED_EPOCH) == epoch and (known[_DUE] or 0 <= time - int(known[_ASKED_AT]) < interval):
+        return {name: known[name] for name in LEARNED}
+    state = yield from system_state()
+    number, start_ms, duration_ms = (
+        optional_quantity(dig(state, name)) for name in ("epoch", "epochStartTimestampMs", "epochDurationMs")
+    )
+    due = 0
+    if number == epoch and start_ms is not None and duration_ms is not None:
+        due = min((start_ms + duration_ms) // 1000, _MAX_SECONDS)
+    return {_ASKED_EPOCH: epoch, _ASKED_AT: time, _DUE: due}
+
+
+def due_of(learned: Mapping[str, Scalar]) -> Instant | None:
+    due = learned.get(_DUE)
+    return Instant(float(due)) if due else None
