@@ -18,6 +18,7 @@ WORKLOADS = {
     "geth": "consistency.real.workload:GethWorkload",
     "anvil": "consistency.real.workload:AnvilWorkload",
     "rebased": "consistency.lab.rebased:RebasedWorkload",
+    "rebased-epochs": "consistency.lab.rebased_epochs:EpochWorkload",
     "hornet": "consistency.lab.hornet:HornetWorkload",
     "iri": "consistency.lab.iri:IriWorkload",
     "beacon": "consistency.lab.beacon:BeaconWorkload",

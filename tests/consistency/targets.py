@@ -159,7 +159,7 @@ class Nodegate(Target):
         return list(delayed_ejections(events))
 
     def _write_settings(self) -> None:
-        lines = ["[pools.main]"]
+        lines = ["[pools.main]", self._pool.settings]
         if self._pool.policy:
             (self._home / "policy.toml").write_text(self._pool.policy)
             lines.append('policy = "policy.toml"')

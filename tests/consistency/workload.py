@@ -34,6 +34,8 @@ class Pool:
     """URLs by node id."""
     policy: str = ""
     """A policy document over the kind's default, for what is opt-in."""
+    settings: str = ""
+    """Lines for the pool's table in nodegate.toml, for what is opt-in."""
 
 
 class Run:

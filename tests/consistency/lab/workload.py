@@ -50,6 +50,7 @@ class LabWorkload(Workload):
     """How many blocks from before the run the clients read."""
     pruning: ClassVar[str | None] = "pruned"
     """The lab's fault for a node that lacks old blocks."""
+    pool_settings: ClassVar[str] = ""
 
     def __init__(self, run: Run) -> None:
         super().__init__(run)
@@ -97,7 +98,7 @@ class LabWorkload(Workload):
             async with running(self._produce_blocks(), self._record_heads()):
                 # Or a late node would still be at an earlier block, which the lab dates an hour back.
                 await asyncio.sleep(2 * self.max_lateness)
-                yield Pool(self.kind, {node.id: node.url for node in nodes})
+                yield Pool(self.kind, {node.id: node.url for node in nodes}, settings=self.pool_settings)
 
     async def start_nodes(self) -> Sequence[NodeServer]:
         return await self.lab.start(NODES, self.kind)

@@ -1,0 +1,1 @@
+"""What IOTA's wallet costs a gateway and its nodes."""
