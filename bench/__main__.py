@@ -54,6 +54,11 @@ BENCHMARKS = {
         title="nodegate beside other gateways for EVM nodes",
         entry_point="run",
     ),
+    "iota": Benchmark(
+        module="cost.iota.compare",
+        title="IOTA's wallet, beside plain HAProxy and a caching nginx",
+        entry_point="run",
+    ),
     "mainnet": Benchmark(
         module="latency.mainnet.compare",
         title="node load and tail latency at mainnet sizes",
