@@ -24,12 +24,11 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.protobuf import field, number
 from nodegate.relay.grpc.server import (
     CALL_BYTES,
-    MAX_MESSAGE_BYTES,
-    NODE_LOST,
     GrpcProxy,
     decode_base64,
     trailer_frame,
 )
+from nodegate.relay.grpc.upstream import MAX_MESSAGE_BYTES, NODE_LOST
 from nodegate.relay.http.client import StreamClient
 from nodegate.relay.memory import uploads
 from nodegate.relay.memory.budget import MemoryBudget
