@@ -12,7 +12,7 @@ from nodegate import haproxy
 from nodegate.haproxy.config.firewall import program
 
 HAPROXY_GLOBALS = ("core", "act", "filter", "Map")
-PREPENDED = ("Var", "Header", "USERS")
+PREPENDED = ("Var", "Header", "USERS", "is_true")
 """Python writes their definitions before the smaller programs."""
 
 
