@@ -70,7 +70,8 @@ async def run(options: Options) -> Outcome:
             relay = await RelayProcess(Paths(directory=daemon.state / "haproxy"), lambda: True).state()
             assert relay is not None
             ours = await clients.cost(calls, await daemon.haproxy_pid(), relay["pid"])
-            late = await clients.ended(lambda: lab.remote.fault(nodes[0].id, "refuse"))
+            late = await clients.longest_gap(lambda: lab.remote.fault(nodes[0].id, "refuse"))
+            ended = clients.ended
             await lab.remote.heal(nodes[0].id)
         added = await _web(daemon.url) - await _single(daemon.url)
     size = f"{streams:,} streams, {ours['calls']:,.0f} calls and {ours['messages']:,.0f} checkpoints a second"
@@ -84,7 +85,10 @@ async def run(options: Options) -> Outcome:
                 at_most=1.5,
                 note=f"which had {baseline['calls']:,.0f} calls and {baseline['messages']:,.0f} checkpoints a second",
             ),
-            Figure(what="until the last stream of a dead node has ended", value=late, unit="s", at_most=2),
+            Figure(what="streams that end with their node", value=ended, at_most=0),
+            Figure(
+                what="longest gap in a stream, with a checkpoint a second", value=late, unit="s", at_most=3
+            ),
             Figure(what="what gRPC-Web adds to a call, median", value=added * 1000, unit="ms", at_most=1),
         ),
         details={"plain": baseline, "nodegate": ours},
@@ -99,8 +103,8 @@ class Clients:
         self._streams = streams
         self._tasks: list[asyncio.Task[None]] = []
         self._refusals: list[str] = []
-        self.messages = self.begun = 0
-        self.ends: list[float] = []
+        self.messages = self.begun = self.ended = 0
+        self._longest_gap = 0.0
 
     async def __aenter__(self) -> Clients:
         for index in range(self._streams):
@@ -124,15 +128,18 @@ class Clients:
 
     async def _follow(self, channel: Any) -> None:
         is_first = True
+        last = time.monotonic()
         try:
             async for _ in channel.unary_stream(f"{LEDGER}/StreamCheckpoints")(b""):
                 self.messages += 1
                 self.begun += is_first
                 is_first = False
+                previous, last = last, time.monotonic()
+                self._longest_gap = max(self._longest_gap, last - previous)
         except grpc.aio.AioRpcError as error:
             if is_first:
                 self._refusals.append(f"{error.code().name}: {error.details()}")
-        self.ends.append(time.monotonic())
+        self.ended += 1
 
     async def cost(self, calls: int, *pids: int) -> dict[str, float]:
         """CPU cores used by these processes at `calls` per second, and the rates actually achieved."""
@@ -158,13 +165,12 @@ class Clients:
             "messages": (self.messages - messages) / seconds,
         }
 
-    async def ended(self, kill: Callable[[], Awaitable[object]]) -> float:
-        """Seconds from a node's death until the last of its streams has ended."""
-        self.ends.clear()
-        began = time.monotonic()
+    async def longest_gap(self, kill: Callable[[], Awaitable[object]]) -> float:
+        """The most seconds between two messages of a stream, around a node's death."""
+        self._longest_gap = 0.0
         await kill()
-        await asyncio.sleep(5)
-        return max(self.ends, default=began + 5) - began
+        await asyncio.sleep(15)
+        return self._longest_gap
 
 
 def _channel(url: str) -> Any:

@@ -79,7 +79,7 @@ async def refusal(call: Any) -> tuple[Any, str, dict[str, str]]:
     )
 
 
-async def test_streams_do_not_block_calls_and_end_with_a_status_when_their_node_fails() -> None:
+async def test_streams_do_not_block_calls_and_end_with_a_status_when_no_node_is_left() -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(3, "rebased-grpc")
         async with Gateway(nodes, toml=QUICK + "drain_timeout = 1.0\n", policy=FEW) as gateway:
@@ -105,14 +105,14 @@ async def stream_and_call(gateway: Gateway, lab: Lab, channel: grpc.aio.Channel)
     streams.pop().call.cancel()
     await old_start(lab, node, channel)
     await preflights(gateway)
-    await lab.fault(node, "refuse")
+    await gateway.intend(node, "drain")
+    await gateway.until_node(node, lambda row: not row["sessions"], "has no streams")
+    for each in lab.nodes:
+        await lab.fault(each.id, "refuse")
     assert set(await asyncio.gather(*(stream.end() for stream in streams))) == {UNAVAILABLE}
-
-    (stream,) = await opened(channel, 1)
-    assert stream.node != node
-    await gateway.intend(stream.node, "drain")
-    assert await stream.end() is UNAVAILABLE
-    await gateway.until_node(stream.node, lambda row: not row["sessions"], "has no streams")
+    for each in lab.nodes:
+        await lab.heal(each.id)
+    await gateway.until_serving(*(each.id for each in lab.nodes if each.id != node))
 
     rest = [channel.unary_unary(EXECUTE)(field(1, b"x")) for _ in range(60)]
     codes = [await call.code() for call in rest]

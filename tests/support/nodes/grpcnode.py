@@ -32,8 +32,24 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, str]]]] = {
     },
     "Mask": {"paths": (1, "STRING")},
     "Request": {"read_mask": (1, "Mask")},
+    "StreamRequest": {
+        "start_sequence_number": (1, "UINT64"),
+        "end_sequence_number": (2, "UINT64"),
+        "read_mask": (3, "Mask"),
+        "events_filter": (5, "BYTES"),
+        "filter_checkpoints": (6, "BOOL"),
+    },
+    "Numbered": {"sequence_number": (1, "UINT64")},
+    "Items": {"items": (1, "BYTES")},
+    "CheckpointData": {
+        "checkpoint": (1, "Numbered"),
+        "executed_transactions": (2, "Items"),
+        "events": (3, "Items"),
+        "progress": (4, "Numbered"),
+        "end_marker": (5, "Numbered"),
+    },
 }
-"""Fields with their numbers and types, as the node's own definition has them."""
+"""Fields with their numbers and types, as the node's own definition has them. Bytes stand for messages that no test reads."""
 
 
 def _classes() -> dict[str, Any]:
@@ -54,7 +70,7 @@ def _classes() -> dict[str, Any]:
         {"name": name, "field": [field(each, *about) for each, about in fields.items()]}
         for name, fields in _MESSAGES.items()
     ]
-    file = {"name": "test.proto", "package": "test", "syntax": "proto3", "messageType": messages}
+    file = {"name": "test.proto", "package": "test", "syntax": "proto2", "messageType": messages}
     pool = descriptor_pool.DescriptorPool()
     pool.Add(json_format.ParseDict(file, descriptor_pb2.FileDescriptorProto()))
     found = {name: pool.FindMessageTypeByName(f"test.{name}") for name in _MESSAGES}
@@ -100,7 +116,14 @@ class GrpcNode:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self.kill()
+
+    def kill(self) -> None:
         self._server.stop(grace=0).wait()
+
+    @property
+    def height(self) -> int:
+        return int(time.time() * 5) - self.behind
 
     def _info(self, request: bytes, context: grpc.ServicerContext) -> bytes:
         if self.closed:
@@ -110,7 +133,7 @@ class GrpcNode:
         known = {
             "epoch": 612,
             "chain_id": MESSAGES["Digest"](digest=CHAIN),
-            "executed_checkpoint_height": int(now * 5) - self.behind,
+            "executed_checkpoint_height": self.height,
             "executed_checkpoint_timestamp": MESSAGES["Timestamp"](seconds=int(now)),
             "lowest_available_checkpoint": self.lowest,
             "lowest_available_checkpoint_objects": 0,
@@ -126,3 +149,48 @@ class GrpcNode:
     def _stream(self, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
         self.calls.append("stream")
         yield from (b"one", b"two", b"three")
+
+
+class StreamingNode(GrpcNode):
+    """Streams checkpoints as `iota-grpc-server` does. Each has two messages with `size` bytes of content, and every third matches
+    a filter. With `stalls`, it stops within a checkpoint, and with `is_shutting_down` it ends streams without an error."""
+
+    size = 100
+    stalls = False
+    is_stalled = False
+    is_shutting_down = False
+
+    def _stream(self, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
+        asked = MESSAGES["StreamRequest"].FromString(request)
+        self.calls.append("stream")
+        number = asked.start_sequence_number if asked.HasField("start_sequence_number") else self.height
+        last = asked.end_sequence_number if asked.HasField("end_sequence_number") else 2**64
+        if number < self.lowest:
+            context.abort(grpc.StatusCode.NOT_FOUND, "below the lowest available checkpoint")
+        context.send_initial_metadata([("x-iota-checkpoint-height", str(self.height))])
+        while number <= last and context.is_active():
+            if number > self.height:
+                if self.is_shutting_down:
+                    return
+                time.sleep(0.02)
+                continue
+            for place, message in enumerate(checkpoint_messages(number, asked, self.size)):
+                while place == 2 and self.stalls and context.is_active():
+                    self.is_stalled = True
+                    time.sleep(0.02)
+                yield message.SerializeToString()
+            number += 1
+
+
+def checkpoint_messages(number: int, asked: Any, size: int) -> list[Any]:
+    data = MESSAGES["CheckpointData"]
+    numbered = {"sequence_number": number}
+    if asked.filter_checkpoints and number % 3:
+        return [data(progress=numbered)] if number % 6 == 1 else []
+    content = {"items": (b"%d %b " % (number, asked.events_filter)).ljust(size)}
+    return [
+        data(checkpoint=numbered),
+        data(executed_transactions=content),
+        data(events=content),
+        data(end_marker=numbered),
+    ]

@@ -139,7 +139,7 @@ class PoolSettings(Section):
     """Seconds that a WebSocket may be idle. The upper bound comes from HAProxy's timers, which end at 24 days."""
     drain_timeout: float = Field(30.0, ge=0, le=2_000_000)
     """Seconds that WebSockets, gRPC streams and event streams may stay on a node that is [drained or
-    removed](guides/nodes.md). They are then closed, so that their clients reconnect to another node."""
+    removed](guides/nodes.md). They then move to another node, or are closed so that their clients reconnect."""
     retries: int = Field(5, ge=0, le=10)
     """Number of retries on other nodes when a node refuses the connection. Idempotent requests are also retried when
     the connection is lost before the response."""

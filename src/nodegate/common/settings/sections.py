@@ -238,7 +238,8 @@ class GatewaySettings(Section):
     before you attach a debugger."""
     client_timeout: float = Field(30.0, gt=0, le=3600)
     """Seconds that a client may stay silent in the middle of a request. The default is long enough for slow mobile
-    networks, and short enough to limit Slowloris attacks."""
+    networks, and short enough to limit Slowloris attacks. A gRPC pool [extends it for
+    streams](concepts/subscriptions.md#iotas-checkpoint-streams)."""
     keep_alive_timeout: float = Field(75.0, gt=0, le=86_400)
     """Seconds that a client's connection stays open between requests. It must exceed the idle timeout of a [load
     balancer in front](guides/behind-a-proxy.md#idle-connections), which is 60 seconds on AWS."""

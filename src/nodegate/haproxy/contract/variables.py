@@ -444,6 +444,8 @@ class Var(StrEnum):
     GRPC = "txn.grpc"
     """Selects a gRPC call's backend. On a client's call, it is set if the call goes to the relay. On a call that
     returns from the relay, it is set if the call goes to the least-pruned nodes."""
+    RESUMED = "txn.resumed"
+    """Set if a call from the relay continues a gRPC stream."""
     GRPC_WEB = "txn.grpc_web"
     """The content type of a gRPC-Web request."""
 

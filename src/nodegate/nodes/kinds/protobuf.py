@@ -25,22 +25,39 @@ def number(number: int, value: int) -> bytes:
 
 def fields(message: bytes) -> Mapping[int, int | bytes]:
     """The fields of a message by number; the last occurrence wins. Raises Malformed."""
-    return dict(_read(message))
+    return {found: value for found, value, _ in _read(message)}
 
 
 def repeated(message: bytes, number: int) -> tuple[int | bytes, ...]:
     """All values of one field, in order. Raises Malformed."""
-    return tuple(value for found, value in _read(message) if found == number)
+    return tuple(value for found, value, _ in _read(message) if found == number)
 
 
-def _read(message: bytes) -> Iterator[tuple[int, int | bytes]]:
+def without(message: bytes, number: int) -> bytes:
+    """The message without one field; all others stay as they are encoded. Raises Malformed."""
+    kept = bytearray()
+    start = 0
+    for found, _, end in _read(message):
+        if found != number:
+            kept += message[start:end]
+        start = end
+    return bytes(kept)
+
+
+def framed(message: bytes) -> bytes:
+    """The message with gRPC's prefix, uncompressed."""
+    return b"\0" + len(message).to_bytes(GRPC_PREFIX_BYTES - 1) + message
+
+
+def _read(message: bytes) -> Iterator[tuple[int, int | bytes, int]]:
+    """Yield each field's number, value and end."""
     offset = 0
     while offset < len(message):
         key, offset = _read_varint(message, offset)
         kind = key & 7
         if kind == _VARINT:
             value, offset = _read_varint(message, offset)
-            yield key >> 3, value
+            yield key >> 3, value, offset
             continue
         if kind == _BYTES:
             length, offset = _read_varint(message, offset)
@@ -50,7 +67,7 @@ def _read(message: bytes) -> Iterator[tuple[int, int | bytes]]:
             raise Malformed(f"the message has a field of the unknown kind {kind}")
         if offset + length > len(message):
             raise Malformed("the message ends in the middle of a field")
-        yield key >> 3, message[offset : offset + length]
+        yield key >> 3, message[offset : offset + length], offset + length
         offset += length
 
 

@@ -1,4 +1,4 @@
-"""The gRPC proxy: translates gRPC-Web for browsers, and ends a stream with a status even if its node is gone."""
+"""The gRPC proxy: translates gRPC-Web for browsers, and resumes a stream or ends it with a status if its node is gone."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import base64
 import binascii
 import re
+from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -19,13 +20,17 @@ from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
     GRPC,
     HISTORY_RETRY,
+    RESUMED,
     STREAM,
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, repeated
+from nodegate.nodes.kinds.rebased_grpc.cursor import PATH as RESUMABLE_PATH
+from nodegate.nodes.kinds.rebased_grpc.cursor import Cursor
 from nodegate.nodes.kinds.rebased_grpc.requests import may_read_before
 from nodegate.relay.billing import Bill
+from nodegate.relay.grpc.resumption import ResumedStream, has_begun
 from nodegate.relay.grpc.upstream import CHUNK_BYTES, MAX_MESSAGE_BYTES, NODE_LOST, Pairs, Upstream
 from nodegate.relay.http.client import StreamClient
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
@@ -35,6 +40,9 @@ from nodegate.relay.requests.results.gaps import NO_HISTORY
 CALL_BYTES = 65_536
 """Bytes of the relay's memory budget that each gRPC call reserves besides its messages: for its Python objects, and for
 one chunk of data in each direction."""
+
+MAX_RESUMED_REQUEST_BYTES = 65_536
+"""The largest request that is kept for as long as its stream, in order to resume that. Real filters are far smaller."""
 
 MAX_BASE64_PADDING = 2000
 """The most padding characters in a base64 request. This bounds the work, because each padded part is decoded
@@ -80,7 +88,9 @@ class GrpcProxy:
             CALL: StreamClient(paths.grpc_socket),
         }
         self._budget = budget
-        self._open: set[Upstream] = set()
+        self._stream_counts: Counter[bytes] = Counter()
+        """The open streams by account."""
+        self._resumable: set[ResumedStream] = set()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         content_type = request.content_type
@@ -89,9 +99,12 @@ class GrpcProxy:
         )
         with ExitStack() as stack:
             bill = stack.enter_context(Bill.of(request.headers))
+            calls = stack.enter_context(ExitStack())
+            reservation = stack.enter_context(self._reserve(request))
             try:
-                await stack.enter_context(self._reserve(request)).grow(CALL_BYTES)
-                upstream = await self._call(request, stack, bill)
+                await reservation.grow(CALL_BYTES)
+                with self._reserve(request) as upload:
+                    upstream, cursor = await self._first_call(request, upload, calls, bill)
             except Malformed as error:
                 return response.refuse((INVALID, (b"grpc-message", str(error).encode())))
             except OverBudget:
@@ -100,57 +113,82 @@ class GrpcProxy:
                 return response.refuse(STALLED)
             if upstream is None:
                 return response.refuse(HISTORY_LOST)
-            if self._exceeds_stream_limit(upstream):
-                return response.refuse(TOO_MANY_STREAMS)
-            if upstream.status is None or upstream.trailers is not NODE_LOST:
+            source: Upstream | ResumedStream = upstream
+            if request.headers[GRPC] == STREAM and has_begun(upstream):
+                if not self._admit_stream(upstream, stack):
+                    return response.refuse(TOO_MANY_STREAMS)
+                if cursor and reservation.try_grow(len(cursor.request())):
+                    source = await self._resumable_stream(request, upstream, cursor, calls, stack)
+            if source.status is None or source.trailers is not NODE_LOST:
                 bill.commit()
             if bill.key and request.headers[GRPC] == STREAM:
                 response.count_message = partial(count_notification, bill.key, bill.pool, bill.method)
-            return await response.stream(request, upstream)
+            return await response.stream(request, source)
 
     def _reserve(self, request: web.BaseRequest) -> Reservation:
         return self._budget.reserve(compat.value_of(request.headers, CLIENT_NETWORK))
 
-    async def _call(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream | None:
+    async def _first_call(
+        self, request: web.BaseRequest, upload: Reservation, stack: ExitStack, bill: Bill
+    ) -> tuple[Upstream | None, Cursor | None]:
+        """Read the request and send it. Also return its cursor, if it is a stream that can be resumed. Raises Malformed,
+        OverBudget and TimeoutError."""
+        body = await _message(request, upload)
+        cursor = None
+        if request.path == RESUMABLE_PATH and len(body) <= MAX_RESUMED_REQUEST_BYTES:
+            with suppress(Malformed):  # the node decides what is wrong with it
+                cursor = Cursor(body)
+        return await self._call(request, body, stack, bill), cursor
+
+    async def _call(
+        self, request: web.BaseRequest, body: bytes, stack: ExitStack, bill: Bill, further_headers: Pairs = ()
+    ) -> Upstream | None:
         """Send a call, and repeat it at a node with more history if the first node lacks some of the data.
 
         Return the call with the more complete response. Return None if the first node may have pruned the data and the
-        second cannot confirm that it does not exist; the client is then asked to retry. Raises Malformed, OverBudget
-        and TimeoutError."""
+        second cannot confirm that it does not exist; the client is then asked to retry."""
         suffix = request.content_type.partition("+")[2] or "proto"
         own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
         headers = [
             *(pair for pair in request.raw_headers if pair[0].lower() not in _DROPPED_REQUEST_HEADERS),
             *own,
+            *further_headers,
         ]
-        with self._reserve(request) as upload:
-            body = await _message(request, upload)
-            first = self._upstream(request, stack, bill)
-            await first.start(request.path_qs, headers, body)
-            if not _READS.match(request.path) or not (missing_count := self._count_missing(first)):
-                return first
-            second = self._upstream(request, stack, bill)
-            headers += [(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)]
-            await second.start(request.path_qs, headers, body)
-            still_missing = self._count_missing(second)
-            is_served = second.status in _SUCCESS
-            is_conclusive = second.kept_from is None if still_missing else is_served
-            message = body[GRPC_PREFIX_BYTES:]
-            if (
-                not is_conclusive
-                and first.kept_from
-                and may_read_before(request.path, message, first.kept_from)
-            ):
-                return None
-            return second if is_served and still_missing < missing_count else first
+        first = self._upstream(request, stack, bill)
+        await first.start(request.path_qs, headers, body)
+        if not _READS.match(request.path) or not (missing_count := self._count_missing(first)):
+            return first
+        second = self._upstream(request, stack, bill)
+        headers += [(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)]
+        await second.start(request.path_qs, headers, body)
+        still_missing = self._count_missing(second)
+        is_served = second.status in _SUCCESS
+        is_conclusive = second.kept_from is None if still_missing else is_served
+        message = body[GRPC_PREFIX_BYTES:]
+        if not is_conclusive and first.kept_from and may_read_before(request.path, message, first.kept_from):
+            return None
+        return second if is_served and still_missing < missing_count else first
 
     def _upstream(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream:
-        upstream = stack.enter_context(
+        return stack.enter_context(
             Upstream(self._clients[request.headers[GRPC]], self._reserve(request), bill)
         )
-        self._open.add(upstream)
-        stack.callback(self._open.discard, upstream)
-        return upstream
+
+    async def _resumable_stream(
+        self, request: web.BaseRequest, first: Upstream, cursor: Cursor, calls: ExitStack, stack: ExitStack
+    ) -> ResumedStream:
+        """Start a stream that continues `first` at other nodes. `calls` has the clean-up of the calls so far."""
+
+        async def resume(body: bytes, calls: ExitStack) -> Upstream | None:
+            # The client has paid for the call once, so this bill is never committed.
+            with Bill.of(request.headers) as free:
+                return await self._call(request, body, calls, free, ((RESUMED.encode(), b"1"),))
+
+        stream = stack.enter_context(ResumedStream(first, calls, cursor, self._reserve(request), resume))
+        self._resumable.add(stream)
+        stack.callback(self._resumable.discard, stream)
+        await stream.start()
+        return stream
 
     def _count_missing(self, upstream: Upstream) -> int:
         """The number of requested items that the node lacks; 0 if the call failed for another reason."""
@@ -160,15 +198,26 @@ class GrpcProxy:
             return 0
         return count_not_found(bytes(upstream.part[GRPC_PREFIX_BYTES:]))
 
-    def _exceeds_stream_limit(self, new: Upstream) -> bool:
-        """Whether a newly opened gRPC stream exceeds its account's limit on concurrent streams."""
-        if new.client is not self._clients[STREAM] or not new.account or new.status is not None:
+    def _admit_stream(self, new: Upstream, stack: ExitStack) -> bool:
+        """Count a new stream until `stack` is closed. Return False if its account has too many already."""
+        account = new.account
+        if not account:
+            return True
+        if self._stream_counts[account] >= new.max_streams:
             return False
-        streams = (each for each in self._open if each.client is new.client and each.account == new.account)
-        return sum(each.status is None for each in streams) > new.max_streams
+        self._stream_counts[account] += 1
+        stack.callback(self._forget_stream, account)
+        return True
+
+    def _forget_stream(self, account: bytes) -> None:
+        self._stream_counts[account] -= 1
+        if not self._stream_counts[account]:
+            del self._stream_counts[account]
 
     def close(self) -> None:
         """End all calls, with a status that makes clients retry."""
+        for stream in self._resumable:
+            stream.stop_resuming()
         for client in self._clients.values():
             client.close()
 
@@ -242,7 +291,9 @@ class _GrpcResponse(web.StreamResponse):
         self.content_length = 0
         return self
 
-    async def stream(self, request: web.BaseRequest, upstream: Upstream) -> web.StreamResponse:
+    async def stream(
+        self, request: web.BaseRequest, upstream: Upstream | ResumedStream
+    ) -> web.StreamResponse:
         """Pass the node's gRPC messages on to the client as they arrive, followed by the call's status."""
         self._add(upstream.headers)
         if upstream.status is not None:
@@ -281,7 +332,7 @@ class _GrpcResponse(web.StreamResponse):
     async def _send(self, data: bytes) -> None:
         await self.write(data)
 
-    async def _end(self, transport: asyncio.Transport, upstream: Upstream) -> None:
+    async def _end(self, transport: asyncio.Transport, upstream: Upstream | ResumedStream) -> None:
         transport.write(b"0\r\n" + b"".join(b"%b: %b\r\n" % pair for pair in upstream.trailers) + b"\r\n")
         self._has_ended = True
 
@@ -292,7 +343,7 @@ class _GrpcWebResponse(_GrpcResponse):
     async def _send(self, data: bytes) -> None:
         await self.write(base64.b64encode(data) if self.content_type.startswith(TEXT) else data)
 
-    async def _end(self, transport: asyncio.Transport, upstream: Upstream) -> None:
+    async def _end(self, transport: asyncio.Transport, upstream: Upstream | ResumedStream) -> None:
         # If only a part of a message was sent, close the connection without a status. gRPC-Web puts its trailers into
         # the body, where the client would mistake them for the rest of the message.
         if upstream.remaining:

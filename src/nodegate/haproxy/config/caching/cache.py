@@ -38,6 +38,7 @@ from nodegate.haproxy.config.language.syntax import (
     CACHE_SPLIT,
     CACHE_STORE,
     QUEUE_DELAY,
+    WITHOUT_LIMITS,
     Backend,
     Words,
     words,
@@ -158,13 +159,10 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
     The backend has no nodes. It sends the request back into HAProxy, normally via the relay, and copies the response
     into the cache as it streams by. The request is routed to its lane, charged and logged on that second trip.
     """
-    # The guard's decision string has the client's rate and concurrency limits as 30 digits. Replace them with nines,
-    # which lifts the limits. The request has already passed them, and must not be refused as a further concurrent
-    # request when this backend sends it through HAProxy again.
-    unlimited = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
     headers = identity_headers(gateway) | {
         CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
-        DECISION: f"%[var({Var.DECISION}),{unlimited},base64]",
+        # The request has already passed its client's limits, and must not be refused as a further concurrent one.
+        DECISION: f"%[var({Var.DECISION}),{WITHOUT_LIMITS},base64]",
         # This backend sends the request through HAProxy again, with the result of its cache lookup in a header. The
         # fourth field is left empty: it says that a large response is expected, which would route the request to this
         # backend once more, in a loop.

@@ -62,6 +62,7 @@ def clients(gateway: GatewaySpec) -> Frontend:
             *open_requests.proxied_lines(gateway),
             _reject_when_retired(),
             closing_line(gateway),
+            *grpc.pause_lines(gateway),
             *request_rules(gateway, speaks_grpc=bool(gateway.grpc)),
         ),
     )
@@ -125,6 +126,7 @@ def grpc_calls(gateway: GatewaySpec) -> Frontend:
             words("bind", gateway.paths.grpc_streams_socket, "mode", "600", "name", STREAM),
             words("maxconn", options.maxconn),
             *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
+            *grpc.pause_lines(gateway),
             *grpc.return_lines(gateway),
             *handover.client_lines(),
             *request_rules(gateway, speaks_grpc=True, returned=True),

@@ -125,7 +125,7 @@ def _admission_lines(
             yield from uploads.postponed_lines(gateway)
             yield from log_format.arrival_lines(gateway, *if_found(Var.UPLOAD if late else Var.POSTPONED))
         yield from events.handover_lines(gateway, returned=returned)
-        yield from _origin_lines(gateway, returned=returned, forwarded=forwarded)
+        yield from _origin_lines(gateway, speaks_grpc=speaks_grpc, returned=returned, forwarded=forwarded)
     if speaks_grpc and not returned:
         yield from api_keys.moving_lines() if gateway.policies else ()
         # A gRPC call that needs the relay goes there before the client's rate limits are checked. It is counted and
@@ -140,10 +140,15 @@ def _admission_lines(
         yield from unbuffered.handover_lines(gateway)
 
 
-def _origin_lines(gateway: GatewaySpec, *, returned: bool, forwarded: bool) -> Iterator[Words]:
+def _origin_lines(
+    gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool, forwarded: bool
+) -> Iterator[Words]:
     """Yield the rules for a validated request that depend on where it comes from: the relay, a gateway or a client."""
-    if returned:
-        yield failover.free_repeat_line()
+    if returned and speaks_grpc:
+        yield failover.free_repeat_line(Var.RESUMED)
+        yield grpc.resumed_limits_line()
+    elif returned:
+        yield failover.free_repeat_line(Var.TRIED)
     elif forwarded:
         yield from forwarding.receiver_lines(gateway)
     else:

@@ -28,7 +28,14 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, words
+from nodegate.haproxy.config.language.syntax import (
+    NO_DELAY,
+    WITHOUT_LIMITS,
+    Backend,
+    Words,
+    milliseconds,
+    words,
+)
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.config.retries import history
@@ -43,6 +50,7 @@ from nodegate.haproxy.contract.headers import (
     GRPC,
     HISTORY_RETRY,
     PRUNED,
+    RESUMED,
     STREAM,
     SUBSCRIPTION_LIMIT,
 )
@@ -56,6 +64,9 @@ FRONTEND = "grpc"
 
 MAX_STREAMS = 50
 """Concurrent calls per HTTP/2 connection. A gRPC client uses one connection for all calls, and some stay open."""
+
+MAX_PAUSE_SECONDS = 330.0
+"""How long a client may leave a stream unread, as an indexer does while its database is busy."""
 
 EXPOSED_HEADERS = "grpc-status, grpc-message, grpc-status-details-bin, *"
 """Response headers that cross-origin pages may read, including all that nodes send."""
@@ -78,6 +89,25 @@ def call_lines() -> Iterator[Words]:
     yield words(rule, "set-header", "content-type", f"%[var({Var.GRPC_WEB},application/grpc)]", "if", *own)
 
 
+def pause_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield a frontend's lines that let the reader of a gRPC stream pause.
+
+    HAProxy 2.8 has only one timeout for all of a frontend's clients. Headers and buffered bodies keep their own."""
+    lasting = _lasting_paths(gateway)
+    if not lasting or gateway.settings.gateway.client_timeout >= MAX_PAUSE_SECONDS:
+        return
+    timeout = milliseconds(MAX_PAUSE_SECONDS)
+    yield words(".if", "version_atleast(2.9)")
+    yield words("http-request", "set-timeout", "client", timeout, "if", *cond("path", "-m", "end", *lasting))
+    yield words(".else")
+    yield words("timeout", "client", timeout)
+    yield words(".endif")
+
+
+def _lasting_paths(gateway: GatewaySpec) -> list[str]:
+    return sorted({path for pool in gateway.grpc for path in gateway.traffic_of(pool).lasting})
+
+
 def exposed_headers_line() -> Words:
     """Return the rule that lets cross-origin pages read the gRPC status headers. It must follow `rules.cors_lines`."""
     expose = ("set-header", "Access-Control-Expose-Headers", EXPOSED_HEADERS)
@@ -92,7 +122,7 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
     other calls are rate limited and logged only when the relay sends them back to HAProxy.
     """
     traffic = [gateway.traffic_of(pool) for pool in gateway.grpc]
-    lasting = sorted({path for each in traffic for path in each.lasting})
+    lasting = _lasting_paths(gateway)
     historic = sorted({path for each in traffic for path in each.historic})
     posted = (IS_GRPC_POOL, *cond("method", "POST"))
     handed = if_found(Var.GRPC)
@@ -159,12 +189,13 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules for the internal headers of a gRPC call that comes back from the relay.
 
-    A request header says whether the call must go to the nodes with the longest history. Response headers inform the
-    relay whether the responding node has pruned old data. They also give it the client's id and maximum number of
-    streams, unless the client is exempt from limits.
+    Request headers say whether the call must go to the nodes with the longest history, and whether it resumes a stream.
+    Response headers inform the relay whether the responding node has pruned old data. They also give it the client's id
+    and maximum number of streams, unless the client is exempt from limits.
     """
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")
+    yield set_var(Var.RESUMED, f"req.hdr({RESUMED})")
     rule = ("http-after-response", "set-header")
     for pool in gateway.grpc:
         if HISTORY_LANE in gateway.guarded.lanes(pool):
@@ -185,3 +216,9 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     for policy in gateway.policies:
         maximum = limit(f"str({limit_key(policy.name)})")
         yield words(*rule, SUBSCRIPTION_LIMIT, f"%[{maximum}]", "if", *counted, *gateway.under(policy))
+
+
+def resumed_limits_line() -> Words:
+    """Return the rule by which a stream is resumed even while its client's other calls exceed a limit. It must follow the
+    rule in which the guard validates the call."""
+    return set_var(Var.DECISION, f"var({Var.DECISION}),{WITHOUT_LIMITS}", *if_found(Var.RESUMED))

@@ -214,9 +214,11 @@ def header_lines() -> tuple[Words, ...]:
     )
 
 
-def free_repeat_line() -> Words:
+def free_repeat_line(marker: Var) -> Words:
     """The rule that makes a retry by the relay free, and exempts it from the method's rate limits. It edits the guard's
-    decision, so it must follow the rule in which the guard validates the request."""
+    decision, so it must follow the rule in which the guard validates the request.
+
+    - `marker`: the variable that is set for a retry."""
     cost = DecisionField.COST.value
     without_cost = f'regsub("^(o.{{{cost.start - 1}}}).{{{cost.length}}}","\\1{"0" * cost.length}")'
     is_rated = f"^(o.{{{DecisionField.RULES.value.start - 1}}}){Rules.RATE_LIMITS}"
@@ -225,7 +227,7 @@ def free_repeat_line() -> Words:
     # decision.
     in_log = 'regsub("(cost.:)[0-9]+([[:cntrl:]])","\\10\\2")'
     return set_var(
-        Var.DECISION, f"var({Var.DECISION}),{without_cost},{without_rates},{in_log}", *if_found(Var.TRIED)
+        Var.DECISION, f"var({Var.DECISION}),{without_cost},{without_rates},{in_log}", *if_found(marker)
     )
 
 

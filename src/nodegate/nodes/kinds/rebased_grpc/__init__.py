@@ -90,8 +90,7 @@ class RebasedGrpc(KindAdapter):
 
 
 def request(path: str, message: bytes) -> Question:
-    body = b"\0" + len(message).to_bytes(GRPC_PREFIX_BYTES - 1) + message
-    return Question(path=path, headers=_HEADERS, body=body, http2=True)
+    return Question(path=path, headers=_HEADERS, body=protobuf.framed(message), http2=True)
 
 
 def _message(response: Answer) -> bytes:

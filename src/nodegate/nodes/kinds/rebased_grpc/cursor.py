@@ -1,0 +1,116 @@
+"""Follows a `StreamCheckpoints` call, so that another node can continue it. Pure.
+
+A checkpoint is a header, any number of messages with transactions and events, and an end marker. In place of the checkpoints
+that a filter skips, the node now and then reports its progress."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum, auto
+
+from nodegate.common.errors import Malformed
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, framed, number, without
+
+PATH = "/iota.grpc.v1.ledger_service.LedgerService/StreamCheckpoints"
+
+HEIGHT_HEADER = b"x-iota-checkpoint-height"
+"""The response header with the node's newest checkpoint when the call began."""
+
+# The request's fields.
+_START = 1
+_END = 2
+
+# The fields of a response, which has one of them. Those with a checkpoint's number have it in their own first field.
+_HEADER = 1
+_TRANSACTIONS = 2
+_EVENTS = 3
+_PROGRESS = 4
+_END_MARKER = 5
+_NUMBER = 1
+
+
+class Place(Enum):
+    """Where a stream is after a message."""
+
+    BEGUN = auto()
+    """The message has begun a checkpoint."""
+    WITHIN = auto()
+    BETWEEN = auto()
+    """No checkpoint is unfinished."""
+
+
+class Cursor:
+    """The first checkpoint that a stream's client has yet to get. Messages are passed with gRPC's prefix.
+
+    Raises Malformed for a request that cannot be read."""
+
+    def __init__(self, request: bytes) -> None:
+        message = _uncompressed(request)
+        known = fields(message)
+        self._other_fields = without(message, _START)
+        self._last = _integer(known, _END)
+        start = _integer(known, _START)
+        # A request with only an end asks for that one checkpoint.
+        self.next = self._last if start is None else start
+        """None while a stream that starts at the newest checkpoint has not shown which that is."""
+        self._is_within = False
+
+    def begin(self, height: int | None) -> None:
+        """Note that a node whose newest checkpoint is `height` has accepted the call."""
+        self._is_within = False
+        if self.next is None:
+            self.next = height
+
+    def read(self, message: bytes | None) -> Place:
+        """Follow a message; None stands for a piece of a large one. Raises Malformed."""
+        kind, content = (_TRANSACTIONS, b"") if message is None else _payload(message)
+        if kind == _HEADER:
+            self.next = _number_in(content)
+            self._is_within = True
+            return Place.BEGUN
+        if kind in {_END_MARKER, _PROGRESS}:
+            self.next = max(self.next or 0, _number_in(content) + 1)
+            self._is_within = False
+        elif kind in {_TRANSACTIONS, _EVENTS}:
+            self._is_within = True
+        return Place.WITHIN if self._is_within else Place.BETWEEN
+
+    def is_complete(self, height: int | None) -> bool:
+        """Whether a node that has ended the call without an error has sent all of it. `height` is as in `begin`.
+
+        A node that shuts down ends its streams in the same way, but only while they wait for a new checkpoint."""
+        if self._last is None:
+            return False
+        return height is None or height >= self._last or (self.next or 0) > self._last
+
+    @property
+    def has_rest(self) -> bool:
+        """False once the last requested checkpoint has been passed."""
+        return self._last is None or self.next is None or self.next <= self._last
+
+    def request(self) -> bytes:
+        """The request for the rest, with the original's mask and filters."""
+        return framed((b"" if self.next is None else number(_START, self.next)) + self._other_fields)
+
+
+def _uncompressed(message: bytes) -> bytes:
+    if message[0]:
+        raise Malformed("the message is compressed")
+    return message[GRPC_PREFIX_BYTES:]
+
+
+def _payload(message: bytes) -> tuple[int, int | bytes]:
+    return next(iter(fields(_uncompressed(message)).items()), (0, b""))
+
+
+def _integer(found: Mapping[int, int | bytes], field: int) -> int | None:
+    value = found.get(field)
+    if isinstance(value, bytes):
+        raise Malformed(f"field {field} is no number")
+    return value
+
+
+def _number_in(content: int | bytes) -> int:
+    if isinstance(content, int):
+        raise Malformed("a message was expected")
+    return _integer(fields(content), _NUMBER) or 0

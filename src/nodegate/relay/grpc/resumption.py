@@ -1,0 +1,186 @@
+"""A stream of checkpoints that outlives its node. See docs/decisions/subscriptions.md."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from typing import Self
+
+from nodegate.common.errors import Malformed
+from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER, Cursor, Place
+from nodegate.relay.grpc.upstream import NODE_LOST, Pairs, Upstream
+from nodegate.relay.memory.budget import Reservation
+
+MAX_HELD_BYTES = 32 * 2**20
+"""The most bytes of one checkpoint that are held back until its end."""
+
+PAUSES = (0.0, 0.1, 0.4, 0.5, 1.0, 2.0, 2.0, 2.0, 2.0)
+"""Seconds before each attempt to resume a stream that has not advanced since. Together they outlast the ejection of a node."""
+
+MAX_RESUMING_SECONDS = 30.0
+"""No further attempt starts after this long. One at a hung node takes a minute."""
+
+_OK = b"0"
+_COMPLETE = ((b"grpc-status", _OK),)
+
+_RESUMED_STATUSES = frozenset(b"%d" % code for code in (0, 1, 2, 4, 5, 8, 13, 14))
+"""The statuses that another node may not share: OK before the end, CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, NOT_FOUND,
+RESOURCE_EXHAUSTED, INTERNAL and UNAVAILABLE."""
+
+Resume = Callable[[bytes, ExitStack], Awaitable[Upstream | None]]
+"""Sends a request for the rest of a stream, and leaves its clean-up on the stack. None if no node can serve it now."""
+
+
+def height_of(upstream: Upstream) -> int | None:
+    text = dict(upstream.headers).get(HEIGHT_HEADER, b"")
+    return int(text) if text.isdigit() and len(text) < 20 else None
+
+
+def has_begun(upstream: Upstream) -> bool:
+    """Whether a node has accepted the call, even if it was lost or shut down before its first message."""
+    is_cut_short = upstream.trailers is NODE_LOST or upstream.status == _OK
+    return upstream.status is None or (is_cut_short and height_of(upstream) is not None)
+
+
+class ResumedStream:
+    """Reads like an `Upstream`, but continues at another node when one ends the stream early. A context manager.
+
+    A checkpoint's messages are held back until its end marker, so that the next node can start it again. One that does not fit
+    is passed on as it arrives, and the stream then fails if its node is lost within it.
+
+    - `stack`: has the clean-up of `first`.
+    - `reservation`: the memory for the messages that are held back."""
+
+    def __init__(
+        self, first: Upstream, stack: ExitStack, cursor: Cursor, reservation: Reservation, resume: Resume
+    ) -> None:
+        self.headers = first.headers
+        self.trailers: Pairs = NODE_LOST
+        self.part = bytearray()
+        self.remaining = 0
+        self.status: bytes | None = None
+        self._upstream: Upstream | None = first
+        self._stack = stack
+        self._cursor: Cursor | None = cursor
+        """None once the stream cannot be resumed any more."""
+        self._reservation = reservation
+        self._resume = resume
+        self._held: list[tuple[bytearray, int]] = []
+        self._ready: deque[tuple[bytearray, int]] = deque()
+        """Like `_held`, it has pairs of `part` and `remaining`."""
+        self._held_bytes = 0
+        self._is_part_taken = False
+        self._is_in_message = False
+        self._is_overflowing = False
+        self._attempts = 0
+        """Those to resume the stream since it has last advanced."""
+        self._lost_at = 0.0
+        cursor.begin(height_of(first))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+        self._reservation.release()
+
+    async def start(self) -> None:
+        """Read up to the first message for the client. Without one, `status` is set."""
+        await self.advance()
+        if not self.part:
+            self.status = dict(self.trailers).get(b"grpc-status", b"2")
+
+    async def advance(self) -> None:
+        """Read the next message, or the next piece of a large one, into `part`."""
+        self.part = bytearray()
+        if not self._ready:
+            self._reservation.try_resize(self._held_bytes)
+        while not self._ready and (upstream := self._upstream):
+            if self._is_part_taken:
+                await upstream.advance()
+            self._is_part_taken = bool(upstream.part)
+            if upstream.part:
+                self._take(upstream.part, upstream.remaining)
+            else:
+                self._upstream = await self._successor(upstream)
+        if self._ready:
+            self.part, self.remaining = self._ready.popleft()
+
+    def stop_resuming(self) -> None:
+        self._cursor = None
+
+    def _take(self, part: bytearray, remaining: int) -> None:
+        place = self._follow(None if remaining or self._is_in_message else bytes(part))
+        self._is_in_message = bool(remaining)
+        if place is not Place.WITHIN:
+            self._release_held()
+            self._is_overflowing = False
+        if place is not Place.BETWEEN and not self._is_overflowing:
+            if self._held_bytes + len(part) <= MAX_HELD_BYTES and self._reservation.try_grow(len(part)):
+                self._held.append((part, remaining))
+                self._held_bytes += len(part)
+                return
+            self._release_held()
+            self._is_overflowing = True
+        self._ready.append((part, remaining))
+
+    def _follow(self, message: bytes | None) -> Place:
+        cursor = self._cursor
+        if cursor is None:
+            return Place.BETWEEN
+        before = cursor.next
+        try:
+            place = cursor.read(message)
+        except Malformed:
+            self.stop_resuming()
+            return Place.BETWEEN
+        if cursor.next != before:
+            self._attempts = 0
+        return place
+
+    def _release_held(self) -> None:
+        self._ready.extend(self._held)
+        self._drop_held()
+
+    def _drop_held(self) -> None:
+        self._held.clear()
+        self._held_bytes = 0
+
+    async def _successor(self, ended: Upstream) -> Upstream | None:
+        """Return the call that continues the stream. If there is none, set `trailers` and return None."""
+        self.trailers = ended.trailers
+        status = dict(ended.trailers).get(b"grpc-status", b"2")
+        cursor = self._cursor
+        if status == _OK and (cursor is None or cursor.is_complete(height_of(ended))):
+            self._release_held()
+            return None
+        if cursor is None:
+            return None
+        if not cursor.has_rest:
+            self.trailers = _COMPLETE
+            return None
+        if status == _OK:
+            self.trailers = NODE_LOST
+        if status not in _RESUMED_STATUSES or self._is_overflowing:
+            return None
+        self._drop_held()
+        self._reservation.release()
+        self._is_in_message = False
+        return await self._next_attempt(cursor)
+
+    async def _next_attempt(self, cursor: Cursor) -> Upstream | None:
+        now = asyncio.get_running_loop().time
+        if not self._attempts:
+            self._lost_at = now()
+        while self._attempts < len(PAUSES) and now() - self._lost_at < MAX_RESUMING_SECONDS:
+            self._stack.close()
+            await asyncio.sleep(PAUSES[self._attempts])
+            self._attempts += 1
+            if self._cursor is None:
+                break
+            if upstream := await self._resume(cursor.request(), self._stack):
+                cursor.begin(height_of(upstream))
+                return upstream
+        return None
