@@ -3,6 +3,8 @@
 import { readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { buildSchema, graphql } from 'graphql'
+import { useServer } from 'graphql-ws/use/ws'
+import { WebSocketServer } from 'ws'
 
 const file = 'node_modules/@iota/iota-sdk/src/graphql/generated/2025.2/schema.graphql'
 const schema = buildSchema(readFileSync(new URL(file, import.meta.url), 'utf8'), { assumeValidSDL: true })
@@ -27,6 +29,14 @@ async function answer(request, behind) {
   return JSON.stringify(await graphql({ schema, source: query, rootValue, variableValues: variables }))
 }
 
+// An event with each checkpoint.
+async function* events(behind) {
+  for (;;) {
+    await new Promise((later) => setTimeout(later, 200))
+    yield { events: { __typename: 'Event', timestamp: checkpoint(newest(behind)).timestamp } }
+  }
+}
+
 async function start(behind) {
   const server = createServer((request, response) => {
     response.setHeader('Content-Type', 'application/json')
@@ -35,6 +45,8 @@ async function start(behind) {
       () => response.writeHead(400).end(),
     )
   })
+  const roots = { query: { chainIdentifier: '6364aad5' }, subscription: { events: () => events(behind) } }
+  useServer({ schema, roots }, new WebSocketServer({ server, path: '/subscriptions' }))
   await new Promise((ready) => server.listen(0, '127.0.0.1', ready))
   return `http://127.0.0.1:${server.address().port}`
 }

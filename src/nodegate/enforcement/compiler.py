@@ -99,7 +99,7 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
         lane_configs |= _old_lanes(policy, each, lane_configs[lane])
     if any(method.history or method.state_index for method in all_methods):
         lane_configs[HISTORY_LANE] = _history_lane(policy, lane_configs)
-    if policy.head.websocket:
+    if policy.head.websocket or policy.has_subscriptions:
         # A WebSocket stays open for hours: it must not occupy a slot that reads need.
         lane_configs[UPGRADE_LANE] = LaneConfig(concurrency=None, queue_timeout=5.0)
     return lane_configs

@@ -107,6 +107,9 @@ class NodeClient:
         self.members = partial(MembersFile(Paths(directory=path.parent).members).of, pool)
         self.best = 0
         """The round-robin index of the node that reported the newest block."""
+        self.socket_target = "/"
+        self.socket_protocols: tuple[str, ...] = ()
+        """The path and the subprotocols with which WebSockets are opened."""
         self._sources: dict[str, str] = {}
         """The server that last returned each recent block, by block hash, oldest first."""
         self.session = aiohttp.ClientSession(
@@ -157,7 +160,12 @@ class NodeClient:
     async def _connect(self, headers: Mapping[str, str], max_bytes: int) -> aiohttp.ClientWebSocketResponse:
         closing = aiohttp.ClientWSTimeout(ws_close=1)
         return await self.session.ws_connect(
-            URL, headers=headers, heartbeat=HEARTBEAT_INTERVAL, max_msg_size=max_bytes, timeout=closing
+            URL + self.socket_target.removeprefix("/"),
+            protocols=self.socket_protocols,
+            headers=headers,
+            heartbeat=HEARTBEAT_INTERVAL,
+            max_msg_size=max_bytes,
+            timeout=closing,
         )
 
     async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:

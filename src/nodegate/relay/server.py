@@ -78,6 +78,7 @@ from nodegate.relay.requests.sending.sender import Sender, call_headers, policy_
 from nodegate.relay.revocation import Revocations
 from nodegate.relay.routing.gateway import HaproxyGateway
 from nodegate.relay.routing.handler import Referrals
+from nodegate.relay.subscriptions import graphql
 from nodegate.relay.subscriptions.admission import Admission, Admitted
 from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_open
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
@@ -168,7 +169,8 @@ class Server:
         elif LOG_INDEX in request.headers:
             await self._log_index(request)
         elif request.method == "POST":
-            await self._call(request)
+            serve = _admit_graphql if graphql.is_graphql(policy_of(request)) else self._call
+            await serve(request)
         elif CLIENT_NETWORK in request.headers:
             # The request is from a client, which must not reach the internal endpoints below.
             await request.respond(HTTPStatus.UPGRADE_REQUIRED, {})
@@ -285,9 +287,19 @@ class Server:
         await request.respond(HTTPStatus.OK, {"content-type": "text/plain"}, "".join(lines).encode())
 
     async def _websocket(self, request: web.BaseRequest) -> web.StreamResponse:
+        policy = request.headers[ROUTE].rpartition("/")[2]
+        is_graphql = graphql.is_graphql(policy)
         socket = web.WebSocketResponse(
-            heartbeat=PING_INTERVAL, autoping=False, compress=False, max_msg_size=MAX_BODY_BYTES
+            heartbeat=PING_INTERVAL,
+            autoping=False,
+            compress=False,
+            max_msg_size=graphql.MAX_MESSAGE_BYTES if is_graphql else MAX_BODY_BYTES,
+            protocols=(graphql.PROTOCOL,) if is_graphql else (),
         )
+        if is_graphql and socket.can_prepare(request).protocol is None:
+            return web.Response(
+                status=HTTPStatus.BAD_REQUEST, text=f"ask for the subprotocol {graphql.PROTOCOL}\n"
+            )
         await socket.prepare(request)
         assert request.transport is not None
         name = f"{os.getpid()}-{next(self._names)}"
@@ -297,7 +309,7 @@ class Server:
             budget=self._budget,
             client_id=compat.value_of(request.headers, CLIENT_NETWORK),
             pool=request.headers[POOL],
-            policy=request.headers[ROUTE].rpartition("/")[2],
+            policy=policy,
             worker=request.headers[WORKER],
             guard=partial(self._dispatcher.guards.for_pool, request.headers[POOL]),
             policy_version=request.headers.get(POLICY_VERSION, ""),
@@ -307,7 +319,11 @@ class Server:
         self._connections[name] = connection
         try:
             with self._revocations.watching(request, connection.drop):
-                await connection.serve(self._gateway)
+                if is_graphql:
+                    limit = int(request.headers[SUBSCRIPTION_LIMIT])
+                    await self._calls.graphql_session(connection, self._gateway, limit).serve()
+                else:
+                    await connection.serve(partial(connection.start_call, self._gateway))
         finally:
             del self._connections[name]
             self._calls.forget(connection)
@@ -474,6 +490,12 @@ async def serve_as_worker(directory: Path, listener: socket.socket, stop: asynci
     # The pause lets requests arrive on connections that this worker has only just accepted.
     await asyncio.sleep(TAKEOVER_CHECK_INTERVAL)
     await server.close(WORKER_DRAIN_TIMEOUT)
+
+
+async def _admit_graphql(request: Request) -> None:
+    """Confirm a subscription that a GraphQL session has posted, and that HAProxy has allowed. A client's own POST is refused."""
+    is_from_session = bool(request.headers.get(CONNECTION))
+    await request.respond(HTTPStatus.NO_CONTENT if is_from_session else HTTPStatus.UPGRADE_REQUIRED, {})
 
 
 def _is_for_dispatcher(request: Request) -> bool:

@@ -19,6 +19,9 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
     """Return the shipped policy document, adjusted so that the operator's document (`own`) keeps its meaning when
     merged over it."""
     methods = dict(_table(shipped, "methods"))
+    if shipped.get("form") == "rest" and _opens_tunnel(own):
+        # With subscriptions, the relay would take over the WebSockets that the operator sends to nodes.
+        methods = {name: table for name, table in methods.items() if not table.get("subscription")}
     for name, overrides in _table(own, "methods").items():
         if name not in methods or not isinstance(overrides, Mapping):
             continue
@@ -31,6 +34,14 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
             inherited = {key: value for key, value in overrides.items() if key not in _NOT_INHERITED}
             methods |= {part: merge(_without_failover(methods[part], inherited), inherited) for part in parts}
     return {**shipped, "methods": methods}
+
+
+def _opens_tunnel(own: Mapping[str, Any]) -> bool:
+    tables = (_table(own, "head"), *_table(own, "methods").values())
+    return any(
+        isinstance(each, Mapping) and each.get("websocket") and not each.get("subscription")
+        for each in tables
+    )
 
 
 def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:

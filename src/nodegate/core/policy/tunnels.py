@@ -17,7 +17,11 @@ def tunnel_keys(policy: Policy) -> list[tuple[str, ...]]:
     keys: list[tuple[str, ...]] = []
     if policy.has_tunnel:
         keys.append(("head", "websocket"))
-    routes = (name for name, method in policy.methods.items() if method.websocket and not method.deny)
+    routes = (
+        name
+        for name, method in policy.methods.items()
+        if method.websocket and not method.deny and not method.subscription
+    )
     return keys + [("methods", name, "websocket") for name in routes]
 
 

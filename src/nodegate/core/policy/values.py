@@ -491,7 +491,7 @@ class Method(Section):
     build a block gets them first. Beacon API only."""
     subscription: bool = False
     """The method starts or ends a [subscription](concepts/subscriptions.md), or uses a filter. The gateway then terminates
-    clients' WebSockets, and validates each message."""
+    clients' WebSockets, and validates each message. In `rebased-graphql`, it marks a path for GraphQL subscriptions."""
     unsubscribe: MethodName | None = None
     """The method that ends this method's subscription, given the subscription's id as its first argument. Both methods
     must set `subscription`. Used for kinds defined in [kind files](reference/kind-files.md#subscriptions)."""

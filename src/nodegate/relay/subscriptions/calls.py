@@ -25,6 +25,7 @@ from nodegate.common.model.refusals import (
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.guards import Declaration
+from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import (
     OVER_BUDGET,
     Buffer,
@@ -42,6 +43,7 @@ from nodegate.relay.subscriptions.feed import Charge, Filter, Position, Subscrib
 from nodegate.relay.subscriptions.filter_journal import FilterJournal
 from nodegate.relay.subscriptions.filters import NOT_FOUND, Filters
 from nodegate.relay.subscriptions.follower import Follower
+from nodegate.relay.subscriptions.graphql import GraphqlSession
 from nodegate.relay.subscriptions.queries import QuerySubscriptions
 from nodegate.relay.subscriptions.relayed import Limits
 from nodegate.relay.subscriptions.topics import (
@@ -109,7 +111,8 @@ class SubscriptionCalls:
         self._count: Counter[str] = Counter()
         self._budgets = (MemoryBudget(int(budget.total * BUDGET_FRACTION)), budget)
         self.filters = Filters(FilterJournal(paths.filters), follower, self._new_charge, self._count)
-        limits = Limits()
+        self._reads_socket = paths.reads_socket
+        self._limits = limits = Limits()
         self._queries = QuerySubscriptions(paths.reads_socket, self._new_charge, limits)
         self._declared = DeclaredSubscriptions(paths.reads_socket, self._new_charge, limits)
         self._methods: dict[str, _Handler] = {
@@ -156,6 +159,19 @@ class SubscriptionCalls:
         if method in declared:
             return self._call_declared
         raise CallFailed(error_object(NO_SUCH_METHOD, f"the method {method} is not available"))
+
+    def graphql_session(
+        self, connection: Connection, gateway: Client, max_subscriptions: int
+    ) -> GraphqlSession:
+        charge = self._new_charge(connection.client_id)
+        return GraphqlSession(
+            connection,
+            gateway,
+            self._reads_socket,
+            charge=charge,
+            limits=self._limits,
+            max_subscriptions=max_subscriptions,
+        )
 
     def forget(self, connection: Connection) -> None:
         """End all subscriptions of a connection that has closed."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
@@ -89,13 +89,13 @@ class Connection:
     """The CometBFT event queries to which the connection has subscribed."""
     declared: dict[str, str] = field(default_factory=dict)
     """The subscribe method of each open subscription whose type is declared in a kind file. The key is the JSON
-    response that gave the client its subscription id."""
+    response that gave the client its subscription id. For GraphQL, it is that id."""
     held: dict[str, list[bytes]] = field(default_factory=dict)
     """The notifications that wait until the client has the response to its subscribe call. Each key is a string that
     will occur in that response, such as the subscription id."""
     dropped: bool = False
     _drop_when_idle: Callable[[], None] | None = None
-    _api_key: str = ""
+    api_key: str = ""
     """The name of the client's API key, learned when its first call is billed; empty without a key."""
     _channel: Channel = field(init=False)
     _held_memory: Reservation = field(init=False)
@@ -125,7 +125,7 @@ class Connection:
                 self.drop("the response to a subscription was not read")
             elif not self._held_memory.try_grow(len(frame)):
                 self.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
-        elif self._api_key and not self._count_notification(subscription):
+        elif self.api_key and not self._count_notification(subscription):
             self.drop(EXHAUSTED)
         elif self.queries or self.declared:
             self._channel.notify(frame, MAX_BURST_BYTES)
@@ -138,7 +138,7 @@ class Connection:
             if subscription in self.subscriptions
             else self.declared.get(subscription, "subscribe")
         )
-        return count_notification(self._api_key, self.pool, method)
+        return count_notification(self.api_key, self.pool, method)
 
     def release_held(self, subscription: str) -> None:
         """Send the notifications that have waited for the response to a subscribe call, now that the client has it.
@@ -146,6 +146,14 @@ class Connection:
         for frame in self.held.pop(subscription, ()):
             self._held_memory.release(len(frame))
             self.notify(subscription, frame)
+
+    async def send(self, text: bytes) -> None:
+        """Send a short response, and wait until the client reads again."""
+
+        async def chunks() -> AsyncIterator[bytes]:
+            yield text
+
+        await self._channel.send(chunks())
 
     def drop(self, reason: str, code: int = WSCloseCode.POLICY_VIOLATION) -> None:
         """Close the connection, and send the reason in case the client still reads."""
@@ -172,12 +180,12 @@ class Connection:
         if self._polls:
             await asyncio.wait(self._polls)
 
-    async def serve(self, gateway: Client) -> None:
-        """Serve the client's calls until it leaves."""
+    async def serve(self, handle: Callable[[bytes], Awaitable[None]]) -> None:
+        """Pass the client's messages to `handle`, one at a time, until it leaves."""
         try:
             while (body := await self._receive()) is not None:
                 if not self.dropped:
-                    await self._start(gateway, body)
+                    await handle(body)
                 self._channel.handled(len(body))
                 # The body may be megabytes, so it is freed before the wait for the next message.
                 del body
@@ -209,8 +217,8 @@ class Connection:
                 return message.data.encode()
             return bytes(message.data)
 
-    async def _start(self, gateway: Client, body: bytes) -> None:
-        """Start a task for a message's calls, or refuse them if the memory budget is exhausted.
+    async def start_call(self, gateway: Client, body: bytes) -> None:
+        """Start a task for a message's JSON-RPC calls, or refuse them if the memory budget is exhausted.
 
         For backpressure, this first waits until the connection is below its limits on calls in flight, and the client
         has read earlier responses."""
@@ -253,7 +261,7 @@ class Connection:
             except OverBudget:
                 await stack.aclose()
                 response = failure(OVER_BUDGET)
-            self._api_key = self._api_key or bill.key
+            self.api_key = self.api_key or bill.key
             # To bound memory, a WebSocket handles only one large, streamed response at a time. Others stay unread on
             # their connections to HAProxy until then.
             if response.rest is not None:

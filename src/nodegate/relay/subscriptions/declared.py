@@ -7,10 +7,9 @@ validated calls to subscribe and unsubscribe."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -23,17 +22,15 @@ from msgspec import Raw
 from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.relay.guards import Declaration
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, CallFailed, RawJson, result_response, text_frame
-from nodegate.relay.reads import MAX_ATTEMPTS
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Charge
 from nodegate.relay.subscriptions.relayed import (
     INTERRUPTED,
-    MAX_EVENT_BYTES,
     NO_NODE,
     SOCKET_BYTES,
-    SUBSCRIBE_TIMEOUT,
     SUBSCRIPTION_BYTES,
     Limits,
+    connect_to_node,
     reserve_event,
 )
 from nodegate.relay.subscriptions.sources import Socket, Sources
@@ -212,7 +209,7 @@ class DeclaredSubscriptions:
             connection.budget.reserve(connection.client_id) as memory,
             suppress(aiohttp.ClientError, OSError),
         ):
-            async with nodes.session, await _connect(nodes, connection) as socket:
+            async with nodes.session, await connect_to_node(nodes, connection.headers[CLIENT]) as socket:
                 upstream.socket.set_result(socket)
                 while (message := await socket.receive()).type is aiohttp.WSMsgType.TEXT:
                     if not reserve_event(connection, memory, 2 * len(message.data)):
@@ -254,17 +251,3 @@ def _add(upstream: _Upstream, pending: _PendingCall, result: Raw) -> None:
     upstream.subscriptions[name] = _Subscription(pending.declaration, confirmation)
     upstream.connection.declared[confirmation] = pending.call.method
     upstream.connection.held.setdefault(confirmation, [])
-
-
-async def _connect(nodes: Sources, connection: Connection) -> Socket:
-    """Open a WebSocket to the node of the client's sticky session, or else to a trusted node. Raises
-    aiohttp.ClientError and OSError."""
-    attempts: list[Callable[[], Awaitable[Socket]]] = [
-        partial(nodes.connect_as, connection.headers[CLIENT], MAX_EVENT_BYTES)
-    ]
-    if not nodes.needs_panel:
-        attempts += (partial(nodes.open_socket, turn, MAX_EVENT_BYTES) for turn in range(MAX_ATTEMPTS))
-    for attempt in attempts:
-        with suppress(aiohttp.ClientError, OSError):
-            return await asyncio.wait_for(attempt(), SUBSCRIBE_TIMEOUT)
-    raise ConnectionError(f"no node of pool {nodes.pool} accepts a WebSocket")

@@ -1,22 +1,29 @@
-"""Limits for the subscriptions that a node serves itself: CometBFT's (`queries`) and those of kind files (`declared`).
+"""What the subscriptions share that a node serves itself: CometBFT's (`queries`), GraphQL's, and those of kind files (`declared`).
 
 Their notifications cannot be fetched later. So when a node's WebSocket ends, its subscribers' connections are closed
 too. The daemon ends a node's WebSockets when the node leaves service (`nodegate.haproxy.runtime.release`)."""
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 
+import aiohttp
 from aiohttp import WSCloseCode
 
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED, SERVER_ERROR
 from nodegate.relay.jsonrpc import CallFailed, error_object
 from nodegate.relay.memory.budget import Reservation
+from nodegate.relay.reads import MAX_ATTEMPTS
 from nodegate.relay.subscriptions.channel import NO_MEMORY
 from nodegate.relay.subscriptions.connection import Connection
+from nodegate.relay.subscriptions.sources import Socket, Sources
 
 MAX_SOCKETS = 500
-"""The most WebSockets to nodes for CometBFT and kind-file subscriptions, in all pools together. Each takes one of the
+"""The most WebSockets to nodes for these subscriptions, in all pools together. Each takes one of the
 1,000 connections that HAProxy allows for the relay's own calls."""
 
 MAX_EVENT_BYTES = 30 * 2**20
@@ -69,3 +76,15 @@ def reserve_event(connection: Connection, memory: Reservation, size: int) -> boo
         return True
     connection.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
     return False
+
+
+async def connect_to_node(nodes: Sources, client: str) -> Socket:
+    """Open a WebSocket to the sticky node of the client with this address, or else to a trusted node. Raises
+    aiohttp.ClientError and OSError."""
+    attempts: list[Callable[[], Awaitable[Socket]]] = [partial(nodes.connect_as, client, MAX_EVENT_BYTES)]
+    if not nodes.needs_panel:
+        attempts += (partial(nodes.open_socket, turn, MAX_EVENT_BYTES) for turn in range(MAX_ATTEMPTS))
+    for attempt in attempts:
+        with suppress(aiohttp.ClientError, OSError):
+            return await asyncio.wait_for(attempt(), SUBSCRIBE_TIMEOUT)
+    raise ConnectionError(f"no node of pool {nodes.pool} accepts a WebSocket")

@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -61,7 +62,7 @@ class Service:
             guard=lambda: None,
         )
         self.connections.append(connection)
-        await connection.serve(self.gateway)
+        await connection.serve(partial(connection.start_call, self.gateway))
         return socket
 
 

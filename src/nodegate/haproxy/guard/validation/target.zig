@@ -47,7 +47,8 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
         const method_websocket = if (rest) |method| method.websocket else null;
         if (method_websocket) |accepts| websocket = accepts and json.eqlIgnoreCase(verb, "get");
         if (!websocket) return self.refuse("upgrade", "");
-        if (method_websocket != true) {
+        // A route's own WebSocket is tunnelled like a call, unless the relay serves its subscriptions.
+        if (method_websocket != true or isRelayed(rest.?)) {
             if (self.client.hasMethodAllowlist() and !relaysWebsockets(policy)) {
                 return self.refuse("key-method", "a WebSocket");
             }
@@ -85,8 +86,12 @@ fn acceptUrlCall(self: *Validator, request: Request, path: []const u8) Error!Nex
 
 /// True if the relay terminates WebSockets, so that each of their calls is validated.
 fn relaysWebsockets(policy: *const policies.Policy) bool {
-    for (policy.methods) |*method| if (!method.deny and eql(u8, method.lane, "subscriptions")) return true;
+    for (policy.methods) |*method| if (!method.deny and isRelayed(method)) return true;
     return false;
+}
+
+fn isRelayed(method: *const policies.Method) bool {
+    return eql(u8, method.lane, "subscriptions");
 }
 
 /// True if WebSockets are tunnelled to a node uninspected, although the policy restricts some methods to trusted nodes.
