@@ -69,7 +69,7 @@ def guard_entries(
     `compile_policy`."""
     name = name or policy.kind
     parts = program_parts(policy, keyless_pools)
-    document = policy.model_dump_json(exclude={"methods": {"__all__": _NEWER_KEYS}})
+    document = policy.model_dump_json(exclude={"methods": {"__all__": _NEWER_KEYS}, "unlisted": _NEWER_KEYS})
     version = hashlib.sha256("\n".join([*parts, document]).encode()).hexdigest()[:16]
     entries = {f"{name}/{version}/{number}": text for number, text in enumerate(parts)}
     return {name: f"{version} {len(parts)}", **entries}

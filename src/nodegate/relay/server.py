@@ -169,7 +169,7 @@ class Server:
         elif LOG_INDEX in request.headers:
             await self._log_index(request)
         elif request.method == "POST":
-            serve = _admit_graphql if graphql.is_graphql(policy_of(request)) else self._call
+            serve = _admit_graphql if graphql.is_graphql(request.headers) else self._call
             await serve(request)
         elif CLIENT_NETWORK in request.headers:
             # The request is from a client, which must not reach the internal endpoints below.
@@ -287,8 +287,7 @@ class Server:
         await request.respond(HTTPStatus.OK, {"content-type": "text/plain"}, "".join(lines).encode())
 
     async def _websocket(self, request: web.BaseRequest) -> web.StreamResponse:
-        policy = request.headers[ROUTE].rpartition("/")[2]
-        is_graphql = graphql.is_graphql(policy)
+        is_graphql = graphql.is_graphql(request.headers)
         socket = web.WebSocketResponse(
             heartbeat=PING_INTERVAL,
             autoping=False,
@@ -309,7 +308,7 @@ class Server:
             budget=self._budget,
             client_id=compat.value_of(request.headers, CLIENT_NETWORK),
             pool=request.headers[POOL],
-            policy=policy,
+            policy=request.headers[ROUTE].rpartition("/")[2],
             worker=request.headers[WORKER],
             guard=partial(self._dispatcher.guards.for_pool, request.headers[POOL]),
             policy_version=request.headers.get(POLICY_VERSION, ""),

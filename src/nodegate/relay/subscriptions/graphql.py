@@ -7,6 +7,7 @@ and is closed when that ends: IOTA's SDKs then reconnect, and resume from their 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import AsyncExitStack, suppress
 from http import HTTPStatus
 from itertools import count
@@ -18,7 +19,7 @@ import msgspec
 from aiohttp import WSCloseCode
 from msgspec import Raw
 
-from nodegate.haproxy.contract.headers import CHARGED, CLIENT, RULE
+from nodegate.haproxy.contract.headers import CHARGED, CLIENT, ROUTE, RULE
 from nodegate.nodes.kinds.rebased_graphql.operations import is_subscription
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
@@ -73,9 +74,9 @@ _OPERATION = msgspec.json.Decoder(_Operation)
 _encode = msgspec.json.encode
 
 
-def is_graphql(policy: str) -> bool:
-    """Whether the policy of this name, which is `KIND` or `KIND:POOL`, is for GraphQL."""
-    return policy.partition(":")[0] == KIND
+def is_graphql(headers: Mapping[str, str]) -> bool:
+    """Whether a request from HAProxy is for a GraphQL pool. Its route ends with the policy's name, `KIND` or `KIND:POOL`."""
+    return headers.get(ROUTE, "").rpartition("/")[2].partition(":")[0] == KIND
 
 
 class GraphqlSession:

@@ -131,7 +131,7 @@ def test_fields_are_read_as_they_were_written(values: dict[int, bytes]) -> None:
         ("rebased-graphql", "POST", "/graphql", "graphql"),
         ("rebased-graphql", "POST", "/graphql/2025.2", "version"),
         ("rebased-graphql", "GET", "/graphql", None),
-        ("rebased-graphql", "POST", "/graphql/2025.2/subscriptions", None),
+        ("rebased-graphql", "POST", "/graphql/2025.2/subscriptions", "version-subscriptions"),
         ("rebased-grpc", "POST", f"/{SERVICE}/GetServiceInfo", "info"),
         ("rebased-grpc", "POST", f"/{SERVICE}/GetObjects", "ledger"),
         ("rebased-grpc", "POST", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", None),
