@@ -17,7 +17,10 @@ MAX_HELD_BYTES = 32 * 2**20
 """The most bytes of one checkpoint that are held back until its end."""
 
 PAUSES = (0.0, 0.1, 0.4, 0.5, 1.0, 2.0, 2.0, 2.0, 2.0)
-"""Seconds before each attempt to resume a stream that has not advanced since. Together they outlast the ejection of a node."""
+"""Seconds before each attempt to resume a stream. Together they outlast the ejection of a node."""
+
+STABLE_SECONDS = 5.0
+"""An attempt has succeeded once it has advanced and lasted this long. The next loss then starts with the first pause again."""
 
 MAX_RESUMING_SECONDS = 30.0
 """No further attempt starts after this long. One at a hung node takes a minute."""
@@ -25,9 +28,12 @@ MAX_RESUMING_SECONDS = 30.0
 _OK = b"0"
 _COMPLETE = ((b"grpc-status", _OK),)
 
-_RESUMED_STATUSES = frozenset(b"%d" % code for code in (0, 1, 2, 4, 5, 8, 13, 14))
-"""The statuses that another node may not share: OK before the end, CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, NOT_FOUND,
-RESOURCE_EXHAUSTED, INTERNAL and UNAVAILABLE."""
+_NODE_GONE = frozenset({_OK, b"8", b"14"})
+"""The statuses with which a node leaves, or which come until it is ejected: OK before the end, RESOURCE_EXHAUSTED and
+UNAVAILABLE."""
+
+_NODE_FAILED = frozenset({b"2", b"5", b"13"})
+"""UNKNOWN, NOT_FOUND and INTERNAL. They get one attempt: it goes to the same node, unless that has just left or pruned the data."""
 
 Resume = Callable[[bytes, ExitStack], Awaitable[Upstream | None]]
 """Sends a request for the rest of a stream, and leaves its clean-up on the stack. None if no node can serve it now."""
@@ -75,8 +81,10 @@ class ResumedStream:
         self._is_in_message = False
         self._is_overflowing = False
         self._attempts = 0
-        """Those to resume the stream since it has last advanced."""
+        """Those to resume the stream since one has last succeeded."""
         self._lost_at = 0.0
+        self._resumed_at = 0.0
+        self._resumed_from = cursor.next
         cursor.begin(height_of(first))
 
     def __enter__(self) -> Self:
@@ -127,18 +135,11 @@ class ResumedStream:
         self._ready.append((part, remaining))
 
     def _follow(self, message: bytes | None) -> Place:
-        cursor = self._cursor
-        if cursor is None:
-            return Place.BETWEEN
-        before = cursor.next
         try:
-            place = cursor.read(message)
+            return self._cursor.read(message) if self._cursor else Place.BETWEEN
         except Malformed:
             self.stop_resuming()
             return Place.BETWEEN
-        if cursor.next != before:
-            self._attempts = 0
-        return place
 
     def _release_held(self) -> None:
         self._ready.extend(self._held)
@@ -163,7 +164,10 @@ class ResumedStream:
             return None
         if status == _OK:
             self.trailers = NODE_LOST
-        if status not in _RESUMED_STATUSES or self._is_overflowing:
+        if cursor.next != self._resumed_from and _now() - self._resumed_at >= STABLE_SECONDS:
+            self._attempts = 0
+        may_help = status in _NODE_GONE or (status in _NODE_FAILED and not self._attempts)
+        if not may_help or self._is_overflowing:
             return None
         self._drop_held()
         self._reservation.release()
@@ -171,10 +175,9 @@ class ResumedStream:
         return await self._next_attempt(cursor)
 
     async def _next_attempt(self, cursor: Cursor) -> Upstream | None:
-        now = asyncio.get_running_loop().time
         if not self._attempts:
-            self._lost_at = now()
-        while self._attempts < len(PAUSES) and now() - self._lost_at < MAX_RESUMING_SECONDS:
+            self._lost_at = _now()
+        while self._attempts < len(PAUSES) and _now() - self._lost_at < MAX_RESUMING_SECONDS:
             self._stack.close()
             await asyncio.sleep(PAUSES[self._attempts])
             self._attempts += 1
@@ -182,5 +185,11 @@ class ResumedStream:
                 break
             if upstream := await self._resume(cursor.request(), self._stack):
                 cursor.begin(height_of(upstream))
+                self._resumed_at = _now()
+                self._resumed_from = cursor.next
                 return upstream
         return None
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

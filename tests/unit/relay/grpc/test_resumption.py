@@ -19,6 +19,8 @@ from nodegate.relay.memory.budget import MemoryBudget
 
 OK = ((b"grpc-status", b"0"),)
 INVALID = ((b"grpc-status", b"3"),)
+DEADLINE = ((b"grpc-status", b"4"),)
+INTERNAL = ((b"grpc-status", b"13"),)
 MASK = field(3, field(1, b"events"))
 FIRST, LAST = 10, 14
 
@@ -80,8 +82,13 @@ async def test_losses_anywhere_leave_the_stream_as_one_node_sends_it(losses: lis
 
 @pytest.mark.parametrize(
     ("losses", "trailers"),
-    [([(6, INVALID)], INVALID), ([(6, OK)] + [(2, OK)] * 20, NODE_LOST)],
-    ids=["client's fault", "stuck"],
+    [
+        ([(6, INVALID)], INVALID),
+        ([(6, DEADLINE)], DEADLINE),
+        ([(6, INTERNAL), (1, INTERNAL)], INTERNAL),
+        ([(6, OK)] + [(2, OK)] * 20, NODE_LOST),
+    ],
+    ids=["client's fault", "client's deadline", "node's fault", "stuck"],
 )
 async def test_a_stream_that_no_node_can_continue_fails_after_a_whole_checkpoint(
     losses: list, trailers: tuple
@@ -105,3 +112,12 @@ def test_a_request_without_a_start_continues_where_its_first_node_was() -> None:
     only_one = Cursor(framed(number(2, 5)))
     only_one.begin(70)
     assert only_one.request() == framed(number(1, 5) + number(2, 5))
+
+
+async def test_a_node_that_fails_after_each_checkpoint_is_not_asked_without_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(resumption, "PAUSES", (0.0, 0.0))
+    assert await read([(4, NODE_LOST)] * 5) == (list(parts_of(FIRST))[:12], NODE_LOST)
+    monkeypatch.setattr(resumption, "STABLE_SECONDS", 0.0)
+    assert await read([(4, NODE_LOST)] * 5) == (list(parts_of(FIRST)), OK)

@@ -68,6 +68,9 @@ MAX_STREAMS = 50
 MAX_PAUSE_SECONDS = 330.0
 """How long a client may leave a stream unread, as an indexer does while its database is busy."""
 
+_PAUSE_FACTOR = 11
+"""Turns the default `client_timeout` into that pause."""
+
 EXPOSED_HEADERS = "grpc-status, grpc-message, grpc-status-details-bin, *"
 """Response headers that cross-origin pages may read, including all that nodes send."""
 
@@ -92,15 +95,18 @@ def call_lines() -> Iterator[Words]:
 def pause_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield a frontend's lines that let the reader of a gRPC stream pause.
 
-    HAProxy 2.8 has only one timeout for all of a frontend's clients. Headers and buffered bodies keep their own."""
+    HAProxy 2.8 has only one timeout for all of a frontend's clients, and a stalled response keeps its slot at a node. So there
+    the timeout is raised only if all pools speak gRPC, and in proportion to the operator's."""
     lasting = _lasting_paths(gateway)
-    if not lasting or gateway.settings.gateway.client_timeout >= MAX_PAUSE_SECONDS:
+    usual = gateway.settings.gateway.client_timeout
+    if not lasting or usual >= MAX_PAUSE_SECONDS:
         return
-    timeout = milliseconds(MAX_PAUSE_SECONDS)
+    is_stream = cond("path", "-m", "end", *lasting)
     yield words(".if", "version_atleast(2.9)")
-    yield words("http-request", "set-timeout", "client", timeout, "if", *cond("path", "-m", "end", *lasting))
-    yield words(".else")
-    yield words("timeout", "client", timeout)
+    yield words("http-request", "set-timeout", "client", milliseconds(MAX_PAUSE_SECONDS), "if", *is_stream)
+    if len(gateway.grpc) == len(gateway.pools) and gateway.services is None:
+        yield words(".else")
+        yield words("timeout", "client", milliseconds(min(MAX_PAUSE_SECONDS, _PAUSE_FACTOR * usual)))
     yield words(".endif")
 
 
