@@ -23,6 +23,7 @@ from nodegate.common.model import Seconds
 from nodegate.common.systemfile.resources import raise_open_file_limit
 from nodegate.tools.lab.evm.habits import HABITS
 from nodegate.tools.lab.faults import FaultName, parse_fault
+from nodegate.tools.lab.rebased import indexer
 from nodegate.tools.lab.remote import RemoteLab
 
 if TYPE_CHECKING:
@@ -129,7 +130,9 @@ def nodes(
     ] = 20.0,
     habit: Annotated[
         list[str] | None,
-        Option(help="Quirk of EVM nodes, such as batch-403. Several are assigned to the nodes round robin."),
+        Option(
+            help="Quirk of the nodes, such as batch-403 or indexer. Several are assigned to the nodes round robin."
+        ),
     ] = None,
     plugin: Annotated[
         list[str] | None,
@@ -237,8 +240,9 @@ def faults() -> None:
 
 @lab.command()
 def habits() -> None:
-    """List the quirks (habits) that simulated EVM nodes can have without being unhealthy."""
-    _table(("habit", "what such a node does"), [[name, habit.description] for name, habit in HABITS.items()])
+    """List the quirks (habits) that simulated nodes can have without being unhealthy. All but one are for EVM nodes."""
+    rows = [[name, habit.description] for name, habit in HABITS.items()]
+    _table(("habit", "what such a node does"), [*rows, [indexer.HABIT, indexer.DESCRIPTION]])
 
 
 def shutdown_event() -> asyncio.Event:

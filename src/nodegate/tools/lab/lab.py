@@ -19,7 +19,7 @@ from nodegate.tools.lab.bitcoin import BitcoinChain, BitcoinNode
 from nodegate.tools.lab.chain import Chain, ChainNode
 from nodegate.tools.lab.cometbft.node import CometChain, CometNode
 from nodegate.tools.lab.connection import Connection, Listener
-from nodegate.tools.lab.evm.habits import HABITS, NONE, Habit
+from nodegate.tools.lab.evm.habits import HABITS, NONE
 from nodegate.tools.lab.evm.node import EvmNode
 from nodegate.tools.lab.faults import Fault, FaultName
 from nodegate.tools.lab.hornet.node import Stardust, StardustNode
@@ -28,6 +28,7 @@ from nodegate.tools.lab.iri.commands import COMMANDS
 from nodegate.tools.lab.iri.node import RELEASES, IriNode, IriProfile
 from nodegate.tools.lab.iri.tangle import Tangle
 from nodegate.tools.lab.loopback import LOOPBACK
+from nodegate.tools.lab.rebased import indexer
 from nodegate.tools.lab.rebased import releases as rebased_releases
 from nodegate.tools.lab.rebased.grpc import RebasedGrpcNode
 from nodegate.tools.lab.rebased.grpc_connection import GrpcConnection
@@ -180,12 +181,14 @@ class Lab:
 
         Raises Conflict if the name is taken, Unavailable if the port is in use, and Refused for an invalid habit.
         """
-        if habit and (kind != "evm" or habit not in HABITS):
-            raise Refused(f"no {kind} node has the habit {habit!r}: EVM nodes have {', '.join(HABITS)}")
+        if habit and habit not in {"evm": HABITS, "rebased": (indexer.HABIT,)}.get(kind, ()):
+            raise Refused(
+                f"no {kind} node has the habit {habit!r}: EVM nodes have {', '.join(HABITS)}, and rebased has {indexer.HABIT}"
+            )
         name = name or self._free_name(habit or kind)
         if name in self._nodes:
             raise Conflict(f"this lab already has a node {name!r}")
-        simulated = self._create_node(kind, name, HABITS.get(habit, NONE))
+        simulated = self._create_node(kind, name, habit)
         host = LOOPBACK
         if addresses:
             host = next(self._addresses)
@@ -264,7 +267,7 @@ class Lab:
             self._networks[kind] = kind(seed=options.seed, now=self.now(), step=options.interval)
         return cast(Network, self._networks[kind])
 
-    def _create_node(self, kind: Kind, name: str, habit: Habit) -> ChainNode:
+    def _create_node(self, kind: Kind, name: str, habit: str) -> ChainNode:
         options = self.options
         rng = random.Random(f"{options.seed}/{name}")
         delay = Seconds(rng.uniform(0, options.spread))
@@ -277,10 +280,16 @@ class Lab:
             return CometNode(self._network(CometChain), name=name, delay=delay)
         if kind == "evm":
             peers = 5 + rng.randrange(20)
-            return EvmNode(self._network(Chain), name=name, delay=delay, peers=peers, habit=habit)
+            return EvmNode(
+                self._network(Chain), name=name, delay=delay, peers=peers, habit=HABITS.get(habit, NONE)
+            )
         if kind == "hornet":
             network = self._network(Stardust)
             return StardustNode(network, name=name, delay=delay, pow=options.pow, programs=options.plugins)
+        if habit == indexer.HABIT:
+            return indexer.RebasedIndexer(
+                self._network(Ledger), name=name, delay=Seconds(delay + indexer.LAG)
+            )
         if kind in {"rebased", "rebased-grpc"}:
             factory = RebasedGrpcNode if kind == "rebased-grpc" else RebasedNode
             return factory(self._network(Ledger), name=name, delay=delay, release=options.rebased_release)

@@ -33,7 +33,7 @@ _NO_SIGNATURE: Final = "A" * 64  # lab checkpoints are not signed
 _NOT_FOUND: Final = "Verified checkpoint not found for"
 
 
-def _checkpoint(state: State, number: int, contents: int) -> Document:
+def summary(state: State, number: int, contents: int) -> Document:
     """The summary of `number`, with the transactions of `contents`."""
     ledger = state.ledger
     end_of_epoch = {"nextEpochCommittee": [], "nextEpochProtocolVersion": "1", "epochCommitments": []}
@@ -64,7 +64,7 @@ def _get_checkpoint(state: State, params: Params) -> Document:
         raise rpc_rejection(
             INVALID_REQUEST, state.release.pruned_checkpoint.format(number=number, contents=contents)
         )
-    return _checkpoint(state, number, number)
+    return summary(state, number, number)
 
 
 def _number_of(state: State, digest: str) -> int:
@@ -75,15 +75,20 @@ def _number_of(state: State, digest: str) -> int:
     raise rpc_rejection(INVALID_REQUEST, f"{_NOT_FOUND} digest: CheckpointDigest({digest})")
 
 
-def _get_checkpoints(state: State, params: Params) -> Document:
-    """Like the real node, it pairs all summaries with the contents that are left."""
-    cursor = optional(params, 0, str)
+def page_limit(params: Params) -> int:
     limit = optional(params, 1, int)
     limit = MAX_CHECKPOINTS if limit is None else limit
     if limit > MAX_CHECKPOINTS:
         raise rpc_rejection(INVALID_PARAMS, f"Page size limit {limit} exceeds max limit {MAX_CHECKPOINTS}")
     if limit < 1:
         raise rpc_rejection(INVALID_PARAMS, "Page size limit cannot be smaller than 1")
+    return limit
+
+
+def _get_checkpoints(state: State, params: Params) -> Document:
+    """Like the real node, it pairs all summaries with the contents that are left."""
+    cursor = optional(params, 0, str)
+    limit = page_limit(params)
     if required(params, 2, bool):
         start = state.height if cursor is None else min(max(as_number(cursor) - 1, 0), state.height)
         numbers = range(start, -1, -1)[: limit + 1]
@@ -93,7 +98,7 @@ def _get_checkpoints(state: State, params: Params) -> Document:
     pairs = list(zip(numbers, filter(state.has, numbers), strict=False))
     has_next = len(pairs) > limit
     return {
-        "data": [_checkpoint(state, number, contents) for number, contents in pairs[:limit]],
+        "data": [summary(state, number, contents) for number, contents in pairs[:limit]],
         "nextCursor": str(numbers[limit - 1]) if has_next else None,
         "hasNextPage": has_next,
     }

@@ -44,7 +44,7 @@ class _Entry(NamedTuple):
     digest: str
 
 
-def _checkpoint_of(state: State, digest: str) -> int | None:
+def checkpoint_of(state: State, digest: str) -> int | None:
     """None if the node has never seen the transaction."""
     if executed := state.ledger.executed.get(digest):
         return executed.checkpoint if state.knows(executed) else None
@@ -53,7 +53,7 @@ def _checkpoint_of(state: State, digest: str) -> int | None:
 
 
 def _has_transaction(state: State, digest: str) -> bool:
-    checkpoint = _checkpoint_of(state, digest)
+    checkpoint = checkpoint_of(state, digest)
     return checkpoint is not None and (checkpoint == 0 or checkpoint >= state.lowest or state.caches_pruned)
 
 
@@ -72,7 +72,7 @@ def _unsupported(state: State, what: str) -> Rejected:
 
 def _transaction(state: State, digest: str, options: Mapping[str, Any], failure: str) -> Document:
     """For one that the node has. `failure` is the text for changes whose inputs it has pruned."""
-    checkpoint = _checkpoint_of(state, digest) or 0
+    checkpoint = checkpoint_of(state, digest) or 0
     lost = [name for name in _CHANGES if options.get(name) is True and 0 < checkpoint < state.first_object]
     shown = {name: value for name, value in options.items() if name not in lost}
     if executed := state.ledger.executed.get(digest):
@@ -133,7 +133,7 @@ def _get_events(state: State, params: Params) -> list[Document]:
 
 def _entry(state: State, digest: str, first: int) -> _Entry:
     """Raises Rejected unless the indexes, which begin at the checkpoint `first`, have it."""
-    checkpoint = _checkpoint_of(state, digest)
+    checkpoint = checkpoint_of(state, digest)
     if checkpoint is None or not first <= checkpoint <= state.height:
         raise _unknown(digest)
     return next(each for each in _entries_of(state, checkpoint) if each.digest == digest)

@@ -37,6 +37,10 @@ class RebasedNode(ChainNode):
         self.ledger = ledger
         super().__init__(ledger, name=name, delay=delay)
 
+    @property
+    def methods(self) -> Mapping[str, Method]:
+        return METHODS
+
     def lowest(self, now: Instant) -> int:
         """The oldest checkpoint that the node still has, apart from the very first one."""
         kept = self.fault_blocks(FaultName.PRUNED) or self.fault_blocks(FaultName.PRUNED_CACHED)
@@ -101,7 +105,7 @@ class RebasedNode(ChainNode):
         name = call.get("method")
         if call.get("jsonrpc") != "2.0" or not isinstance(name, str):
             return "unreadable", rpc_error_response(call["id"], INVALID_REQUEST, "Invalid request")
-        if (method := METHODS.get(name)) is None or name in self.release.missing_methods:
+        if (method := self.methods.get(name)) is None or name in self.release.missing_methods:
             return "unknown", rpc_error_response(call["id"], -32601, "Method not found")
         try:
             result = method.run(self.state(now), method.positional(call.get("params")))
