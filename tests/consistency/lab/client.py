@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 from random import Random
 from typing import Any
@@ -12,6 +13,8 @@ import aiohttp
 
 from consistency.history import Operation, Read
 from consistency.workload import Run
+
+STREAM_TIMEOUT = 30.0
 
 
 class CallError(Exception):
@@ -69,10 +72,7 @@ class Client:
         statuses: Collection[int] = (),
     ) -> Response:
         """Like `request`, but 404 is a result."""
-        await self._run.pace()
-        now = self._run.now()
-        operation = Operation(client=self.name, call=call, invoked=now, completed=now, via="http")
-        self.operations.append(operation)
+        operation = await self._begin(call)
         failed = Response(None, operation)
         method = "GET" if body is None else "POST"
         try:
@@ -91,6 +91,30 @@ class Client:
         if not response.ok and response.status not in statuses:
             raise failed.fail(f"status {response.status}")
         return Response(json.loads(content), operation)
+
+    async def post_stream(
+        self, call: str, path: str, body: bytes, read: Callable[[aiohttp.ClientResponse], Awaitable[Any]]
+    ) -> Response:
+        """Make a gRPC-Web call, whose document `read` returns. Raises CallError."""
+        operation = await self._begin(call)
+        headers = {"content-type": "application/grpc-web+proto"}
+        timeout = aiohttp.ClientTimeout(total=STREAM_TIMEOUT)
+        try:
+            async with self._session.post(
+                self._url + path, data=body, headers=headers, timeout=timeout
+            ) as response:
+                return Response(await read(response), operation)
+        except (aiohttp.ClientError, TimeoutError, asyncio.IncompleteReadError) as error:
+            raise Response(None, operation).fail(str(error)[:40] or type(error).__name__) from error
+        finally:
+            operation.completed = self._run.now()
+
+    async def _begin(self, call: str) -> Operation:
+        await self._run.pace()
+        now = self._run.now()
+        operation = Operation(client=self.name, call=call, invoked=now, completed=now, via="http")
+        self.operations.append(operation)
+        return operation
 
     def show(self, response: Response, read: Read, height: int) -> None:
         """Record that the response names the block at this height."""

@@ -27,7 +27,11 @@ from nodegate.tools.lab.server import NodeServer
 CLOCK_OWNER = "0x" + "c1" * 32
 GAS_BUDGET = 10_000_000
 """In nanos."""
-NOT_FOUND = ("Verified checkpoint not found", "Could not find the referenced transaction", "unable to derive")
+NOT_FOUND = (
+    "Verified checkpoint not found", "Could not find the referenced transaction", "unable to derive",
+    "not found`", "Missing data due to pruning",
+)  # fmt: skip
+"""The last two are an indexer's."""
 
 KEPT_CHECKPOINTS = 60
 """On a pruned node, which keeps objects for half of them."""
@@ -200,6 +204,9 @@ class RebasedWorkload(LabWorkload):
             response = await self._call(
                 client, "iota_getCheckpoints", str(first - step), PAGE_SIZE, is_descending
             )
+        if response.document is None:
+            self._lacks(response, first)
+            return
         page = response.document["data"]
         for number, found in zip(range(first, first + step * PAGE_SIZE, step), [*page, None], strict=False):
             if found is None and page and not is_descending:  # it ends at the node's head
