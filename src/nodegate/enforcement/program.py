@@ -46,7 +46,7 @@ from nodegate.haproxy.contract.url_calls import Encoding
 SMALL_BODY_BYTES = 6144
 """A body of this size fits into the buffer beside the largest head."""
 
-_NEWER_KEYS = {"epoch_cache", "changes_in_epoch"}
+_NEWER_KEYS: dict[str, Any] = {"epoch_cache": True, "changes_in_epoch": True, "partial": {"ids"}}
 """The keys of a method that 0.8.0 lacks. They count towards a policy's version only through the program, where they have
 an effect, because gateways of that release forward clients only between equal versions."""
 
@@ -368,6 +368,7 @@ def result_rules(policy: Policy, method: Method) -> ResultRules:
         new_texts=method.not_found,
         old_texts=gaps.texts,
         index_texts=gaps.index_texts,
+        ids=argument(gaps.ids),
         cursor=argument(gaps.cursor),
         cursor_is_height=gaps.cursor_is_height,
         height_field=method.height or "",

@@ -267,6 +267,9 @@ class Partial(Section):
     dated: bool = False
     """Set it if each item of the result states its block, in the field that the method's `height` names. An item
     without that field is then taken as a sign that the node may have pruned it."""
+    ids: ArgPath | None = None
+    """Argument that lists the ids of the requested items. An id that no item of the result has in a field of its own
+    counts as not found."""
 
 
 class Fill(Section):

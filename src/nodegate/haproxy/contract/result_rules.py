@@ -44,6 +44,7 @@ class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     old_texts: tuple[str, ...] = ()
     """Strings in a result which indicate that the node has pruned some of the data."""
     index_texts: tuple[str, ...] = ()
+    ids: Argument = ()
     cursor: Argument = ()
     cursor_is_height: bool = False
     height_field: str = ""

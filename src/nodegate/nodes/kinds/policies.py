@@ -77,8 +77,11 @@ def released_policy(kind: str, operator: Document | None) -> Policy | None:
     if reversal is None:
         return None
     base = default_document(kind)
+    data = merge(base.data, reversal)
+    if added := data.pop("added_errors", ()):
+        data["errors"] = [each for each in data["errors"] if each.get("source") not in added]
     try:
-        return _overlaid(kind, replace(base, data=merge(base.data, reversal)), operator).policy
+        return _overlaid(kind, replace(base, data=data), operator).policy
     except BadDocument:
         return None
 

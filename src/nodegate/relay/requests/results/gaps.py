@@ -250,20 +250,41 @@ class Query(NamedTuple):
     def _gaps_of_result(self, text: bytes, *, is_whole: bool) -> Gaps:
         rules = self.rules
         has_parts = not rules.options or any(argument(self.params, path) is True for path in rules.options)
+        omitted = self._omitted_ids(text) if is_whole else ()
         gaps = Gaps(
-            unfound=_matches(rules.new_texts, text), pruned=len(_matches(rules.old_texts, text)) * has_parts
+            unfound=self._as_ids(_matches(rules.new_texts, text)) + omitted,
+            pruned=len(_matches(rules.old_texts, text)) * has_parts,
         )
         if not self.holdings:
             return gaps
         if not is_whole and (has_parts or rules.cursor or rules.is_dated):
             return gaps._replace(is_in_doubt=True, need=self.need)
         if rules.is_dated and (has_parts or not rules.cursor):
-            gaps = gaps._replace(undated=self._count_undated(text))
+            gaps = gaps._replace(undated=self._count_undated(text) + len(omitted))
         is_in_doubt = self._is_page_in_doubt(text) or (has_parts and bool(_matches(rules.index_texts, text)))
         may_be_old = bool(gaps.unfound) and not rules.live and not self._is_recent
         if gaps.pruned or gaps.undated or may_be_old:
             return gaps._replace(is_in_doubt=is_in_doubt, need=self.need)
         return gaps._replace(is_in_doubt=True, need=self.listing_need) if is_in_doubt else gaps
+
+    @property
+    def _ids(self) -> list[bytes]:
+        """The ids of the requested items, as JSON strings; empty unless the policy says where they are."""
+        ids = argument(self.params, self.rules.ids)
+        return [f'"{each}"'.encode() for each in ids] if isinstance(ids, list) else []
+
+    def _omitted_ids(self, text: bytes) -> tuple[bytes, ...]:
+        """The requested ids for which the result has no item."""
+        ids = self._ids
+        if not ids or len(items := result_items(text)) >= len(ids):
+            return ()
+        found = {bytes(value) for item in items for value in item.values()}
+        return tuple(each for each in ids if each not in found)
+
+    def _as_ids(self, excerpts: tuple[bytes, ...]) -> tuple[bytes, ...]:
+        """Replace each excerpt with the id in it, so that a node which marks an item as unknown equals one that omits it."""
+        ids = self._ids if excerpts else []
+        return tuple(next((each for each in ids if each in excerpt), excerpt) for excerpt in excerpts)
 
     def _count_undated(self, text: bytes) -> int:
         are_dated = [self.rules.height_field in item for item in result_items(text)]

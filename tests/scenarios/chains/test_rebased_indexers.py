@@ -1,0 +1,109 @@
+"""IOTA's indexers behind a gateway: their own ways to lack data are retried, and count against none of them."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nodegate.common.model import Seconds
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.nodes.kinds.probe_errors import classify
+from support.gateway import Gateway
+from support.nodes.rebased_pool import (
+    CHANGES,
+    KEPT,
+    RECIPIENT,
+    UNKNOWN,
+    WALLET,
+    by_name,
+    clients_of,
+    coin_at,
+    directly,
+    extend,
+    history,
+    pay,
+    rpc,
+    stake,
+    still_lab,
+    until_known,
+)
+
+pytestmark = pytest.mark.scenario
+
+
+@pytest.mark.parametrize("archive_habit", ["indexer", ""], ids=["indexers", "mixed"])
+async def test_the_client_of_a_pruned_indexer_gets_what_the_archive_has(archive_habit: str) -> None:
+    async with still_lab() as lab:
+        archive, pruned = nodes = [
+            await lab.add("rebased", habit=each) for each in (archive_habit, "indexer")
+        ]
+        for node in nodes:
+            node.simulated.delay = Seconds(0)
+        old, old_stake = pay(archive), stake(archive)
+        extend(archive, 2 * KEPT)
+        new = pay(archive)
+        extend(archive)
+        await lab.fault(pruned.id, "pruned", milestones=KEPT)
+        head = archive.simulated.height(lab.now())
+        calls = [
+            rpc("iota_getCheckpoint", "1"),
+            rpc("iota_getCheckpoints", None, 3, False),
+            rpc("iota_getCheckpoints", str(head - KEPT + 3), 10, True),
+            rpc("iota_getCheckpoints", str(head - KEPT - 20), 10, True),
+            rpc("iota_getTransactionBlock", old, CHANGES),
+            *(rpc("iota_multiGetTransactionBlocks", each, CHANGES) for each in ([old], [new, old])),
+            rpc("iota_getEvents", old_stake),
+            rpc("iotax_queryTransactionBlocks", {"filter": {"Checkpoint": "7"}}),
+            rpc("iotax_queryEvents", {"Transaction": old_stake}),
+            *(
+                history(CHANGES, cursor, newest_first=order)
+                for cursor in (None, old, new)
+                for order in (False, True)
+            ),
+            rpc("iotax_getBalance", WALLET.address),
+        ]
+        async with Gateway(nodes, trusted=True) as gateway:
+            await until_known(gateway, nodes)
+            async with clients_of(gateway, nodes) as (full_nodes_client, client):
+                wrong = [
+                    call
+                    for call in (*calls, *map(by_name, calls))
+                    if await client.send(call) != directly(archive, call)
+                ]
+                assert wrong == []
+                await gateway.until_node(
+                    pruned.id, lambda row: "indexer" in row["features"], "is known as an indexer"
+                )
+                assert (await full_nodes_client.send(rpc("iotax_getCurrentEpoch")))["result"]["epoch"]
+                for each in (full_nodes_client, client):
+                    for options in (None, {"showEvents": True}):
+                        known = await each.send(
+                            rpc("iota_multiGetTransactionBlocks", [UNKNOWN, old, new], options)
+                        )
+                        assert [item["digest"] for item in known["result"] if "checkpoint" in item] == [
+                            old,
+                            new,
+                        ]
+                        known = await each.send(
+                            rpc("iota_multiGetTransactionBlocks", [UNKNOWN, new], options)
+                        )
+                        assert known["result"][-1]["digest"] == new
+
+
+async def test_no_error_that_a_client_can_cause_is_an_indexers_fault() -> None:
+    async with still_lab() as lab:
+        node = await lab.add("rebased", habit="indexer")
+        spent = coin_at(node)
+        pay(node)
+        head = str(node.simulated.height(lab.now()))
+        expected = [
+            (rpc("iota_getCheckpoints", head, 10, False), ErrorClass.NOT_FOUND),
+            (rpc("iota_getEvents", UNKNOWN), ErrorClass.NOT_FOUND),
+            (rpc("iotax_queryTransactionBlocks", {"filter": {"Checkpoint": "9" * 12}}), ErrorClass.NOT_FOUND),
+            (history(None, UNKNOWN, newest_first=True), ErrorClass.NOT_FOUND),
+            (rpc("iota_executeTransactionBlock", *WALLET.pay(spent, RECIPIENT, 6)), ErrorClass.CLIENT),
+        ]
+        for call, error_class in expected:
+            body = json.dumps(directly(node, call)).encode()
+            assert classify("rebased", 200, body).error_class is error_class, body
