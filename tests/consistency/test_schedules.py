@@ -17,6 +17,9 @@ from consistency.lab.cometbft import CometbftWorkload
 from consistency.lab.hornet import HornetWorkload
 from consistency.lab.iri import IriWorkload
 from consistency.lab.rebased import RebasedWorkload
+from consistency.lab.rebased_epochs import EpochWorkload
+from consistency.lab.rebased_grpc import GrpcWorkload
+from consistency.lab.rebased_indexers import IndexerWorkload, MixedWorkload
 from consistency.report import (
     format_seed,
     format_summary,
@@ -43,6 +46,10 @@ SEEDS_BY_WORKLOAD = {
     BeaconWorkload: 111,
     BitcoinWorkload: 112,
     CometbftWorkload: 113,
+    EpochWorkload: 114,
+    GrpcWorkload: 115,
+    IndexerWorkload: 116,
+    MixedWorkload: 117,
 }
 
 LIMITS = Limits(ejection=math.inf)

@@ -18,7 +18,7 @@ _ASKED_EPOCH = "known_asked_epoch"
 _ASKED_AT = "known_asked_at"
 _DUE = "known_epoch_due"
 LEARNED: Final = (_ASKED_EPOCH, _ASKED_AT, _DUE)
-"""Learned options; never part of a node's record. `_DUE` is 0 until the node has told it."""
+"""Learned options; never part of a node's record. `_DUE` is 0 until the node has reported it."""
 
 _MAX_SECONDS: Final = 2**40
 """Later times are no dates, and do not fit the guard's clock."""

@@ -1,4 +1,4 @@
-"""Tells a GraphQL subscription from other operations, without parsing all of its document. Pure."""
+"""Distinguishes a GraphQL subscription from other operations, without parsing all of its document. Pure."""
 
 from __future__ import annotations
 
