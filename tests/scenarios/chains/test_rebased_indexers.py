@@ -51,6 +51,7 @@ async def test_the_client_of_a_pruned_indexer_gets_what_the_archive_has(archive_
             rpc("iota_getCheckpoints", None, 3, False),
             rpc("iota_getCheckpoints", str(head - KEPT + 3), 10, True),
             rpc("iota_getCheckpoints", str(head - KEPT - 20), 10, True),
+            rpc("iota_getCheckpoints", str(head), 10, False),
             rpc("iota_getTransactionBlock", old, CHANGES),
             *(rpc("iota_multiGetTransactionBlocks", each, CHANGES) for each in ([old], [new, old])),
             rpc("iota_getEvents", old_stake),
@@ -98,7 +99,7 @@ async def test_no_error_that_a_client_can_cause_is_an_indexers_fault() -> None:
         pay(node)
         head = str(node.simulated.height(lab.now()))
         expected = [
-            (rpc("iota_getCheckpoints", head, 10, False), ErrorClass.NOT_FOUND),
+            (rpc("iota_getCheckpoints", head, 10, False), ErrorClass.UNSUPPORTED),
             (rpc("iota_getEvents", UNKNOWN), ErrorClass.NOT_FOUND),
             (rpc("iotax_queryTransactionBlocks", {"filter": {"Checkpoint": "9" * 12}}), ErrorClass.NOT_FOUND),
             (history(None, UNKNOWN, newest_first=True), ErrorClass.NOT_FOUND),
