@@ -62,11 +62,22 @@ async def test_the_reference_client_subscribes_up_to_its_limit() -> None:
         output = await output_of("graphql-subscriptions.mjs", f"ws://{gateway.listen}/subscriptions", "3")
     assert output == {
         "invalid": 'Cannot query field "nothing" on type "Subscription".',
-        "query": "this WebSocket is only for subscriptions: send other operations by POST",
+        "query": "only subscriptions without block strings are allowed here: send other operations by POST",
         "withinLimit": ["event"] * 3,
         "beyondLimit": "too many subscriptions: one client may have 3 (client.max_subscriptions)",
         "afterUnsubscribing": "event",
     }
+
+
+async def test_a_connection_without_subscriptions_still_counts_while_it_has_a_websocket_to_a_node() -> None:
+    async with pool("[client]\nmax_subscriptions = 2\n") as (_, session):
+        idle = [await connected(session) for _ in range(2)]
+        for socket in idle:
+            assert (await subscribe(socket, "a"))["type"] == "next"
+            await socket.send_json({"type": "complete", "id": "a"})
+        refusal = await subscribe(await connected(session), "a")
+        assert "one client may have 2" in refusal["payload"][0]["message"]
+        assert (await subscribe(idle[0], "b"))["type"] == "next"
 
 
 async def test_a_client_is_asked_to_reconnect_when_its_node_leaves_and_is_dropped_by_a_ban() -> None:

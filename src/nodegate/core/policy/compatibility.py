@@ -19,9 +19,6 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
     """Return the shipped policy document, adjusted so that the operator's document (`own`) keeps its meaning when
     merged over it."""
     methods = dict(_table(shipped, "methods"))
-    if shipped.get("form") == "rest" and _opens_tunnel(own):
-        # With subscriptions, the relay would take over the WebSockets that the operator sends to nodes.
-        methods = {name: table for name, table in methods.items() if not table.get("subscription")}
     for name, overrides in _table(own, "methods").items():
         if name not in methods or not isinstance(overrides, Mapping):
             continue
@@ -31,17 +28,26 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
         parts = [part for part, table in methods.items() if table.get("part_of") == name]
         has_same_path = overrides.get("path") in (None, methods[name].get("path"))
         if has_same_path and not any(_names_method(own, part) for part in parts):
-            inherited = {key: value for key, value in overrides.items() if key not in _NOT_INHERITED}
+            # A subscription's parts are only further paths to it, which must not evade its restriction.
+            skipped = _NOT_INHERITED - {"restricted"} if methods[name].get("subscription") else _NOT_INHERITED
+            inherited = {key: value for key, value in overrides.items() if key not in skipped}
             methods |= {part: merge(_without_failover(methods[part], inherited), inherited) for part in parts}
     return {**shipped, "methods": methods}
 
 
-def _opens_tunnel(own: Mapping[str, Any]) -> bool:
-    tables = (_table(own, "head"), *_table(own, "methods").values())
-    return any(
-        isinstance(each, Mapping) and each.get("websocket") and not each.get("subscription")
-        for each in tables
-    )
+def without_unwanted_subscriptions(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a shipped REST policy without its subscriptions, if the operator's document (`own`) has rules for routes
+    or WebSockets and does not ask for them. A table for one of them, without a path, asks for all.
+
+    Those rules may be older than the subscriptions, which would evade a restriction or take over a tunnel."""
+    own_methods = _table(own, "methods")
+    if shipped.get("form") != "rest" or not (own_methods or "websocket" in _table(own, "head")):
+        return shipped
+    methods = _table(shipped, "methods")
+    subscriptions = {name for name, table in methods.items() if table.get("subscription")}
+    if any(name in own_methods and "path" not in _table(own_methods, name) for name in subscriptions):
+        return shipped
+    return {**shipped, "methods": {name: methods[name] for name in methods if name not in subscriptions}}
 
 
 def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -13,7 +13,11 @@ from nodegate.common.documents import Document, load, parse, validate
 from nodegate.common.errors import BadDocument
 from nodegate.common.kind_files import KindFiles, active_kind_files, cached_per_files
 from nodegate.common.kind_names import package_of
-from nodegate.core.policy.compatibility import adapt_shipped, prefer_own_routes
+from nodegate.core.policy.compatibility import (
+    adapt_shipped,
+    prefer_own_routes,
+    without_unwanted_subscriptions,
+)
 from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge, unset_faults
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import adapters, conventions_of
@@ -95,6 +99,7 @@ def _overlaid(kind: str, base: Document, own: Document | None) -> LoadedPolicy:
         raise BadDocument([own.fault(("kind",), message)])
     if faults := unset_faults(own, base.data):
         raise BadDocument(faults)
+    base = replace(base, data=without_unwanted_subscriptions(base.data, own.data))
     document = _layered(kind, base, own)
     policy = validate(Policy, document)  # first, so that an error is not repeated for methods that inherit it
     if (adapted := adapt_shipped(base.data, own.data)) != base.data:

@@ -141,14 +141,14 @@ class DeclaredSubscriptions:
         upstream.task = self._tasks.start(self._follow(upstream))
         upstream.task.add_done_callback(lambda _: self._end(upstream))
         self._upstreams[connection] = upstream
-        self._limits.sockets += 1
+        self._limits.count_own_socket(connection, 1)
         return upstream
 
     def _end(self, upstream: _Upstream) -> None:
         """Clean up after a node's WebSocket has ended or failed to open. If it was open, close the client's connection
         too."""
         del self._upstreams[upstream.connection]
-        self._limits.sockets -= 1
+        self._limits.count_own_socket(upstream.connection, -1)
         if upstream.socket.done():
             upstream.connection.drop_when_idle(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
         else:

@@ -48,6 +48,10 @@ MAX_ID_CHARS = 256
 METHOD = "subscriptions"
 """The method to which an API key's notifications are billed."""
 
+_ONLY_SUBSCRIPTIONS = (
+    "only subscriptions without block strings are allowed here: send other operations by POST"
+)
+
 # The protocol's close codes.
 _BAD_REQUEST = 4400
 _UNAUTHORIZED = 4401
@@ -159,7 +163,7 @@ class GraphqlSession:
             with Bill(self._connection.pool) as bill:
                 await self._admit(payload, bill)
                 if not is_subscription(operation.query):
-                    raise _failure("this WebSocket is only for subscriptions: send other operations by POST")
+                    raise _failure(_ONLY_SUBSCRIPTIONS)
                 number = self._add(name)
                 socket = self._socket or await self._connect()
                 await socket.send_str(_encode(_Message("subscribe", number, Raw(payload))).decode())
@@ -208,8 +212,8 @@ class GraphqlSession:
 
     async def _connect(self) -> Socket:
         """Open the WebSocket to a node, and start to pass its messages on. Raises aiohttp.ClientError and OSError."""
-        self._limits.sockets += 1
-        self._stack.callback(self._forget_socket)
+        self._limits.count_own_socket(self._connection, 1)
+        self._stack.callback(self._limits.count_own_socket, self._connection, -1)
         nodes = Sources(self._connection.pool, self._reads_socket)
         nodes.socket_target = self._connection.target
         nodes.socket_protocols = (PROTOCOL,)
@@ -223,9 +227,6 @@ class GraphqlSession:
         self._stack.callback(asyncio.create_task(self._follow(socket)).cancel)
         self._socket = socket
         return socket
-
-    def _forget_socket(self) -> None:
-        self._limits.sockets -= 1
 
     async def _follow(self, socket: Socket) -> None:
         connection = self._connection

@@ -50,12 +50,15 @@ class Limits:
     def __init__(self) -> None:
         self.sockets = 0
         self._by_client: Counter[str] = Counter()
+        self._own_sockets: Counter[str] = Counter()
+        """By client, the WebSockets that serve only one of its connections. They outlast their subscriptions."""
 
     def check(self, connection: Connection, max_subscriptions: int, *, needs_socket: bool) -> None:
         """Raises CallFailed unless the connection may have another subscription."""
         if connection.dropped:
             raise CallFailed(error_object(SERVER_ERROR, "the connection is closed"))
-        if self._by_client[connection.client_id] >= max_subscriptions:
+        own_sockets = self._own_sockets[connection.client_id] if needs_socket else 0
+        if max(self._by_client[connection.client_id], own_sockets) >= max_subscriptions:
             text = f"one client may have {max_subscriptions} (client.max_subscriptions)"
         elif needs_socket and self.sockets >= MAX_SOCKETS:
             text = f"the gateway has {self.sockets} WebSockets to nodes"
@@ -64,9 +67,17 @@ class Limits:
         raise CallFailed(error_object(LIMIT_EXCEEDED, f"too many subscriptions: {text}"))
 
     def count(self, connection: Connection, change: int) -> None:
-        self._by_client[connection.client_id] += change
-        if not self._by_client[connection.client_id]:
-            del self._by_client[connection.client_id]
+        _add(self._by_client, connection.client_id, change)
+
+    def count_own_socket(self, connection: Connection, change: int) -> None:
+        self.sockets += change
+        _add(self._own_sockets, connection.client_id, change)
+
+
+def _add(counts: Counter[str], client: str, change: int) -> None:
+    counts[client] += change
+    if not counts[client]:
+        del counts[client]
 
 
 def reserve_event(connection: Connection, memory: Reservation, size: int) -> bool:

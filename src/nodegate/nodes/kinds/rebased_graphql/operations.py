@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+_BLOCK_QUOTE = '"""'
+
 _TOKEN = re.compile(
     r"""
-      \"{3} (?: \\\"{3} | . )*? (?: \"{3} | \Z )   # a block string
-    | " (?: \\. | [^"\\] )* (?: " | \\?\Z )       # a string
+      " (?: \\. | [^"\\] )* (?: " | \\?\Z )       # a string
     | \# [^\r\n]*                               # a comment
     | \w+ | [{}()]
     """,
@@ -17,7 +18,11 @@ _TOKEN = re.compile(
 
 
 def is_subscription(document: str) -> bool:
-    """True if the document has a subscription, and no other type of operation."""
+    """True if the document has a subscription, and no other type of operation.
+
+    False for any with a block string. Parsers disagree about where that ends, so it could hide another operation."""
+    if _BLOCK_QUOTE in document:
+        return False
     keywords = set(_definition_starts(document))
     return "subscription" in keywords and keywords <= {"subscription", "fragment"}
 

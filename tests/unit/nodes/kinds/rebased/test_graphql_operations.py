@@ -13,7 +13,6 @@ from nodegate.nodes.kinds.rebased_graphql.operations import is_subscription
         "subscription{events{__typename}}",
         "# query {\nfragment F on Event { timestamp }, subscription query { events { ...F } }",
         'subscription S($f: Filter = {emittingModule: "} query {"}) @tag(a: {b: 1}) { events(filter: $f) { query } }',
-        'subscription { events(filter: {emittingModule: """ \\""" } mutation { """}) { timestamp } }',
     ],
 )
 def test_subscriptions(document: str) -> None:
@@ -31,6 +30,8 @@ def test_subscriptions(document: str) -> None:
         "subscription A { events } # \r query B { chainIdentifier }",
         'subscription A { events(a: "\\\\") } { chainIdentifier }',
         'subscription A { events(a: "") } query B { object(a: "") }',
+        # async-graphql, which IOTA uses, reads these quotes as two strings.
+        'subscription A { events } fragment F on Mutation { x(a: ["""a"]) } mutation B { ...F }',
     ],
 )
 def test_other_documents(document: str) -> None:
