@@ -99,7 +99,7 @@ async def test_no_error_that_a_client_can_cause_is_an_indexers_fault() -> None:
         pay(node)
         head = str(node.simulated.height(lab.now()))
         expected = [
-            (rpc("iota_getCheckpoints", head, 10, False), ErrorClass.UNSUPPORTED),
+            (rpc("iota_getCheckpoints", head, 10, False), ErrorClass.PRUNED),
             (rpc("iota_getEvents", UNKNOWN), ErrorClass.NOT_FOUND),
             (rpc("iotax_queryTransactionBlocks", {"filter": {"Checkpoint": "9" * 12}}), ErrorClass.NOT_FOUND),
             (history(None, UNKNOWN, newest_first=True), ErrorClass.NOT_FOUND),
