@@ -35,18 +35,18 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
     return {**shipped, "methods": methods}
 
 
-def without_unwanted_subscriptions(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Mapping[str, Any]:
+def without_unwanted_subscriptions(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
     """Return a shipped REST policy without its subscriptions, if the operator's document (`own`) has rules for routes
     or WebSockets and does not ask for them. A table for one of them, without a path, asks for all.
 
     Those rules may be older than the subscriptions, which would evade a restriction or take over a tunnel."""
     own_methods = _table(own, "methods")
     if shipped.get("form") != "rest" or not (own_methods or "websocket" in _table(own, "head")):
-        return shipped
+        return dict(shipped)
     methods = _table(shipped, "methods")
     subscriptions = {name for name, table in methods.items() if table.get("subscription")}
     if any(name in own_methods and "path" not in _table(own_methods, name) for name in subscriptions):
-        return shipped
+        return dict(shipped)
     return {**shipped, "methods": {name: methods[name] for name in methods if name not in subscriptions}}
 
 
