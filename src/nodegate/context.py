@@ -17,6 +17,7 @@ from nodegate.common.model.node_errors import UnmatchedErrors
 from nodegate.common.pace import Pace
 from nodegate.common.ports import Clock, clock_error, system_clock
 from nodegate.common.settings import Settings
+from nodegate.common.settings.companions import companion_pools
 from nodegate.core.access import Role
 from nodegate.core.api_keys import KeySettings, PlanSettings
 from nodegate.core.health.rules import MAX_CLOCK_SKEW
@@ -342,7 +343,8 @@ class GatewayContext:
                 *kind_file_notes(cluster),
             ),
         )
-        endpoints = endpoints_of(self.settings, (pool.name for pool in document.pools))
+        names = (*(pool.name for pool in document.pools), *companion_pools(self.settings).values())
+        endpoints = endpoints_of(self.settings, names)
         memberships = self.api_keys.memberships() if self.api_keys else ()
         oldest = oldest_line(self.directory) if self.settings.gateway.access_log else None
         access_log = None if oldest is None else access_log_view(oldest.at, system_clock(self.clock).now())

@@ -45,6 +45,7 @@ from nodegate.nodes.kinds.detect import candidates, is_node, typed_node
 from nodegate.nodes.kinds.files.abilities import Ability, abilities_of
 from nodegate.nodes.kinds.files.adapter import FileKind, InspectedValue
 from nodegate.nodes.kinds.policies import load_policy
+from nodegate.nodes.probe import second_api
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.inspection import inspect_node
 from nodegate.nodes.probe.once import probe_once, with_exact_history
@@ -52,6 +53,7 @@ from nodegate.nodes.probe.target import Target
 
 # Consul keeps 4 KB of a check's output, Nagios one line of it.
 MAX_LINE_CHARS = 1000
+MIN_GRPC_TIMEOUT = 0.5
 
 
 class Result(IntEnum):
@@ -71,6 +73,7 @@ class CheckReport:
     observation: Observation
     values: tuple[InspectedValue, ...] = ()
     abilities: tuple[Ability, ...] = ()
+    grpc_port: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,6 +174,8 @@ def check(
     found = ""
     if kind is None and report.node.kind:
         found = f"; found to be {report.node.kind} at {report.node.url}"
+    if report.grpc_port is not None:
+        found += f", with gRPC on port {report.grpc_port}"
     if not report.node.kind:  # no candidate URL responded as a node
         report = replace(report, node=replace(report.node, url=typed_node(url).url))
     if as_json:
@@ -186,6 +191,7 @@ async def _check(
     """Probe the candidates and evaluate the one that responds. Without detection there is only one."""
     settings = ProbeSettings(timeout=timeout)
     clock = SteadyClock()
+    started = clock.now()
     if detect_kind:
         node, observation = await detect(nodes, settings, clock)
     else:
@@ -212,7 +218,12 @@ async def _check(
         else:
             result = Result.PASSING
         reasons = format_reasons(findings)
-    return CheckReport(node=node, result=result, reasons=reasons, observation=observation)
+    report = CheckReport(node=node, result=result, reasons=reasons, observation=observation)
+    if not detect_kind or isinstance(reading, Failure):
+        return report
+    # Detection may have used up the timeout on a port or scheme that gives no response.
+    left = min(second_api.TIMEOUT, max(MIN_GRPC_TIMEOUT, timeout - (clock.now() - started)))
+    return replace(report, grpc_port=await second_api.find_grpc(node, reading.chain, clock, timeout=left))
 
 
 async def _with_values(report: CheckReport, timeout: float) -> CheckReport:
@@ -411,6 +422,7 @@ def _document(report: CheckReport) -> dict[str, Any]:
             "version"
         ],  # as in other node documents, where `version` is the record's
         "lag": None if height is None or tip is None else tip - height,
+        **({"grpc_port": report.grpc_port} if report.grpc_port else {}),
         **({"reads": list(map(asdict, report.values))} if report.values else {}),
         **({"abilities": list(map(asdict, report.abilities))} if report.abilities else {}),
     }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 from urllib.parse import urlsplit
@@ -11,6 +12,7 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator
 from typer import Argument, Option
 
+from nodegate.cli.common.both_apis import split_grpc_only, with_grpc
 from nodegate.cli.common.detection import NamedNode, mixed_chains, mixed_chains_text, with_kinds
 from nodegate.cli.common.kinds import use_config_kinds
 from nodegate.cli.common.output import ask, note
@@ -55,7 +57,7 @@ def init(
         raise Conflict(f"{file} already exists; use --force to overwrite it, or give another file name")
     use_config_kinds(file, os.environ)
     if node:
-        nodes = with_kinds(node)
+        nodes = with_kinds(node, with_grpc=True)
         if alerts and (fault := url_fault(alerts)):
             raise BadDocument.at("--alerts", fault)
     else:
@@ -64,10 +66,8 @@ def init(
             "Listen address for clients (HOST:PORT; [::] means all addresses)", ClientAddress, listen
         )
         alerts = ask("Webhook URL for alerts, such as a Slack webhook (empty for none)", _Webhook, alerts)
-    chains = mixed_chains(nodes)
-    listeners = listeners_for(listen)
-    settings = settings_for(None, {}, nodes=[each.text for each in nodes], listen=listeners, chains=chains)
-    if chains:
+    settings = first_settings(nodes, listen)
+    if chains := mixed_chains(nodes):
         pools = (
             f"{name} at {routes_of(name, pool)[0]} for {format_chain(pool.chain)}"
             for name, pool in settings.pools.items()
@@ -82,6 +82,14 @@ def init(
     else:
         write(file, text)
     note(f"Wrote {file}. Start the gateway with: nodegate up -c {file}")
+
+
+def first_settings(nodes: Sequence[NamedNode], listen: str) -> Settings:
+    """The settings for a new gateway. Raises BadDocument."""
+    named, grpc_only = split_grpc_only(nodes)
+    texts = [each.text for each in named]
+    settings = settings_for(None, {}, nodes=texts, listen=listeners_for(listen), chains=mixed_chains(named))
+    return with_grpc(settings, named, grpc_only)
 
 
 def listeners_for(listen: str) -> list[str]:
@@ -133,6 +141,11 @@ def _pool(name: str, pool: PoolSettings, *, is_rebased: bool) -> str:
             "# Serve the system state and coins' metadata from the cache, up to five seconds old.",
             "cache_changing_state = true",
         ]
+    if pool.grpc:
+        lines += [
+            "# Serve the nodes' gRPC at the same address. Their label `grpc` has its port.",
+            "grpc = true",
+        ]
     return "\n".join([*lines, ""])
 
 
@@ -140,6 +153,8 @@ def _node(node: NodeSettings) -> str:
     text = json.dumps
     headers = ", ".join(f"{name} = {text(value)}" for name, value in node.headers.items())
     lines = [f"url = {text(node.url)}", f"kind = {text(node.kind)}", f"pool = {text(node.pool)}"]
+    if labels := ", ".join(f"{name} = {text(value)}" for name, value in node.labels.items()):
+        lines.append(f"labels = {{{labels}}}")
     if headers:
         lines.append(f"headers = {{{headers}}}")
     if node.key is not None:
@@ -152,7 +167,7 @@ def _detect_nodes(text: str) -> list[NamedNode]:
     if not text:
         raise ValueError("enter at least one URL, such as http://192.0.2.1:8545")
     try:
-        nodes = with_kinds(text.split())
+        nodes = with_kinds(text.split(), with_grpc=True)
         settings_for(None, {}, nodes=[each.text for each in nodes])
     except BadDocument as error:
         raise ValueError("; ".join(fault.message for fault in error.faults)) from error

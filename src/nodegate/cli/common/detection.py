@@ -24,6 +24,7 @@ from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.detect import candidates, description
 from nodegate.nodes.kinds.url_hints import setup_advice
 from nodegate.nodes.probe.detect import detect
+from nodegate.nodes.probe.second_api import find_grpc
 from nodegate.nodes.registry.keys import read_key
 
 T = TypeVar("T")
@@ -39,14 +40,15 @@ class NamedNode(NamedTuple):
 
     text: str
     chain: str | None = None
+    grpc_port: int | None = None
 
     @property
     def kind(self) -> str:
         return self.text.partition("=")[0]
 
 
-def with_kinds(nodes: Sequence[str]) -> list[NamedNode]:
-    """Add the kind to each `--node` value that lacks one. Prints and raises as `find_node`."""
+def with_kinds(nodes: Sequence[str], *, with_grpc: bool = False) -> list[NamedNode]:
+    """Add the kind to each `--node` value that lacks one, and on request its gRPC port. Prints and raises as `find_node`."""
 
     async def named(text: str) -> NamedNode:
         scheme, separator, _ = text.partition("://")
@@ -54,9 +56,18 @@ def with_kinds(nodes: Sequence[str]) -> list[NamedNode]:
             return NamedNode(text)  # has a kind, or is invalid, which the parser reports later
         shown = shown_url(text)
         found, reading = await find_node(text, f"--node {shown}", unasked="--node KIND=URL")
-        return NamedNode(f"{found.kind}={_with_key(found)}", reading.chain)
+        port = await grpc_port_of(found, reading.chain) if with_grpc else None
+        return NamedNode(f"{found.kind}={_with_key(found)}", reading.chain, port)
 
     return asyncio.run(_gather(map(named, nodes)))
+
+
+async def grpc_port_of(node: Node, chain: str | None, ports: Sequence[int] | None = None) -> int | None:
+    """As `find_grpc`, and print what it finds."""
+    port = await find_grpc(node, chain, SteadyClock(), ports=ports)
+    if port is not None:
+        note(f"It also has gRPC, on port {port}")
+    return port
 
 
 def mixed_chains(nodes: Sequence[NamedNode]) -> dict[str, str]:

@@ -168,6 +168,13 @@ def _usage_facts(usage: UsageView) -> dict[str, str]:
     return facts
 
 
+_DECLARED_IN = {
+    Source.FILE: "nodegate.toml",
+    Source.DISCOVERED: "a source of nodegate.toml",
+    Source.COMPANION: "another node's label grpc",
+}
+
+
 def node_facts(node: NodeDetail) -> dict[str, object]:
     probe = node.observed
     usage = {} if node.usage is None else _usage_facts(node.usage)
@@ -179,9 +186,7 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         "pool": node.pool,
         **({"labels": format_labels(node.labels)} if node.labels else {}),
         **({"WebSocket": node.websocket} if node.websocket else {}),
-        "declared in": {Source.FILE: "nodegate.toml", Source.DISCOVERED: "a source of nodegate.toml"}.get(
-            node.source, "the registry"
-        ),
+        "declared in": _DECLARED_IN.get(node.source, "the registry"),
         "status": status_text(node),
         "reasons": "; ".join(node.reasons),
         "since": node.since and f"{node.since} ({ago(node.since)} ago)",

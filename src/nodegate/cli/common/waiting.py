@@ -12,6 +12,8 @@ from rich.console import Console
 
 from nodegate.cli.common import output
 from nodegate.common.errors import NotFound, Unavailable
+from nodegate.common.model import Source
+from nodegate.common.model.companions import LABEL, companion_name
 
 if TYPE_CHECKING:
     from nodegate.cli.common.client import AdminClient
@@ -61,14 +63,24 @@ def until(
 
 
 def until_drained(daemon: AdminClient, node_id: str, within: float) -> NodeDetail:
-    """Wait until the node is drained and has no requests in flight. Raises Unavailable after `within` seconds."""
-    return until(
-        lambda: daemon.node(node_id),
-        lambda node: node.serving is False and node.sessions == 0,
-        within,
-        f"{node_id} is not drained",
-        state=format_in_flight,
-    )
+    """Wait until the node is drained and has no requests in flight at any API. Raises Unavailable if one of them takes over
+    `within` seconds."""
+
+    def wait_for(name: str) -> NodeDetail:
+        return until(
+            lambda: daemon.node(name),
+            lambda node: node.serving is False and node.sessions == 0,
+            within,
+            f"{name} is not drained",
+            state=format_in_flight,
+        )
+
+    drained = wait_for(node_id)
+    if LABEL in drained.labels:
+        with suppress(NotFound):
+            if daemon.node(companion_name(node_id)).source is Source.COMPANION:
+                wait_for(companion_name(node_id))
+    return drained
 
 
 def until_gone(daemon: AdminClient, node_id: str, within: float) -> None:

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from nodegate.common.addresses import WILDCARDS, host_port, is_address, is_loopback, url_host_port
 from nodegate.common.errors import BadDocument, Refused
+from nodegate.common.model.companions import companion_name
 from nodegate.common.suggestions import did_you_mean
 from nodegate.core.joining import Offer
 from nodegate.core.views.models import PoolRow
@@ -24,6 +25,9 @@ def matching_pool(offer: Offer, pools: Sequence[PoolRow], wanted: str | None) ->
         theirs = " or ".join(_describe(kind, chain) for kind, chain in offer.chains.items())
         ours = " and ".join(_describe(pool.kinds[0], pool.chain) for pool in candidates)
         raise Refused(f"{offer.page} takes {theirs}, but this gateway has {ours or 'no nodes'}")
+    if wanted is None:  # a pool's membership includes its companion
+        companions = {companion_name(pool.name) for pool in fitting if pool.up + pool.degraded}
+        fitting = [pool for pool in fitting if pool.name not in companions]
     if len(fitting) > 1:
         raise BadDocument.at("--pool", f"choose one of {', '.join(pool.name for pool in fitting)}")
     return fitting[0]

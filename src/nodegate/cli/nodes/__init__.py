@@ -39,6 +39,7 @@ from nodegate.cli.nodes.values import (
 )
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Status
+from nodegate.common.model.companions import LABEL, PRIMARY_KIND, companion_name
 from nodegate.core.views.state_index import state_index_advice
 
 if TYPE_CHECKING:
@@ -172,12 +173,16 @@ def add_node(
 
     given = parse_options(option or [])
     headers = parse_headers(header or [])
+    labels = label_pairs(label)
     if kind is None:
-        from nodegate.cli.common.detection import find_node
+        from nodegate.cli.common.detection import find_node, grpc_port_of
 
-        found, _ = asyncio.run(
+        found, reading = asyncio.run(
             find_node(url, "URL", tls_verify=tls_verify, options=given, headers=headers, key=key)
         )
+        is_wanted = found.kind == PRIMARY_KIND and LABEL not in labels and _has_grpc(options, pool or "main")
+        if is_wanted and (port := asyncio.run(grpc_port_of(found, reading.chain))):
+            labels = {**labels, LABEL: str(port)}
         url = found.url
         kind = found.kind
         headers = dict(found.headers)
@@ -192,7 +197,7 @@ def add_node(
         "ownership": ownership,
         "key": key,
         "headers": headers or None,
-        "labels": label_pairs(label) or None,
+        "labels": labels or None,
     }
     document: dict[str, Any] = {"url": url, "kind": kind, "tls_verify": tls_verify, "options": given}
     document |= {key: value for key, value in optional.items() if value is not None}
@@ -216,6 +221,11 @@ def add_node(
             with note_on_interrupt(f"{node.id} stays added, and serves as soon as it is healthy"):
                 node = until(look, serves, timeout, f"{node.id} does not serve")
     options.report(node, f"{node.id} is added{_key_note(node)}")
+
+
+def _has_grpc(options: JsonOptions, pool: str) -> bool:
+    with options.client() as daemon:
+        return companion_name(pool) in daemon.status().endpoints
 
 
 def _key_note(node: NodeDetail) -> str:

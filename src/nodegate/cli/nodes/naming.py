@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from nodegate.common.addresses import host_port, url_host_port
 from nodegate.common.errors import NotFound
-from nodegate.common.model import Node
+from nodegate.common.model import Node, Source
+from nodegate.common.model.companions import companion_name
 from nodegate.common.suggestions import did_you_mean
 
 if TYPE_CHECKING:
@@ -33,10 +34,17 @@ def _suggest(typed: str, rows: Sequence[NodeRow]) -> str:
     return did_you_mean(typed, addresses)
 
 
+def companions_of(node_id: str, rows: Iterable[NodeRow]) -> list[NodeRow]:
+    """The row of the node's second API, if it has one."""
+    name = companion_name(node_id)
+    return [row for row in rows if row.source is Source.COMPANION and row.id == name]
+
+
 def emptied_pools(rows: Iterable[NodeRow], leaving: Collection[str]) -> tuple[str, ...]:
     """The pools that would have no serving node without the ids in `leaving`."""
     serving = [row for row in rows if row.serving]
-    remaining = {row.pool for row in serving if row.id not in leaving}
+    gone = {*leaving, *(row.id for name in leaving for row in companions_of(name, serving))}
+    remaining = {row.pool for row in serving if row.id not in gone}
     return tuple(dict.fromkeys(row.pool for row in serving if row.pool not in remaining))
 
 

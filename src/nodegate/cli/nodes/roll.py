@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urlsplit
 
@@ -15,6 +16,7 @@ from nodegate.cli.common import options, output
 from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.common.waiting import status, until, until_drained
 from nodegate.cli.nodes import roll_rules
+from nodegate.cli.nodes.naming import companions_of
 from nodegate.cli.nodes.roll_rules import Selection, drain_objection, failed_ids, has_recovered, healthy_ids
 from nodegate.common.addresses import without_final_slash
 from nodegate.common.errors import BadDocument, NodegateError, Unavailable, Unsafe
@@ -106,6 +108,7 @@ class _Roll:
         self.drained: str | None = None
         self._daemon = daemon
         self._nodes = selection.nodes
+        self._healthy_companions = selection.healthy_companions
         self._command = command
         self._timeout = timeout
         self._healthy: frozenset[str] = frozenset()
@@ -150,6 +153,25 @@ class _Roll:
 
     def _restore(self, node: NodeRow) -> None:
         """Let the node serve once it is healthy."""
+        apis = self._apis_of(node)
+        for api in apis:
+            self._await_recovery(api)
+        self._serve(node.id)
+        for api in apis:
+            look = partial(self._daemon.node, api.id)
+            until(
+                look,
+                lambda now: bool(now.serving or not now.weight),
+                self._timeout,
+                f"{api.id} does not serve",
+            )
+            self._healthy |= {api.id}
+
+    def _apis_of(self, node: NodeRow) -> list[NodeRow]:
+        """The node, and its second API if that was healthy when the roll began."""
+        return [node, *companions_of(node.id, self._healthy_companions)]
+
+    def _await_recovery(self, node: NodeRow) -> None:
         probes: set[str | None] = set()
 
         def proven(now: NodeDetail) -> bool:
@@ -157,15 +179,8 @@ class _Roll:
             probes.add(None if now.observed is None else now.observed.at)
             return len(probes) > 2 and has_recovered(now, node.status)
 
-        def look() -> NodeDetail:
-            return self._daemon.node(node.id)
-
+        look = partial(self._daemon.node, node.id)
         until(look, proven, self._timeout, f"{node.id} is not healthy again", state=_recovery)
-        self._serve(node.id)
-        until(
-            look, lambda now: bool(now.serving or not now.weight), self._timeout, f"{node.id} does not serve"
-        )
-        self._healthy |= {node.id}
 
     def _serve(self, node_id: str) -> None:
         """End the drain, unless the node has been marked for removal since."""
@@ -180,12 +195,14 @@ class _Roll:
         threshold = self._daemon.status().panic_threshold
         if threshold is None:  # an older daemon does not report it
             threshold = SafetySettings().panic_threshold
-        if why := drain_objection(node, self._check_pools(), threshold):
-            raise Unsafe(why)
+        rows = self._check_pools()
+        for api in self._apis_of(node):
+            if why := drain_objection(api, rows, threshold):
+                raise Unsafe(why)
 
     def _check_pools(self) -> list[NodeRow]:
         """Return all nodes of the affected pools. Raises Unsafe if one that was healthy earlier is down."""
-        pools = {node.pool for node in self._nodes}
+        pools = {api.pool for node in self._nodes for api in self._apis_of(node)}
         rows = [row for row in self._daemon.nodes().nodes if row.pool in pools]
         if down := failed_ids(self._healthy, rows):
             raise Unsafe(f"{', '.join(down)} went down meanwhile")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from nodegate.cli.nodes.naming import no_such_nodes
 from nodegate.common.errors import NotFound
-from nodegate.common.model import Intent, Status
+from nodegate.common.model import Intent, Source, Status
 
 if TYPE_CHECKING:
     from nodegate.core.views.models import NodeDetail, NodeRow
@@ -22,6 +22,7 @@ class Selection:
 
     nodes: tuple[NodeRow, ...]
     skipped: tuple[str, ...]
+    healthy_companions: tuple[NodeRow, ...] = ()
 
 
 def select(rows: Sequence[NodeRow], *, pool: str | None, node_ids: Sequence[str]) -> Selection:
@@ -40,6 +41,9 @@ def select(rows: Sequence[NodeRow], *, pool: str | None, node_ids: Sequence[str]
     return Selection(
         nodes=tuple(row for row in chosen if row.intent is Intent.SERVE),
         skipped=tuple(row.id for row in chosen if row.intent is not Intent.SERVE),
+        healthy_companions=tuple(
+            row for row in rows if row.source is Source.COMPANION and row.status.is_healthy
+        ),
     )
 
 

@@ -22,7 +22,7 @@ from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.nodes.changing import warn_duplicate_addresses
 from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
-from nodegate.common.model import Intent, Ownership
+from nodegate.common.model import Intent, Ownership, Source
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.text import UnusableFile, read_bytes, text_of
 from nodegate.gateway.daemon.clock import SteadyClock
@@ -77,7 +77,7 @@ def export_nodes(
         if form is not None:
             text = _for_consul(daemon, pool, tag_prefix)
         else:
-            rows = daemon.nodes(pool=pool).nodes
+            rows = _declared(daemon, pool)
             written_as = choose_format(format_name, FORMATS) or format_of(str(to) if to else "x.json")
             if written_as == "plain":
                 rows = _without_suspended(rows)
@@ -96,13 +96,18 @@ def _without_suspended(rows: Sequence[NodeRow]) -> tuple[NodeRow, ...]:
     return tuple(row for row in rows if not row.suspended)
 
 
+def _declared(daemon: AdminClient, pool: str | None) -> Sequence[NodeRow]:
+    """The nodes without their companions, which an import brings back through the labels."""
+    return [row for row in daemon.nodes(pool=pool).nodes if row.source is not Source.COMPANION]
+
+
 def _for_consul(daemon: AdminClient, pool: str | None, tag_prefix: str) -> str:
     """Format all nodes for `consul services register`, with a note for each intent that Consul cannot represent."""
     from nodegate.common.settings import ProbeSettings, RegistrySettings
     from nodegate.core.views.nodes import record_of
     from nodegate.nodes.registry.consul.convert import service_definitions
 
-    nodes = [record_of(row) for row in _without_suspended(daemon.nodes(pool=pool).nodes)]
+    nodes = [record_of(row) for row in _without_suspended(_declared(daemon, pool))]
     routes = daemon.text("/api/routes", raw="", all="")
     document = service_definitions(nodes, routes, RegistrySettings(), ProbeSettings(), tag_prefix)
     for node in nodes:

@@ -7,6 +7,7 @@ import platform
 from typing import Annotated, Literal
 
 import typer
+from pydantic import Field
 from typer import Option
 
 from nodegate.cli.common.output import confirm, is_interactive, note
@@ -36,6 +37,13 @@ def setup(
     node: Annotated[
         str | None, Option(metavar="[KIND=]URL", help="Your node's API (default: found on this server).")
     ] = None,
+    grpc: Annotated[
+        str | None,
+        Option(
+            metavar="PORT",
+            help="Port of your IOTA node's gRPC, to publish it too (default: found in the first run). Empty for none.",
+        ),
+    ] = None,
     install_node: Annotated[
         str | None,
         Option(metavar="VERSION", help="Install this release of IOTA's node, if no node runs here."),
@@ -64,6 +72,7 @@ def setup(
         raise Refused(f"this needs root: sudo {own_program()} setup")
     if not SYSTEMD.is_dir():
         raise Unavailable("systemd does not run here; `nodegate up` runs nodegate and its HAProxy without it")
+    grpc = grpc and questions.checked("--grpc", grpc, Annotated[int, Field(ge=1, le=65_535)])
     stored = read_answers()
     may_ask = stored is None and not yes and is_interactive()
     found = None
@@ -75,11 +84,14 @@ def setup(
     if isinstance(found, str):
         architecture = "arm64" if platform.machine() == "aarch64" else "x86_64"
         draft = drafts.draft(
-            answers, admin, release=Release(network=network, version=found, architecture=architecture)
+            answers,
+            admin,
+            release=Release(network=network, version=found, architecture=architecture),
+            grpc=grpc,
         )
     else:
-        draft = drafts.draft(answers, admin, node=found)
-    if answers != stored:
+        draft = drafts.draft(answers, admin, node=found, grpc=grpc)
+    if answers != stored or (grpc is not None and draft.changes_config):
         note("\nThe plan:")
         for number, line in enumerate(draft.plan, start=1):
             note(f"  {number}. {line}")

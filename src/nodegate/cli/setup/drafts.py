@@ -7,13 +7,16 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
+import tomlkit
+
 from nodegate.cli import init
 from nodegate.cli.common.detection import NamedNode
-from nodegate.cli.common.settings import settings_for
 from nodegate.cli.setup.questions import checked
 from nodegate.common.addresses import host_port, is_loopback, split_host_port, url_host_port
-from nodegate.common.errors import Conflict
+from nodegate.common.errors import BadDocument, Conflict
+from nodegate.common.model.companions import COMPANION_KIND, LABEL, PRIMARY_KIND
 from nodegate.common.settings import Settings, load_settings
+from nodegate.common.settings.companions import companion_pools
 from nodegate.common.systemfile.text import read_text
 from nodegate.core.views.status import endpoints_of
 from nodegate.tools.host.provision.document import User
@@ -43,11 +46,21 @@ class Draft:
     """At which clients reach the first pool."""
     plan: tuple[str, ...]
 
+    @property
+    def changes_config(self) -> bool:
+        return not CONFIG.exists() or read_text(CONFIG) != self.config
+
 
 def draft(
-    answers: Answers, admin: str | None, *, node: NamedNode | None = None, release: Release | None = None
+    answers: Answers,
+    admin: str | None,
+    *,
+    node: NamedNode | None = None,
+    release: Release | None = None,
+    grpc: str | None = None,
 ) -> Draft:
     """Draft the files for a running `node`, or for the `release` to install. With neither, nodegate.toml must exist.
+    `grpc` is the port of the node's gRPC, empty for none; None leaves that as it is, or as it was found.
 
     Raises BadDocument for an invalid file, and Conflict if another fleet file manages this server."""
     if PROVISIONED.exists() and not FLEET.exists():
@@ -55,8 +68,10 @@ def draft(
             "`nodegate provision` has set this server up from another machine: go on with its fleet file"
         )
     if release is not None:
-        node = NamedNode(f"rebased=http://127.0.0.1:{KINDS['rebased'].port}")
+        node = NamedNode(f"rebased=http://127.0.0.1:{KINDS['rebased'].port}", grpc_port=KINDS["rebased"].grpc)
     config = _config(answers, node)
+    if grpc is not None:
+        config = _with_grpc_port(config, grpc)
     settings = _settings_of(config)
     address = next(iter(machine.own_addresses()), socket.gethostname())
     if FLEET.exists():
@@ -74,7 +89,15 @@ def draft(
         fleet=plan.with_open_ports(fleet, public_ports(settings)),
         url=url,
         plan=tuple(
-            plan.plan_lines(answers, url=url, admin=admin, ssh_port=ssh_port, ports=ports, release=release)
+            plan.plan_lines(
+                answers,
+                url=url,
+                has_grpc=bool(companion_pools(settings)),
+                admin=admin,
+                ssh_port=ssh_port,
+                ports=ports,
+                release=release,
+            )
         ),
     )
 
@@ -85,8 +108,26 @@ def _config(answers: Answers, node: NamedNode | None) -> str:
         text = read_text(CONFIG)
         return text if has_certificate or answers.domain is None else with_https(text)
     listen = init.LISTEN if answers.domain is None else host_port("::", HTTPS_PORT)
-    text = init.document(settings_for(None, {}, nodes=[node.text], listen=init.listeners_for(listen)), "")
+    text = init.document(init.first_settings([node], listen), "")
     return text if answers.domain is None else with_https(text)
+
+
+def _with_grpc_port(config: str, port: str) -> str:
+    """Publish the gRPC at this port of the file's first IOTA node, or with an empty port, none. Raises BadDocument."""
+    document = tomlkit.parse(config)
+    node = next((each for each in document.get("nodes", ()) if each.get("kind") == PRIMARY_KIND), None)
+    if node is None:
+        if not port:
+            return config
+        raise BadDocument.at("--grpc", f"is only for a node of the kind {PRIMARY_KIND} in {CONFIG}")
+    pool = node.get("pool", "main")
+    if port:
+        node.setdefault("labels", tomlkit.inline_table())[LABEL] = port
+        pools = document.setdefault("pools", tomlkit.table(is_super_table=True))
+        pools.setdefault(pool, tomlkit.table())["grpc"] = True
+    elif (table := document.get("pools", {}).get(pool, {})).get("grpc"):
+        table["grpc"] = False
+    return tomlkit.dumps(document)
 
 
 def _settings_of(config: str) -> Settings:
@@ -99,10 +140,16 @@ def _settings_of(config: str) -> Settings:
 
 
 def _local_nodes(settings: Settings) -> list[tuple[str, int]]:
-    """The kind and the port of each node on this host."""
+    """The kind and the port of each node's API on this host. IOTA's gRPC has the kind of its node."""
     own = machine.own_addresses()
-    places = ((node.kind, *url_host_port(node.url)) for node in settings.nodes)
-    return [(kind, port) for kind, host, port in places if is_loopback(host) or host in own]
+    found = []
+    for node in settings.nodes:
+        host, port = url_host_port(node.url)
+        if is_loopback(host) or host in own:
+            found.append((PRIMARY_KIND if node.kind == COMPANION_KIND else node.kind, port))
+            if settings.pool(node.pool).grpc and node.labels.get(LABEL, "").isdecimal():
+                found.append((node.kind, int(node.labels[LABEL])))
+    return found
 
 
 def _public_url(settings: Settings, name: str) -> str:

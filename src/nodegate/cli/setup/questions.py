@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, TypeAdapter, ValidationError
 
-from nodegate.cli.common.detection import TIMEOUT, NamedNode, with_kinds
+from nodegate.cli.common.detection import TIMEOUT, NamedNode, grpc_port_of, with_kinds
 from nodegate.cli.common.output import ask, note
 from nodegate.common.addresses import host_port
 from nodegate.common.errors import BadDocument, NotFound
@@ -18,6 +18,7 @@ from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import adapters, conventions_of
 from nodegate.nodes.kinds.detect import candidates, description, is_node
 from nodegate.nodes.probe.detect import detect
+from nodegate.nodes.probe.second_api import likely_ports
 from nodegate.tools.host.provision.document import Domain, Mailbox, Version
 from nodegate.tools.host.provision.rebased import RELEASES
 from nodegate.tools.host.setup import machine
@@ -29,7 +30,7 @@ Page = Annotated[str, AfterValidator(checked_url)]
 def node_or_version(node: str | None, version: str | None, *, may_ask: bool) -> NamedNode | str:
     """The node to publish, or else the version of IOTA's node to install. Raises NotFound and BadDocument."""
     if node is not None:
-        return with_kinds([node])[0]
+        return with_kinds([node], with_grpc=True)[0]
     if found := asyncio.run(_local_node()):
         return found
     if version is None and may_ask:
@@ -53,7 +54,9 @@ async def _local_node() -> NamedNode | None:
         node, observation = await detect(nodes, ProbeSettings(timeout=TIMEOUT), SteadyClock())
         if isinstance(observation.outcome, Reading) and is_node(observation.outcome):
             note(description(node, observation.outcome))
-            return NamedNode(f"{node.kind}={node.url}")
+            chain = observation.outcome.chain
+            ports = [port for port in likely_ports(node) if port in machine.local_ports()]
+            return NamedNode(f"{node.kind}={node.url}", chain, await grpc_port_of(node, chain, ports))
     return None
 
 

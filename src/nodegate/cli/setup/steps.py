@@ -15,6 +15,7 @@ from nodegate.cli.common.options import DaemonOptions
 from nodegate.cli.common.output import note
 from nodegate.cli.doctor import doctor
 from nodegate.cli.join import join
+from nodegate.cli.nodes.naming import companions_of
 from nodegate.cli.provision import show_progress
 from nodegate.cli.setup.drafts import FLEET, Draft
 from nodegate.cli.up import wait_until_healthy
@@ -22,6 +23,7 @@ from nodegate.common.addresses import is_address, url_host_port
 from nodegate.common.errors import NodegateError, Unavailable, Unsafe
 from nodegate.common.families import loopback
 from nodegate.common.model import Failure, Node, Reading
+from nodegate.common.model.companions import url_at_port
 from nodegate.common.settings import ProbeSettings, load_settings
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.private import write_private
@@ -154,14 +156,26 @@ def _call(url: str) -> str | None:
             f"Your node does not serve yet: {reasons}. A new node can take hours to sync, and then serves by itself. "
             "`sudo nodegate nodes list` shows its progress."
         )
+    problem = _call_api(url, url, nodes[0].kind)
+    for companion in () if problem else companions_of(nodes[0].id, nodes):
+        if not companion.serving:
+            return (
+                f"Your node is public at {url}, but its gRPC does not serve: {'; '.join(companion.reasons)}. "
+                f"Set `enable-grpc-api: true` in its fullnode.yaml, or go without: {AGAIN} --grpc ''"
+            )
+        problem = _call_api("Its gRPC", url_at_port(url, url_host_port(url)[1]), companion.kind)
+    return problem
+
+
+def _call_api(name: str, url: str, kind: str) -> str | None:
     # Over loopback, because a host behind NAT often cannot reach its own public address.
-    client = Node(id=url, url=url, kind=nodes[0].kind, address=loopback())
+    client = Node(id=url, url=url, kind=kind, address=loopback())
     deadline = time.monotonic() + CALL_TIMEOUT
     while isinstance(outcome := _probe(client), Failure) and time.monotonic() < deadline:
         time.sleep(1)
     if isinstance(outcome, Failure):
         return f"A call to {url} has failed: {outcome.text}. `sudo nodegate status` may say why."
-    note(f"{url} responds" + ("." if outcome.height is None else f" with height {outcome.height:,}."))
+    note(f"{name} responds" + ("." if outcome.height is None else f" with height {outcome.height:,}."))
     return None
 
 

@@ -43,6 +43,7 @@ class Source(StrEnum):
     FILE = "file"
     SERVICE = "service"  # a service that others registered in Consul
     DISCOVERED = "discovered"  # listed by one of `[[sources]]`
+    COMPANION = "companion"  # another node's second API
 
 
 class Ownership(StrEnum):

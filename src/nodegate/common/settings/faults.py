@@ -11,7 +11,9 @@ from nodegate.common.addresses import is_address, split_host_port
 from nodegate.common.documents import Document, KeyPath
 from nodegate.common.errors import Fault
 from nodegate.common.kind_names import unknown_kind_message
+from nodegate.common.model.companions import COMPANION_KIND, PRIMARY_KIND
 from nodegate.common.settings.alerts import channel_class
+from nodegate.common.settings.companions import companion_pools
 from nodegate.common.settings.fabio import read_htpasswd
 from nodegate.common.settings.pools import PoolSettings, routes_of
 from nodegate.common.settings.sections import Settings
@@ -30,6 +32,7 @@ def cross_faults(settings: Settings, document: Document, kinds: Collection[str])
         partial(_nodes, known=kinds),
         _routes,
         _policies,
+        _companions,
         _keyless_pools,
         _pools,
         _ages,
@@ -189,6 +192,30 @@ def _policies(settings: Settings, _: Document) -> Found:
             yield ("pools", name, "policy"), message
 
 
+def _companions(settings: Settings, _: Document) -> Found:
+    """Only IOTA Rebased has a second API. Its policy takes over the rules of access from one policy of the first."""
+    guarded: dict[object, str] = {}
+    for name, companion in companion_pools(settings).items():
+        pool = settings.pool(name)
+        if pool.kind != PRIMARY_KIND:
+            yield (
+                ("pools", name, "grpc"),
+                f"is only for {PRIMARY_KIND} nodes, and this pool holds {pool.kind} nodes",
+            )
+        if settings.pool(companion).kind != COMPANION_KIND:
+            yield (
+                ("pools", companion, "kind"),
+                f"must be {COMPANION_KIND}: this pool serves the gRPC of {name!r}",
+            )
+        if pool.policy != "off":
+            guarded.setdefault(pool.policy or "default", name)
+            if (other := next(iter(guarded.values()))) != guarded[pool.policy or "default"]:
+                yield (
+                    ("pools", name, "grpc"),
+                    f"pool {other!r} has another policy; all pools with gRPC need the same",
+                )
+
+
 def _keyless_pools(settings: Settings, _: Document) -> Found:
     """An exception must name a declared pool. A mistyped one would open whichever pool later gets that name."""
     gateway = settings.gateway
@@ -220,6 +247,7 @@ def _pools(settings: Settings, _: Document) -> Found:
 def _routes(settings: Settings, _: Document) -> Found:
     """Routes claimed by two pools, including the default routes of implicit pools."""
     keys: dict[str, KeyPath] = {name: ("pools", name) for name in settings.pools}
+    keys |= {companion: ("pools", name, "grpc") for name, companion in companion_pools(settings).items()}
     for number, node in enumerate(settings.nodes):
         keys.setdefault(node.pool, ("nodes", number, "pool"))
     for number, source in enumerate(settings.sources):

@@ -18,6 +18,7 @@ from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.kind_files import FOLDER, kind_folder, kind_paths
 from nodegate.common.kind_names import installed_kinds
 from nodegate.common.settings.checks import Section, section_in
+from nodegate.common.settings.companions import with_companion_pools
 from nodegate.common.settings.faults import cross_faults, file_faults
 from nodegate.common.settings.nodes import FILE_KEY_PREFIX, NodeSettings
 from nodegate.common.settings.sections import Settings
@@ -40,7 +41,7 @@ def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: b
     data = _apply_variables(_resolved(document.data, base), variables, environ)
     merged = replace(document, data=data)
     try:
-        settings = Settings.model_validate(data)
+        settings = with_companion_pools(Settings.model_validate(data))
     except ValidationError as error:
         faults = faults_of(error, merged, Settings)
         raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults]) from error

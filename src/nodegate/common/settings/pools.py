@@ -98,6 +98,9 @@ class PoolSettings(Section):
     """On IOTA Rebased, serve the system state and coins' metadata [from the cache](concepts/caching.md#results-of-an-epoch),
     up to five seconds old. They are never from an earlier epoch, and a client that has just sent a transaction gets them from a
     node. `init` and `setup` turn this on."""
+    grpc: bool = False
+    """On IOTA Rebased, also serve the nodes' [gRPC](guides/iota-grpc.md) at the pool's address. `init` and `setup` turn this on
+    if they find it."""
     degraded_weight: float = Field(0.1, ge=0, le=1)
     """Fraction of its weight that a degraded node keeps."""
     probation_share: float = Field(0.25, gt=0, le=1)

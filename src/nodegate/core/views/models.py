@@ -96,7 +96,7 @@ class NodeRow(View):
     latency_ms: float | None = Field(description="round-trip time of the last probe's first request")
     since: str | None = Field(description="when the current status began")
     source: Source = Field(
-        description="where the node is declared: registry, file, or service (registered in Consul by others)"
+        description="where the node is declared: registry, file, service (registered in Consul by others), discovered, or companion (the gRPC of another node)"
     )
     by_owner: bool = Field(False, description="the intent was set by the node's owner, not by an operator")
     weight: int = Field(description="share of the pool's requests, 0 to 256")

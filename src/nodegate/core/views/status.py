@@ -10,6 +10,7 @@ from pydantic import Field
 from nodegate.common.addresses import host_port, is_loopback, split_host_port
 from nodegate.common.model import Instant, Node, PoolView, Snapshot, Status, by_pool
 from nodegate.common.settings import Settings, routes_of
+from nodegate.common.settings.companions import companion_pools
 from nodegate.core.views.calls import failed_attempts, rescues_view
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.formats import age, iso, milliseconds, plural, readable, span
@@ -87,6 +88,8 @@ def endpoints_of(settings: Settings, pools: Iterable[str]) -> dict[str, str]:
     for pool in pools:
         if routes := routes_of(pool, settings.pool(pool)):
             name, _, path = routes[0].partition("/")
+            if pool in companion_pools(settings).values():
+                path = ""  # gRPC clients add it
             urls[pool] = f"{scheme}://{host_port(name or host, port)}/{path}".rstrip("/")
     return urls
 

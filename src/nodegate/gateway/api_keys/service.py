@@ -14,6 +14,7 @@ from typing import Any
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX, CallTotals, EnforcedKey
 from nodegate.common.ports import KeyValues, retention_time, system_clock
+from nodegate.common.settings.companions import companion_pools
 from nodegate.common.suggestions import did_you_mean
 from nodegate.context import GatewayContext
 from nodegate.core.api_keys import (
@@ -401,7 +402,9 @@ class ApiKeyService:
             day, others = self._meter.others
             records = self._store.effective_records()
             plans = dict(self._store.plans.records)
-            await self._files.publish([each.enforced for each in records.values()], others, day)
+            companions = companion_pools(self._context.settings)
+            keys = [_with_companions(each.enforced, companions) for each in records.values()]
+            await self._files.publish(keys, others, day)
             self._published = records
             self._notes = unknown_settings_notes(records.values())
             self._pool_keys = [each for name, each in records.items() if name.startswith(POOL_KEY_PREFIX)]
@@ -444,3 +447,11 @@ def _policy_row(name: str, key: ApiKey, totals: CallTotals) -> KeyRow:
         units_today=totals.day_units,
         units_this_month=totals.month_units,
     )
+
+
+def _with_companions(key: EnforcedKey, companions: Mapping[str, str]) -> EnforcedKey:
+    """A key for a pool is valid for both of its APIs."""
+    added = [companions[pool] for pool in key.pools if pool in companions]
+    if not added:
+        return key
+    return key._replace(pools=tuple(dict.fromkeys((*key.pools, *added))))

@@ -8,6 +8,7 @@ from dataclasses import replace
 from nodegate.common.memo import CallMemo
 from nodegate.common.model import Node, Routing, Traffic
 from nodegate.common.settings import Settings
+from nodegate.common.settings.companions import portal_pools
 from nodegate.core.planner.providers import custom_header_names
 from nodegate.core.planner.sharing import SharedRoutes
 from nodegate.gateway.daemon.policies import Policies
@@ -36,7 +37,7 @@ class DesiredConfigBuilder:
         self._metered: frozenset[str] = frozenset()
         self._paid: frozenset[str] = frozenset()
         # The first registration, and the last volunteer's departure, need no reload.
-        self._open_to_third_parties = frozenset(settings.portal.pools if settings.portal.listen else ())
+        self._open_to_third_parties = frozenset(portal_pools(settings) if settings.portal.listen else ())
         self._chosen_nodes: dict[str, frozenset[str]] = {}
         self._crowded: frozenset[str] = frozenset()
 

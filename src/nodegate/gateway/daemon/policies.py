@@ -6,14 +6,16 @@ import asyncio
 import logging
 from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from nodegate.common.documents import Document, load
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.kind_files import active_kind_files
 from nodegate.common.settings import Settings
+from nodegate.common.settings.companions import companion_pools
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.common.systemfile.reserve import Purpose
 from nodegate.core.policy import active
@@ -22,6 +24,7 @@ from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.controls import exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
+from nodegate.core.policy.inheritance import access_rules, with_inherited
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.enforcement.program import guard_entries
@@ -53,6 +56,8 @@ class _ActivePolicy:
     loaded: LoadedPolicy
     operator: Document | None
     enforcement: EnforcedPolicy
+    inherited: Mapping[str, Any] = field(default_factory=dict)
+    """The rules that `loaded` has from another policy."""
 
 
 class Policies(active.Policies):
@@ -135,6 +140,7 @@ class Policies(active.Policies):
             self._active[kind] = after
             try:
                 reload = await self._driver.set_policies(self._current())
+                after = self._active[kind]  # with what it inherits
                 if not await until(
                     partial(self._driver.obeys, kind, after.enforcement.version), APPLY_TIMEOUT
                 ):
@@ -151,7 +157,7 @@ class Policies(active.Policies):
                     log.error("the policy of %s could not be rolled back immediately: %s", kind, error)
                 raise
             self._faults.pop(kind, None)
-            if revoked := _revoked_keys(before.loaded.policy, loaded.policy):
+            if revoked := _revoked_keys(before.loaded.policy, after.loaded.policy):
                 # The reconciler replaces an HAProxy that does not respond, which ends its streams too.
                 with suppress(Unavailable):
                     await KeyFiles(self._driver.paths).close_tunnels(revoked)
@@ -159,7 +165,7 @@ class Policies(active.Policies):
                 kind=kind,
                 version=after.enforcement.version,
                 before=before.enforcement.version,
-                differences=tuple(differences(before.loaded.policy, loaded.policy)),
+                differences=tuple(differences(before.loaded.policy, after.loaded.policy)),
                 warnings=warnings,
                 reload=reload,
             )
@@ -174,8 +180,33 @@ class Policies(active.Policies):
                 self._active.pop(kind, None)
 
     def _current(self) -> GuardedPools:
+        for pool, companion in companion_pools(self._settings).items():
+            if pool in self._names and companion in self._names:
+                self._inherit_access(self._names[companion], self._active[self._names[pool]].operator)
         policies = {name: item.enforcement for name, item in self._active.items()}
         return GuardedPools(names=self._names, policies=policies, crowded=self._crowded)
+
+    def _inherit_access(self, name: str, primary: Document | None) -> None:
+        """Compile a companion's policy again if the rules of access in the `primary` document have changed."""
+        before = self._active[name]
+        rules = access_rules(primary)
+        if rules == before.inherited:
+            return
+        kind = before.enforcement.kind
+        document = with_inherited(before.operator, rules)
+        try:
+            loaded = load_policy(kind, document)
+            require_valid(loaded)
+            enforcement = self._compile(loaded, name, document)
+            self._faults.pop(f"{name} inherited", None)
+        except BadDocument as error:
+            fault = (
+                f"the policy of {kind} cannot take over the rules of access, nearly all is refused: {error}"
+            )
+            self._faults[f"{name} inherited"] = fault
+            loaded = closed_policy(kind)
+            enforcement = replace(self._compile(loaded, name, None), identity=PolicyIdentity())
+        self._active[name] = replace(before, loaded=loaded, enforcement=enforcement, inherited=rules)
 
     def _of(self, kind: str) -> _ActivePolicy:
         # A kind's default sorts before the pools' own documents.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from math import inf
 
 from nodegate.common.model import (
@@ -19,6 +20,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.standby import with_standby_quota
 from nodegate.common.settings import Settings
+from nodegate.common.settings.companions import companion_pools
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import criteria_of
 from nodegate.haproxy.config.backend.affinity import has_affinity
@@ -64,6 +66,17 @@ def criteria_of_pools(settings: Settings, kinds: Mapping[str, str]) -> dict[str,
         for pool, kind in kinds.items()
         if kind in adapters()
     }
+
+
+def with_primary_chains(
+    criteria: Mapping[str, Criteria], settings: Settings, views: Mapping[str, PoolView]
+) -> dict[str, Criteria]:
+    """The criteria, in which each companion pool must be on its pool's chain. It may have too few nodes to elect that."""
+    result = dict(criteria)
+    for pool, companion in companion_pools(settings).items():
+        if pool in views and companion in result and result[companion].chain is None:
+            result[companion] = replace(result[companion], chain=views[pool].chain)
+    return result
 
 
 def pools_with_affinity(settings: Settings, kinds: Mapping[str, str]) -> frozenset[str]:

@@ -27,6 +27,7 @@ from nodegate.common.model import (
     Status,
 )
 from nodegate.common.model.call_stats import CallStats, Rescues
+from nodegate.common.model.companions import companion_name
 from nodegate.common.model.standby import idle_providers
 from nodegate.common.model.suspensions import Suspension
 from nodegate.common.model.validators import NodeRegistrations
@@ -65,6 +66,7 @@ from nodegate.gateway.daemon.pools import (
     pools_of,
     pools_with_affinity,
     seen_pools,
+    with_primary_chains,
 )
 from nodegate.gateway.daemon.quotas import Quotas
 from nodegate.gateway.relay.cache_service import CacheService
@@ -80,6 +82,7 @@ from nodegate.nodes.consul.budget import CpuBudget
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.probe.target import upstreams_of
 from nodegate.nodes.probe.worker import Prober
+from nodegate.nodes.registry.records.companions import with_companions
 from nodegate.nodes.registry.records.pools import enforce_pool_kinds
 
 log = logging.getLogger("nodegate.daemon")
@@ -326,7 +329,7 @@ class Reconciler:
             inventory=inventory,
             health=self._evaluated,
             observations=self.prober.observations,
-            criteria=criteria_of_pools(settings, kinds),
+            criteria=with_primary_chains(criteria_of_pools(settings, kinds), settings, self._evaluated.pools),
             ages=self._memo.call(observation_ages, inventory, frozenset(self.prober.throttled), settings),
             affine=pools_with_affinity(settings, kinds),
             memo=self._memo,
@@ -453,8 +456,10 @@ class Reconciler:
         if not facts.index.leaving:
             return
         serving = {name for _, name in facts.running.servers}
+        busy = serving & {node.id for node in facts.index.leaving if node.source is Source.COMPANION}
         for node in facts.index.leaving:
-            if node.id not in serving and node.source is Source.REGISTRY:
+            is_idle = node.id not in serving and companion_name(node.id) not in busy
+            if is_idle and node.source is Source.REGISTRY:
                 try:
                     await self.context.registry.delete(node.id, node.version)
                 except NotFound:
@@ -467,7 +472,7 @@ class Reconciler:
     def _on_inventory(self, inventory: Inventory) -> None:
         before = self.snapshot
         inventory, self._pool_kinds = enforce_pool_kinds(
-            inventory, self._settings, self._pool_kinds, adapters()
+            with_companions(inventory, self._settings), self._settings, self._pool_kinds, adapters()
         )
         for fault in inventory.faults:
             if before.inventory is None or fault not in before.inventory.faults:

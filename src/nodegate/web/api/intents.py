@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused
 from nodegate.common.model import Intent, Inventory, Node
+from nodegate.common.model.companions import LABEL, companion_name
 from nodegate.common.model.trust import owner_of
 from nodegate.common.ports import Registry
 from nodegate.common.settings.ownership import label_faults
@@ -140,10 +141,16 @@ async def wait_until_applied(context: GatewayContext, node: Node, *, within: flo
     await wait_for_inventory(context, lambda inventory: inventory.index >= node.version, within=within)
 
 
-def require_node(nodes: Iterable[Node], node_id: str) -> Node:
+def require_node(nodes: Sequence[Node], node_id: str) -> Node:
     """The node with that id. Raises NotFound."""
     node = next((node for node in nodes if node.id == node_id), None)
     if node is None:
+        if primary := next(
+            (each for each in nodes if LABEL in each.labels and companion_name(each.id) == node_id), None
+        ):
+            raise NotFound(
+                f"{node_id!r} has no record: it is the gRPC of {primary.id!r}, and follows that node"
+            )
         raise NotFound(f"there is no node {node_id!r}")
     return node
 

@@ -9,6 +9,7 @@ from typing import Any
 from nicegui import ui
 
 from nodegate.common.model import Intent, Ownership, Source
+from nodegate.common.model.companions import companion_name
 from nodegate.core.views.events import AlertRow
 from nodegate.core.views.formats import plural
 from nodegate.core.views.nodes import node_rows
@@ -58,6 +59,9 @@ def ownership_select(stated: Ownership | None = None) -> ui.select:
 async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
     if not may_open_dialog(frame):
         return
+    if row["source"] is Source.COMPANION:  # it follows its node
+        rows = node_rows(frame.context.snapshot())
+        row = next((each for each in rows if companion_name(each["id"]) == row["id"]), row)
     declared = row["source"] is not Source.REGISTRY
     where = _DECLARED_IN.get(row["source"], "")
     intents = {key: text for key, text in INTENTS.items() if not (declared and key == Intent.REMOVE.value)}

@@ -28,6 +28,7 @@ from nodegate.core.health.formats import format_heights
 from nodegate.core.health.rules import SYNCING, down
 from nodegate.nodes.kinds import adapter_of, conventions_of
 from nodegate.nodes.probe.once import probe_once
+from nodegate.nodes.probe.second_api import find_grpc, likely_ports
 from nodegate.nodes.probe.target import Target, upstreams_of
 from nodegate.web.portal.address_rules import forbidden
 from nodegate.web.portal.advice import Advice, advice_on, for_kind, format_reading, sentence
@@ -151,6 +152,14 @@ class NodeChecker:
         """As `gateways.read_grant`, at the registration's checked address."""
         return await read_grant(self._target(node_of(registration)), grant)
 
+    async def grpc_port(self, node: Node) -> int | None:
+        """The port of a checked node's gRPC, if its pool serves that too. Raises Unavailable."""
+        if not self.context.settings.pool(node.pool).grpc or node.address is None:
+            return None
+        ports = [port for port in likely_ports(node) if not self._is_gateway(node.address, port)]
+        view = self.context.snapshot().health.pools.get(node.pool) or PoolView(pool=node.pool)
+        return await find_grpc(node, view.chain, self.context.clock, ports=ports)
+
     async def addresses(self, url: str) -> tuple[str, ...] | Advice:
         """The addresses of a URL's host, all of them allowed, or why it is refused."""
         host, port = url_host_port(url)
@@ -207,6 +216,8 @@ class NodeChecker:
         summary = ""
         if isinstance(reading, Reading):
             summary = format_reading(reading)
+            if port := await self.grpc_port(node):
+                summary += f", gRPC on port {port}"
         responded = observation.latency is not None
         return CheckResult(advice=advice_on(found), address=node.address, facts=summary, responded=responded)
 

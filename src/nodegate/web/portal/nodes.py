@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -10,6 +10,7 @@ from functools import partial
 from nodegate.common.addresses import limit_key_of, url_host_port
 from nodegate.common.errors import BadDocument, Conflict, NotFound
 from nodegate.common.model import OWNER_LABEL, Intent, Inventory, Node, Ownership, Provider
+from nodegate.common.model.companions import LABEL as GRPC_LABEL
 from nodegate.common.ports import Registry
 from nodegate.common.settings import Settings, default_id
 from nodegate.common.settings.labels import MAX_LABELS
@@ -28,15 +29,18 @@ class Nodes:
     registry: Registry
     settings: Settings
 
-    async def join(self, registration: Registration, weight: int, owner: str) -> Node:
+    async def join(
+        self, registration: Registration, weight: int, owner: str, grpc_port: int | None = None
+    ) -> Node:
         """Add the node to the registry, or return the existing one. Raises BadDocument if it does not fit its pool."""
+        labels = {OWNER_LABEL: owner} | ({} if grpc_port is None else {GRPC_LABEL: str(grpc_port)})
         for _ in range(MAX_ATTEMPTS):
             inventory = await self.registry.read()
             names = {node.id: node for node in inventory.nodes}
             for name in _ids(registration):
                 existing = names.get(name)
                 if existing is None:
-                    node = self._new(registration, name, weight, owner, inventory)
+                    node = self._new(registration, name, weight, labels, inventory)
                     try:
                         return await self.registry.put(node)
                     except Conflict:
@@ -101,7 +105,12 @@ class Nodes:
         return any(node.address is None and url_host_port(node.url) in endpoints for node in nodes)
 
     def _new(
-        self, registration: Registration, name: str, weight: int, owner: str, inventory: Inventory
+        self,
+        registration: Registration,
+        name: str,
+        weight: int,
+        labels: Mapping[str, str],
+        inventory: Inventory,
     ) -> Node:
         fields = {
             "id": name,
@@ -110,7 +119,7 @@ class Nodes:
             "pool": registration.pool,
             "weight": weight,
             "address": registration.address,
-            "labels": {OWNER_LABEL: owner},
+            "labels": dict(labels),
         }
         node = new_node(fields, file="registration")
         if (fault := conflicts(node, inventory, self.settings, file="registration")) is not None:

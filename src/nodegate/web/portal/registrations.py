@@ -12,12 +12,13 @@ from nodegate.common.addresses import limit_key_of
 from nodegate.common.errors import NodegateError, NotFound, Refused
 from nodegate.common.model import OWNER_LABEL, Instant, Seconds
 from nodegate.common.settings import Settings
+from nodegate.common.settings.companions import portal_pools
 from nodegate.common.settings.mail import checked_mailbox
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.portal import queries, succession
 from nodegate.web.portal.address_rules import url_of
 from nodegate.web.portal.advice import sentence
-from nodegate.web.portal.check import CheckResult
+from nodegate.web.portal.check import CheckResult, node_of
 from nodegate.web.portal.claims import displaced
 from nodegate.web.portal.duplicates import Duplicates
 from nodegate.web.portal.gateways import why_unconfirmed
@@ -308,7 +309,8 @@ class Registrar:
                     )
                 )
                 return waiting or registration
-            node = await self._nodes.join(registration, weight, owner)
+            grpc_port = await self._parts.checker.grpc_port(node_of(registration))
+            node = await self._nodes.join(registration, weight, owner, grpc_port)
         except NodegateError as error:
             log.warning("%s cannot join yet: %s", registration.url, error)
             return registration
@@ -481,7 +483,7 @@ def _replaced(db: sqlite3.Connection, registration: Registration) -> list[Regist
 def kinds_of(settings: Settings) -> dict[str, str]:
     """The pool that a node of each kind joins: the first of `portal.pools` that holds the kind."""
     kinds: dict[str, str] = {}
-    for pool in settings.portal.pools:
+    for pool in portal_pools(settings):
         declared = (node.kind for node in settings.nodes if node.pool == pool)
         kind = settings.pool(pool).kind or next(declared, None)
         if kind is not None:

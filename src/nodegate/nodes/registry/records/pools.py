@@ -11,6 +11,7 @@ from nodegate.common.addresses import url_host_port, url_path
 from nodegate.common.errors import Fault
 from nodegate.common.model import Intent, Inventory, Node, Source
 from nodegate.common.settings import Settings, routes_of
+from nodegate.common.settings.companions import serving_pool
 
 _FILE_NODE_VOTES = 1_000_000
 """The vote of a node in nodegate.toml; a registry node has 1."""
@@ -25,6 +26,7 @@ def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str
     known = next((other for other in inventory.nodes if other.id == node.id), None)
     if known is not None and (known.pool, known.kind, known.url) == (node.pool, node.kind, node.url):
         return None
+    node = replace(node, pool=serving_pool(settings, node.pool, node.kind))
     pool = settings.pool(node.pool)
     kinds = Counter(other.kind for other in others if other.pool == node.pool)
     # In a mixed pool, use the majority's kind: `enforce_pool_kinds` drops the other nodes.

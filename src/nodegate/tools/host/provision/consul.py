@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from nodegate.common.model.companions import LABEL as GRPC_LABEL
 from nodegate.tools.host.provision import acl
 from nodegate.tools.host.provision.firewall import consul_ports
 from nodegate.tools.host.provision.kinds import KINDS
@@ -92,11 +93,14 @@ def _node_services(build: Build, secrets: Secrets) -> list[dict[str, object]]:
     node, host = build.fleet.node, build.host
     if node is None or node.kind == "command" or "node" not in build.fleet.parts(host):
         return []
+    meta = {"nodegate-kind": KINDS[node.kind].gateway if node.kind in KINDS else node.kind}
+    if node.grpc_port is not None:
+        meta[f"nodegate-label_{GRPC_LABEL}"] = str(node.grpc_port)
     service = {
         "id": acl.member_name(host),
         "name": acl.NODE_SERVICE,
         "port": node.port,
-        "meta": {"nodegate-kind": KINDS[node.kind].gateway if node.kind in KINDS else node.kind},
+        "meta": meta,
         "token": secrets.tokens[acl.node_policy(host)].secret,
     }
     return [service]

@@ -74,11 +74,20 @@ def with_open_ports(fleet: str, ports: Iterable[int]) -> str:
 
 
 def plan_lines(
-    answers: Answers, *, url: str, admin: str, ssh_port: int, ports: Ports, release: Release | None
+    answers: Answers,
+    *,
+    url: str,
+    admin: str,
+    ssh_port: int,
+    ports: Ports,
+    release: Release | None,
+    has_grpc: bool = False,
 ) -> Iterator[str]:
     if release is not None:
         yield f"Download IOTA's node {release.version} for {release.network}, and start it from the latest snapshot."
     yield f"Run the gateway as a service, at {url}"
+    if has_grpc:
+        yield "Publish the node's gRPC at the same address, also as gRPC-Web for browsers."
     if answers.domain is not None:
         yield f"Get a certificate for {answers.domain} from Let's Encrypt. This accepts its terms of service."
     yield f"Turn on the firewall. It keeps open: {', '.join(('SSH', 'the gateway', *ports.kept))}."

@@ -9,6 +9,7 @@ from nicegui import ui
 from nodegate.common.addresses import ipv4_part, local_host_port, split_host_port, url_host_port
 from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
 from nodegate.common.model import Failure, Intent, Node, Ownership, Reading
+from nodegate.common.model.companions import LABEL
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import ProbeSettings, default_id
 from nodegate.context import GatewayContext
@@ -17,6 +18,7 @@ from nodegate.core.health.rules import criteria_of
 from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.detect import candidates, description, is_node
 from nodegate.nodes.probe.detect import detect
+from nodegate.nodes.probe.second_api import find_grpc
 from nodegate.nodes.registry.records.pools import endpoint_key, ids_by_endpoint
 from nodegate.web.api import intents
 from nodegate.web.dashboard.actions import ACTOR, APPLY_TIMEOUT, ActionResult, perform
@@ -145,6 +147,11 @@ async def probe_address(context: GatewayContext, typed: str, *, tls_verify: bool
             "under another name it gets the requests of another node"
         )
     text = f"{description(node, reading)}{_facts(reading)}."
+    if context.settings.pool(node.pool).grpc and (
+        port := await find_grpc(node, reading.chain, context.clock)
+    ):
+        node = replace(node, labels={LABEL: str(port)})
+        text += f" It also has gRPC, on port {port}."
     if warnings:
         return node, f"{text} Warning: {'; '.join(warnings)}."
     return node, text
@@ -167,6 +174,7 @@ async def add_node(context: GatewayContext, node: Node, *, name: str, pool: str)
         "id": name.strip(),
         "pool": pool.strip(),
         "headers": dict(node.headers),
+        "labels": dict(node.labels),
         "key": node.key,
         "ownership": node.ownership,
     }

@@ -1,0 +1,37 @@
+"""Companions: the pool and the nodes through which a pool with `grpc = true` serves its nodes' second API. Pure.
+
+Each API has its own health, lanes and policy, so each is a pool. But only the first is declared. See docs/guides/iota-grpc.md.
+"""
+
+from __future__ import annotations
+
+import zlib
+from urllib.parse import urlsplit
+
+from nodegate.common.addresses import host_port, url_host_port
+
+PRIMARY_KIND = "rebased"
+COMPANION_KIND = "rebased-grpc"
+
+LABEL = "grpc"
+"""The node label with the port or the URL of its gRPC. It is no option, because releases up to 0.8.0 would then take the node
+out of service."""
+
+SUFFIX = ".grpc"
+MAX_NAME_CHARS = 63
+
+
+def companion_name(name: str) -> str:
+    """The name of a pool's or a node's companion."""
+    if len(name + SUFFIX) <= MAX_NAME_CHARS:
+        return name + SUFFIX
+    ending = f"-{zlib.crc32(name.encode()):08x}{SUFFIX}"
+    return name[: MAX_NAME_CHARS - len(ending)] + ending
+
+
+def url_at_port(url: str, port: int) -> str:
+    """The URL of the gRPC at a port of the node with this `url`. Only a proxy serves both APIs at one port, and may have TLS."""
+    host, own_port = url_host_port(url)
+    if port == own_port:
+        return urlsplit(url)._replace(path="", query="").geturl()
+    return f"http://{host_port(host, port)}"

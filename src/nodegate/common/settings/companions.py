@@ -1,0 +1,68 @@
+"""Adds the companion of each pool with `grpc = true` to the settings. Pure."""
+
+from __future__ import annotations
+
+from nodegate.common.model.companions import COMPANION_KIND, PRIMARY_KIND, companion_name
+from nodegate.common.settings.pools import PoolSettings
+from nodegate.common.settings.sections import Settings
+
+SERVICE_PATHS = (
+    "/iota.grpc.v1.ledger_service.LedgerService",
+    "/iota.grpc.v1.move_package_service.MovePackageService",
+    "/iota.grpc.v1.state_service.StateService",
+    "/iota.grpc.v1.transaction_execution_service.TransactionExecutionService",
+)
+"""Calls are routed by path rather than content type, because a browser's preflight has none."""
+
+_NOT_INHERITED = frozenset(
+    {"grpc", "policy", "upstream_path", "upstream_host", "app", "cache_changing_state", "scaling"}
+)
+
+
+def with_companion_pools(settings: Settings) -> Settings:
+    """The settings with the companion pools. A companion's own table overrides what it inherits."""
+    companions = companion_pools(settings)
+    if not companions:
+        return settings
+    pools = dict(settings.pools)
+    for name, companion in companions.items():
+        pools[companion] = _companion(pools[name], settings.pool(companion))
+        pools[name] = pools[name].model_copy(update={"kind": pools[name].kind or PRIMARY_KIND})
+    keyless = settings.gateway.keyless_pools
+    inherited = (companions[name] for name in keyless if name in companions)
+    gateway = settings.gateway.model_copy(
+        update={"keyless_pools": tuple(dict.fromkeys((*keyless, *inherited)))}
+    )
+    nodes = tuple(
+        node.model_copy(update={"pool": serving_pool(settings, node.pool, node.kind)})
+        for node in settings.nodes
+    )
+    return settings.model_copy(update={"pools": pools, "gateway": gateway, "nodes": nodes})
+
+
+def companion_pools(settings: Settings) -> dict[str, str]:
+    """The companions' names, by those of their pools."""
+    return {name: companion_name(name) for name, pool in settings.pools.items() if pool.grpc}
+
+
+def portal_pools(settings: Settings) -> tuple[str, ...]:
+    """The pools that the registration page adds nodes to, with their companions."""
+    pools = settings.portal.pools
+    return (*pools, *(companion_name(name) for name in pools if settings.pool(name).grpc))
+
+
+def serving_pool(settings: Settings, pool: str, kind: str) -> str:
+    """The pool in which a node serves that is declared in `pool`. One that has only gRPC serves in the companion."""
+    if kind == COMPANION_KIND and settings.pool(pool).grpc:
+        return companion_name(pool)
+    return pool
+
+
+def _companion(primary: PoolSettings, own: PoolSettings) -> PoolSettings:
+    values = {name: getattr(primary, name) for name in primary.model_fields_set - _NOT_INHERITED}
+    values |= {"kind": COMPANION_KIND, "paths": SERVICE_PATHS, "strip_path": False}
+    if primary.policy == "off":
+        values["policy"] = "off"
+    return PoolSettings().model_copy(
+        update=values | {name: getattr(own, name) for name in own.model_fields_set}
+    )

@@ -1,0 +1,39 @@
+"""The rules of access that a companion pool's policy takes over, so that closing one API closes both. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from nodegate.common.documents import Document
+
+_ACCESS_RULES = {
+    "client": ("allowed", "denied", "trusted", "trusted_proxies", "key_required"),
+    "cors": ("origins",),
+    "head": ("user_agents_denied",),
+}
+
+
+def access_rules(document: Document | None) -> dict[str, Any]:
+    """The part of an operator's valid document that says who may call. A key for certain methods stays with their API."""
+    data = document.data if document else {}
+    rules = {
+        table: {name: data[table][name] for name in names if name in data.get(table, {})}
+        for table, names in _ACCESS_RULES.items()
+    }
+    keys = data.get("keys", {})
+    rules["keys"] = {
+        name: key for name, key in keys.items() if isinstance(key, Mapping) and "methods" not in key
+    }
+    return {table: values for table, values in rules.items() if values}
+
+
+def with_inherited(own: Document | None, rules: Mapping[str, Any]) -> Document | None:
+    """The operator's document for the companion, with those of the `rules` that it does not set itself."""
+    if not rules:
+        return own
+    if own is None:
+        return Document(file="inherited rules", data=dict(rules), lines={})
+    tables = {table: {**values, **own.data.get(table, {})} for table, values in rules.items()}
+    return replace(own, data={**own.data, **tables})

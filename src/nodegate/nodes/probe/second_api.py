@@ -1,0 +1,53 @@
+"""Finds the gRPC of an IOTA Rebased node beside its JSON-RPC."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+
+from nodegate.common.addresses import url_host_port
+from nodegate.common.model import Node, Reading
+from nodegate.common.model.companions import COMPANION_KIND, PRIMARY_KIND, url_at_port
+from nodegate.common.ports import Clock
+from nodegate.common.settings import ProbeSettings
+from nodegate.nodes.kinds import adapter_of, conventions_of
+from nodegate.nodes.probe.once import probe_once
+
+TIMEOUT = 2.0
+"""Seconds to wait for a port that a firewall may block."""
+
+
+def likely_ports(node: Node) -> list[int]:
+    """The ports at which the node may have gRPC: its own, as behind a proxy, and the usual one.
+
+    Beside any other port than the usual one for JSON-RPC, that could be another node's. A key is meant only for its URL."""
+    if node.kind != PRIMARY_KIND:
+        return []
+    port = url_host_port(node.url)[1]
+    usual = conventions_of(COMPANION_KIND).port
+    if usual is None or port != conventions_of(PRIMARY_KIND).port or node.key:
+        return [port]
+    return [port, usual]
+
+
+async def find_grpc(
+    node: Node,
+    chain: str | None,
+    clock: Clock,
+    *,
+    ports: Sequence[int] | None = None,
+    timeout: float = TIMEOUT,
+) -> int | None:
+    """Return the first of the `ports`, by default the likely ones, at which the node has gRPC for the same `chain`.
+
+    Raises Unavailable if this machine cannot probe."""
+
+    async def responds(port: int) -> bool:
+        candidate = replace(node, url=url_at_port(node.url, port), kind=COMPANION_KIND, options={})
+        found = await probe_once(adapter_of(COMPANION_KIND), candidate, ProbeSettings(timeout=timeout), clock)
+        return isinstance(found.outcome, Reading) and chain in {None, found.outcome.chain}
+
+    ports = likely_ports(node) if ports is None else ports
+    results = await asyncio.gather(*map(responds, ports))
+    return next((port for port, has_grpc in zip(ports, results, strict=True) if has_grpc), None)

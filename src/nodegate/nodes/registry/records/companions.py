@@ -1,0 +1,73 @@
+"""Adds the nodes' companions to the inventory. They are never stored, so they always follow their nodes. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+from nodegate.common.model import OWNER_LABEL, Inventory, Node, Source
+from nodegate.common.model.companions import (
+    COMPANION_KIND,
+    LABEL,
+    PRIMARY_KIND,
+    companion_name,
+    url_at_port,
+)
+from nodegate.common.model.trust import owner_of
+from nodegate.common.settings import Settings, checked_url
+from nodegate.common.settings.companions import companion_pools, serving_pool
+from nodegate.common.spelling import says_no
+
+MAX_PORT = 65_535
+
+
+def with_companions(inventory: Inventory, settings: Settings) -> Inventory:
+    """The inventory with a companion for each node that has both APIs, and a fault for each that can get none."""
+    pools = companion_pools(settings)
+    if not pools:
+        return inventory
+    nodes = {node.id: node for node in inventory.nodes}
+    faults = []
+    for node in inventory.nodes:
+        if (pool := serving_pool(settings, node.pool, node.kind)) != node.pool:
+            nodes[node.id] = replace(node, pool=pool)
+        elif pool in pools and node.kind == PRIMARY_KIND and not says_no(node.labels.get(LABEL, "no")):
+            try:
+                companion = _companion(node)
+                if nodes.setdefault(companion.id, companion) is not companion:
+                    raise ValueError(f"another node has the id {companion.id!r}; remove that")
+            except ValueError as error:
+                faults.append(f"node {node.id!r}: its gRPC is not served: {error}")
+    ordered = tuple(nodes[name] for name in sorted(nodes))
+    return replace(inventory, nodes=ordered, faults=(*inventory.faults, *faults))
+
+
+def _companion(node: Node) -> Node:
+    """Raises ValueError."""
+    if node.paid_plan is not None:
+        raise ValueError(
+            "both APIs would get the provider's whole quota; add its gRPC as a node with its own limits"
+        )
+    labels = {name: value for name, value in node.labels.items() if name != LABEL}
+    if node.is_third_party:
+        labels[OWNER_LABEL] = owner_of(node)
+    return replace(
+        node,
+        id=companion_name(node.id),
+        url=_url(node),
+        kind=COMPANION_KIND,
+        pool=companion_name(node.pool),
+        source=Source.COMPANION,
+        ownership=node.effective_ownership,
+        options={},
+        labels=labels,
+    )
+
+
+def _url(node: Node) -> str:
+    text = node.labels[LABEL]
+    if text.isascii() and text.isdigit() and 0 < int(text) <= MAX_PORT:
+        return url_at_port(node.url, int(text))
+    if "://" in text and not urlsplit(url := checked_url(text)).path:
+        return url
+    raise ValueError(f"the label {LABEL} must be a port, such as 50051, or a URL without a path")
