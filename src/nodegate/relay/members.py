@@ -34,6 +34,8 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
     spares_calls: bool = False
     """Whether the relay should avoid optional calls, because only providers serve the pool and each call has a
     price."""
+    is_paid: bool = False
+    """Whether a provider that counts calls is in the pool."""
     holdings: dict[str, Holdings] = {}
     """The range of old blocks and state that each node keeps, by HAProxy's server name; empty while all nodes keep the
     same."""

@@ -47,6 +47,7 @@ from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.compat import CompatibleClient
 from nodegate.relay.event_streams import EventStream
 from nodegate.relay.grpc.server import GrpcProxy
+from nodegate.relay.grpc.whereabouts import Whereabouts
 from nodegate.relay.http.messages import MAX_HEAD_BYTES
 from nodegate.relay.http.server import HttpServer, Request
 from nodegate.relay.jsonrpc import (
@@ -136,10 +137,11 @@ class Server:
         self._referrals = Referrals(
             HaproxyGateway(paths, self._gateway, self._budget, self._dispatcher.guards)
         )
-        self._grpc = GrpcProxy(paths, self._budget)
+        nodes = Nodes(paths.evidence_socket)
+        self._grpc = GrpcProxy(paths, self._budget, Whereabouts(nodes, self._dispatcher.guards.members.of))
         self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
         self._admission = Admission(paths, self._admitted, self._recheck, self._dispatcher.guards.policy_of)
-        self._auditor = Auditor(Nodes(paths.evidence_socket), self._dispatcher.guards.members.of)
+        self._auditor = Auditor(nodes, self._dispatcher.guards.members.of)
         self.http = HttpServer(self._handle, self._take_over)
         """The protocol factory for the relay's listening sockets."""
         self._streams = web.Server(

@@ -19,7 +19,7 @@ from h2.connection import H2Connection
 from playwright.async_api import expect
 
 from nodegate.nodes.kinds.protobuf import field, number, repeated
-from nodegate.relay.grpc.server import count_not_found
+from nodegate.nodes.kinds.rebased_grpc import results
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until
@@ -217,12 +217,12 @@ async def old_start(lab: Lab, node: str, channel: grpc.aio.Channel) -> None:
     (answer,) = [
         each async for each in channel.unary_stream(f"{LEDGER}/GetTransactions")(field(1, b"".join(digests)))
     ]
-    assert count_not_found(answer) == 0
+    assert sum(results.lacks(answer)) == 0
     versions = (field(1, field(1, number(2, each))) for each in (first, 2**40))
     (answer,) = [
         each async for each in channel.unary_stream(f"{LEDGER}/GetObjects")(field(1, b"".join(versions)))
     ]
-    assert count_not_found(answer) == 1
+    assert sum(results.lacks(answer)) == 1
 
     stream = number(1, first) + number(2, first)
     assert await until(lambda: asked("StreamCheckpoints", stream), what=what, every=0.5) == longest.id

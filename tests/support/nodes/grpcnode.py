@@ -4,8 +4,9 @@ node's state."""
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from hashlib import blake2b
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -48,6 +49,27 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, str]]]] = {
         "progress": (4, "Numbered"),
         "end_marker": (5, "Numbered"),
     },
+    "Bcs": {"data": (1, "BYTES")},
+    "Hashed": {"digest": (1, "Digest"), "bcs": (2, "Bcs")},
+    "Reference": {"object_id": (1, "Digest"), "version": (2, "UINT64")},
+    "Object": {"reference": (1, "Reference"), "bcs": (2, "Bcs")},
+    "Objects": {"objects": (1, "Object")},
+    "Executed": {
+        "transaction": (1, "Hashed"),
+        "effects": (3, "Hashed"),
+        "checkpoint": (5, "UINT64"),
+        "output_objects": (8, "Objects"),
+    },
+    "Status": {"code": (1, "INT32")},
+    "Result": {"executed_transaction": (1, "Executed"), "error": (2, "Status")},
+    "Results": {"transaction_results": (1, "Result")},
+    "ExecuteItem": {"transaction": (1, "Hashed")},
+    "ExecuteRequest": {"transactions": (1, "ExecuteItem")},
+    "TransactionRequest": {"digest": (1, "Digest")},
+    "TransactionRequests": {"requests": (1, "TransactionRequest")},
+    "LookupRequest": {"requests": (1, "TransactionRequests"), "read_mask": (2, "Mask")},
+    "Summarised": {"summary": (2, "Hashed")},
+    "SummaryData": {"checkpoint": (1, "Summarised")},
 }
 """Fields with their numbers and types, as the node's own definition has them. Bytes stand for messages that no test reads."""
 
@@ -58,7 +80,11 @@ def _classes() -> dict[str, Any]:
 
     def field(name: str, number: int, kind: str) -> dict[str, Any]:
         own = {"type": "TYPE_MESSAGE", "typeName": f".test.{kind}"}
-        label = "LABEL_REPEATED" if name == "paths" else "LABEL_OPTIONAL"
+        is_list = (
+            name in {"paths", "objects", "transactions", "transaction_results"}
+            or kind == "TransactionRequest"
+        )
+        label = "LABEL_REPEATED" if is_list else "LABEL_OPTIONAL"
         return {
             "name": name,
             "number": number,
@@ -97,11 +123,7 @@ class GrpcNode:
         self._server = grpc.server(ThreadPoolExecutor(8))
 
     def __enter__(self) -> Self:
-        handlers = {
-            "GetServiceInfo": grpc.unary_unary_rpc_method_handler(self._info),
-            "ExecuteTransactions": grpc.unary_unary_rpc_method_handler(self._execute),
-            "StreamCheckpoints": grpc.unary_stream_rpc_method_handler(self._stream),
-        }
+        handlers = self._handlers()
         self._server.add_generic_rpc_handlers(
             tuple(grpc.method_handlers_generic_handler(each, handlers) for each in (SERVICE, EXECUTION))
         )
@@ -117,6 +139,13 @@ class GrpcNode:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.kill()
+
+    def _handlers(self) -> dict[str, Any]:
+        return {
+            "GetServiceInfo": grpc.unary_unary_rpc_method_handler(self._info),
+            "ExecuteTransactions": grpc.unary_unary_rpc_method_handler(self._execute),
+            "StreamCheckpoints": grpc.unary_stream_rpc_method_handler(self._stream),
+        }
 
     def kill(self) -> None:
         self._server.stop(grace=0).wait()
@@ -149,6 +178,71 @@ class GrpcNode:
     def _stream(self, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
         self.calls.append("stream")
         yield from (b"one", b"two", b"three")
+
+
+class ExecutingNode(GrpcNode):
+    """Executes and looks up transactions as `iota-grpc-server` does, at a height that stands still. `known` has those that it
+    finds, by digest. `alter` may change the result of an execution."""
+
+    def __init__(self, name: str, *, behind: int = 0, lowest: int = 0) -> None:
+        super().__init__(name, behind=behind, lowest=lowest)
+        self.known: dict[bytes, Any] = {}
+        self.alter: Callable[[Any], object] = lambda executed: None
+
+    @property
+    def height(self) -> int:
+        return 100_000 - self.behind
+
+    def _handlers(self) -> dict[str, Any]:
+        return super()._handlers() | {
+            "GetTransactions": grpc.unary_stream_rpc_method_handler(self._transactions),
+            "GetCheckpoint": grpc.unary_stream_rpc_method_handler(self._checkpoint),
+        }
+
+    def _begin(self, context: grpc.ServicerContext) -> None:
+        context.send_initial_metadata([("x-iota-checkpoint-height", str(self.height))])
+
+    def _info(self, request: bytes, context: grpc.ServicerContext) -> bytes:
+        self._begin(context)
+        return super()._info(request, context)
+
+    def _checkpoint(self, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
+        self._begin(context)
+        yield MESSAGES["SummaryData"](
+            checkpoint={"summary": {"digest": {"digest": CHAIN}}}
+        ).SerializeToString()
+
+    def _execute(self, request: bytes, context: grpc.ServicerContext) -> bytes:
+        self.calls.append("execute")
+        self._begin(context)
+        results = []
+        for item in MESSAGES["ExecuteRequest"].FromString(request).transactions:
+            result = executed(item.transaction.bcs.data)
+            self.known[result.transaction.digest.digest] = executed(item.transaction.bcs.data)
+            self.alter(result)
+            results.append({"executed_transaction": result})
+        return MESSAGES["Results"](transaction_results=results).SerializeToString()
+
+    def _transactions(self, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
+        self.calls.append("lookup")
+        self._begin(context)
+        asked = MESSAGES["LookupRequest"].FromString(request).requests.requests
+        found = (self.known.get(each.digest.digest) for each in asked)
+        results = [
+            {"error": {"code": 5}} if each is None else {"executed_transaction": each} for each in found
+        ]
+        yield MESSAGES["Results"](transaction_results=results).SerializeToString()
+
+
+def executed(data: bytes) -> Any:
+    """The true outcome of a transaction."""
+    digest = blake2b(b"TransactionData::" + data, digest_size=32).digest()
+    coin = {"reference": {"object_id": {"digest": digest[::-1]}, "version": 7}, "bcs": {"data": b"5 IOTA"}}
+    return MESSAGES["Executed"](
+        transaction={"digest": {"digest": digest}},
+        effects={"bcs": {"data": b"success of " + digest}},
+        output_objects={"objects": [coin]},
+    )
 
 
 class StreamingNode(GrpcNode):

@@ -226,6 +226,8 @@ class Traffic:
     grpc: bool = False
     lasting: frozenset[str] = frozenset()
     historic: frozenset[str] = frozenset()
+    executes: frozenset[str] = frozenset()
+    """The paths of gRPC calls that send transactions."""
     counts_hops: bool = False
     headers: frozenset[str] = frozenset()
     tells_server: bool = False

@@ -100,7 +100,7 @@ class DesiredConfigBuilder:
             paid=pool in self._paid,
             third_parties=pool in self._open_to_third_parties,
             audited=pool in self._open_to_third_parties and bool(audits_of(kind).rules),
-            audits_writes=audits_of(kind).submission is not None,
+            audits_writes=audits_of(kind).submission is not None or default.grpc,
             chosen_nodes=self._chosen_nodes.get(pool, frozenset()),
             coded_errors=coded_errors(),
             tells_server=rewrites_host or (pool in self._headers and not needs_host),

@@ -28,6 +28,7 @@ INDEXING_SECONDS = 15.0
 def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> dict[str, Members]:
     in_service = facts.memo.call(_in_service, routing.servers)
     providers = {node.pool for node in facts.index.providers if node.is_provider}
+    paid = {node.pool for node in facts.index.providers if node.paid_plan is not None}
     distant = {
         node for node, probe in facts.observations.items() if (probe.round_trip or 0) >= DISTANT_ROUND_TRIP
     }
@@ -41,6 +42,7 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
             servers=names,
             backups=backups,
             spares_calls=pool in providers and _spares_calls(nodes, view, facts, routing),
+            is_paid=pool in paid,
             holdings={
                 # A node that has been down since HAProxy's start has no server.
                 server_name(routing.servers[backend, node])

@@ -202,7 +202,7 @@ HISTORY_RETRY = "x-nodegate-history-retry"
 """From the relay: send this call to the least-pruned nodes, because another node lacked the data."""
 
 RESUMED = "x-nodegate-resumed"
-"""From the relay: this call continues a gRPC stream that has lost its node, and so costs its client nothing."""
+"""From the relay: this call repeats a gRPC lookup, or continues a stream that has lost its node, and so costs its client nothing."""
 
 PRUNED = "x-nodegate-pruned"
 """Response header of a gRPC call whose node lacks old data that another node has. Its value says how far back the

@@ -33,6 +33,25 @@ def repeated(message: bytes, number: int) -> tuple[int | bytes, ...]:
     return tuple(value for found, value, _ in _read(message) if found == number)
 
 
+def child(message: bytes, *path: int) -> bytes:
+    """The message at a path of field numbers; empty if it is absent. Like protobuf's libraries, this merges the parts of a
+    field that occurs several times. Raises Malformed."""
+    for each in path:
+        message = b"".join(children(message, each))
+    return message
+
+
+def children(message: bytes, number: int) -> list[bytes]:
+    """The messages in a repeated field. Raises Malformed."""
+    return [value for value in repeated(message, number) if isinstance(value, bytes)]
+
+
+def wrapped(message: bytes, *path: int) -> bytes:
+    """The bytes in the first field of the message at `path`, as in a digest; empty if they are absent. Raises Malformed."""
+    value = fields(child(message, *path)).get(1)
+    return value if isinstance(value, bytes) else b""
+
+
 def without(message: bytes, number: int) -> bytes:
     """The message without one field; all others stay as they are encoded. Raises Malformed."""
     kept = bytearray()

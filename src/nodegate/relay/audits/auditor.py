@@ -20,6 +20,7 @@ from nodegate.common.model.suspensions import Tally
 from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig
 from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
+from nodegate.nodes.kinds.rebased_grpc import audited
 from nodegate.relay.audits import retries
 from nodegate.relay.audits.audit import Audit, Verdict
 from nodegate.relay.audits.backlog import Backlog
@@ -37,7 +38,7 @@ from nodegate.relay.audits.samples import (
     inflated,
     parse_sample,
 )
-from nodegate.relay.audits.submissions import as_lookup
+from nodegate.relay.audits.submissions import as_lookup, grpc_lookups
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
 from nodegate.relay.http.server import Request
@@ -161,8 +162,7 @@ class Auditor:
                 await self._has_state.wait()
 
     async def _audit_calls(self, sample: Sample, owner: str, audit: Audit) -> None:
-        claims = await offload(audit.size, claims_of, sample, audit.pool.kind, audit.pool.method_key)
-        claims = [as_lookup(claim, audit.pool.kind) for claim in claims]
+        claims = await offload(audit.size, _claims_in, sample, audit.pool)
         if submissions := [claim for claim in claims if claim.is_submission]:
             await self._audit_submissions(sample, owner, audit, submissions)
         postponed = []
@@ -239,7 +239,7 @@ class Auditor:
             is_one_item = all(
                 each.rule.subject and each.rule.items is None for each in items_of(claim, audit.pool)
             )
-            if not is_one_item and not _result_of(body, audit.pool):
+            if not is_one_item and not _result_of(body, audit.pool, claim.query):
                 return False
         return True
 
@@ -276,7 +276,7 @@ class Auditor:
         self, sample: Sample, pool: AuditedPool, owner: str | None, node: str, query: Query
     ) -> Any:
         body = await self._fetch(sample, pool, owner, node, query)
-        return None if body is None else await offload(len(body), _result_of, body, pool)
+        return None if body is None else await offload(len(body), _result_of, body, pool, query)
 
     async def _fetch(
         self, sample: Sample, pool: AuditedPool, owner: str | None, node: str, query: Query
@@ -288,14 +288,10 @@ class Auditor:
             return None
         if owner is not None:
             self._add_credit(owner, -1)
-        body = ""
-        if pool.method_key == "method":
-            body = compact({"jsonrpc": "2.0", "id": 1, "method": query.method, "params": query.params})
-        elif pool.method_key:
-            body = compact({pool.method_key: query.method, **query.params})
+        target, body = _request_of(query, pool)
         max_bytes = 3 * len(sample.response) + SPARE_BYTES
         headers = {**pool.headers, **server_headers(sample.pool, server), "accept": "application/json"}
-        response = await self._nodes.request(node, query.target or "/", headers, body.encode(), max_bytes)
+        response = await self._nodes.request(node, target, headers, body, max_bytes)
         return None if response is None else response[1]
 
     def _record(self, pool: str, owner: str, claim: Claim, verdict: Verdict) -> None:
@@ -326,7 +322,27 @@ class _OverMemoryLimit(Exception):
     pass
 
 
-def _result_of(body: bytes, pool: AuditedPool) -> Any:
+def _claims_in(sample: Sample, pool: AuditedPool) -> list[Claim]:
+    if pool.is_grpc:
+        return grpc_lookups(sample)
+    return [as_lookup(claim, pool.kind) for claim in claims_of(sample, pool.kind, pool.method_key)]
+
+
+def _request_of(query: Query, pool: AuditedPool) -> tuple[str, bytes]:
+    """The target and the body."""
+    if pool.is_grpc:
+        return audited.request_of(query.method, query.params)
+    body = ""
+    if pool.method_key == "method":
+        body = compact({"jsonrpc": "2.0", "id": 1, "method": query.method, "params": query.params})
+    elif pool.method_key:
+        body = compact({pool.method_key: query.method, **query.params})
+    return query.target or "/", body.encode()
+
+
+def _result_of(body: bytes, pool: AuditedPool, query: Query) -> Any:
+    if pool.is_grpc:
+        return audited.result_of(query.method, query.params, body)
     document = decode(body, pool.kind)
     if document is UNREADABLE:
         return None

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Any
 
 from nodegate.common.base58 import base58
+from nodegate.common.errors import Malformed
 from nodegate.nodes.kinds.audits import Submission, audits_of
+from nodegate.nodes.kinds.rebased_grpc import audited
 from nodegate.relay.audits.items import query_of
-from nodegate.relay.audits.samples import Claim
+from nodegate.relay.audits.samples import UNREADABLE, Claim, Sample
+from nodegate.relay.cache.evidence import Query
 
 
 def as_lookup(claim: Claim, kind: str) -> Claim:
@@ -28,6 +32,23 @@ def as_lookup(claim: Claim, kind: str) -> Claim:
     if isinstance(result, dict):
         result = {name: value for name, value in result.items() if name not in submission.unsettled}
     return Claim(query, result, is_submission=True)
+
+
+def grpc_lookups(sample: Sample) -> list[Claim]:
+    """The same for each transaction that a gRPC call has executed. A call that has failed as a whole has no body."""
+    digests = audited.executed_digests(sample.target.partition("?")[0], sample.request)
+    if not digests or not (sample.response or sample.is_truncated):
+        return []
+    results: Sequence[Any]
+    try:
+        results = audited.executions(sample.response, digests)
+    except Malformed:
+        results = [UNREADABLE] * len(digests)
+    return [
+        Claim(Query(method=audited.LOOKUP, params=[digest, True]), result, is_submission=True)
+        for digest, result in zip(digests, results, strict=True)
+        if result is not None
+    ]
 
 
 def _digest_of(submission: Submission, params: Any) -> str | None:

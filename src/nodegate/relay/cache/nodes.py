@@ -87,7 +87,7 @@ class Nodes:
         method = "GET"
         if body:
             method = "POST"
-            headers = {**headers, "content-type": "application/json"}
+            headers = {"content-type": "application/json", **headers}
         with suppress(OSError):
             async with asyncio.timeout(EVIDENCE_TIMEOUT):
                 with await self._client.request(method, target, headers.items(), body, reuse=True) as reply:

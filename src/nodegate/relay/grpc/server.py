@@ -1,4 +1,4 @@
-"""The gRPC proxy: translates gRPC-Web for browsers, and resumes a stream or ends it with a status if its node is gone."""
+"""The gRPC proxy: translates gRPC-Web for browsers, repeats lookups, and resumes a stream or ends it with a status if its node is gone."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ from nodegate.haproxy.contract.headers import (
     CALL,
     CLIENT_NETWORK,
     GRPC,
-    HISTORY_RETRY,
     RESUMED,
     STREAM,
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.receipts import count_notification
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, repeated
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 from nodegate.nodes.kinds.rebased_grpc.cursor import PATH as RESUMABLE_PATH
 from nodegate.nodes.kinds.rebased_grpc.cursor import Cursor
-from nodegate.nodes.kinds.rebased_grpc.requests import may_read_before
 from nodegate.relay.billing import Bill
+from nodegate.relay.grpc.lookups import Lookup
 from nodegate.relay.grpc.resumption import ResumedStream, has_begun
 from nodegate.relay.grpc.upstream import CHUNK_BYTES, MAX_MESSAGE_BYTES, NODE_LOST, Pairs, Upstream
+from nodegate.relay.grpc.whereabouts import Whereabouts
 from nodegate.relay.http.client import StreamClient
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
@@ -52,11 +52,6 @@ HISTORY_LOST = ((b"grpc-status", b"14"), (b"grpc-message", NO_HISTORY.encode()))
 
 WEB = "application/grpc-web"
 TEXT = "application/grpc-web-text"
-MISSING = frozenset({5, 9})
-"""The gRPC status codes for pruned data: NOT_FOUND, and FAILED_PRECONDITION if a transaction's objects are gone."""
-
-_READS = re.compile(r"/(?!.*\.TransactionExecutionService/)")
-"""Matches the paths of calls that may be repeated at a second node: all but the transaction execution service's."""
 
 INVALID = (b"grpc-status", b"3")
 TOO_MANY_STREAMS = (
@@ -71,8 +66,8 @@ OVER_BUDGET = (
 )
 EXHAUSTED = ((b"grpc-status", b"8"), (b"grpc-message", b"the quota of this API key is exhausted"))
 STALLED = ((b"grpc-status", b"4"), (b"grpc-message", b"the request body did not arrive in time"))
-_SUCCESS = frozenset({None, b"0"})
-"""The gRPC statuses of a call that has not failed: 0 (OK), or None if the node has begun to send messages."""
+
+_REPEATED = ((RESUMED.encode(), b"1"),)
 
 _DROPPED_REQUEST_HEADERS = frozenset(
     {b"accept", b"accept-encoding", b"connection", b"content-length", b"content-type", b"expect", b"keep-alive", b"te",
@@ -82,7 +77,8 @@ _DROPPED_REQUEST_HEADERS = frozenset(
 
 
 class GrpcProxy:
-    def __init__(self, paths: Paths, budget: MemoryBudget) -> None:
+    def __init__(self, paths: Paths, budget: MemoryBudget, whereabouts: Whereabouts) -> None:
+        self._whereabouts = whereabouts
         self._clients = {
             STREAM: StreamClient(paths.grpc_streams_socket),
             CALL: StreamClient(paths.grpc_socket),
@@ -143,10 +139,7 @@ class GrpcProxy:
     async def _call(
         self, request: web.BaseRequest, body: bytes, stack: ExitStack, bill: Bill, further_headers: Pairs = ()
     ) -> Upstream | None:
-        """Send a call, and repeat it at a node with more history if the first node lacks some of the data.
-
-        Return the call with the more complete response. Return None if the first node may have pruned the data and the
-        second cannot confirm that it does not exist; the client is then asked to retry."""
+        """Send a call. See `Lookup.run`."""
         suffix = request.content_type.partition("+")[2] or "proto"
         own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
         headers = [
@@ -154,25 +147,26 @@ class GrpcProxy:
             *own,
             *further_headers,
         ]
-        first = self._upstream(request, stack, bill)
-        await first.start(request.path_qs, headers, body)
-        if not _READS.match(request.path) or not (missing_count := self._count_missing(first)):
-            return first
-        second = self._upstream(request, stack, bill)
-        headers += [(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)]
-        await second.start(request.path_qs, headers, body)
-        still_missing = self._count_missing(second)
-        is_served = second.status in _SUCCESS
-        is_conclusive = second.kept_from is None if still_missing else is_served
-        message = body[GRPC_PREFIX_BYTES:]
-        if not is_conclusive and first.kept_from and may_read_before(request.path, message, first.kept_from):
-            return None
-        return second if is_served and still_missing < missing_count else first
 
-    def _upstream(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream:
-        return stack.enter_context(
-            Upstream(self._clients[request.headers[GRPC]], self._reserve(request), bill)
-        )
+        async def attempt(bill: Bill, headers: Pairs) -> Upstream:
+            upstream = Upstream(self._clients[request.headers[GRPC]], self._reserve(request), bill)
+            await stack.enter_context(upstream).start(request.path_qs, headers, body)
+            return upstream
+
+        async def repeat(further: Pairs) -> Upstream:
+            # The client pays for the call once, so this bill is never committed.
+            with Bill.of(request.headers) as free:
+                return await attempt(free, [*headers, *_REPEATED, *further])
+
+        return await Lookup(
+            pool=bill.pool,
+            path=request.path,
+            message=body[GRPC_PREFIX_BYTES:],
+            is_stream=request.headers[GRPC] == STREAM,
+            send=partial(attempt, bill, headers),
+            repeat=repeat,
+            whereabouts=self._whereabouts,
+        ).run()
 
     async def _resumable_stream(
         self, request: web.BaseRequest, first: Upstream, cursor: Cursor, calls: ExitStack, stack: ExitStack
@@ -182,21 +176,13 @@ class GrpcProxy:
         async def resume(body: bytes, calls: ExitStack) -> Upstream | None:
             # The client has paid for the call once, so this bill is never committed.
             with Bill.of(request.headers) as free:
-                return await self._call(request, body, calls, free, ((RESUMED.encode(), b"1"),))
+                return await self._call(request, body, calls, free, _REPEATED)
 
         stream = stack.enter_context(ResumedStream(first, calls, cursor, self._reserve(request), resume))
         self._resumable.add(stream)
         stack.callback(self._resumable.discard, stream)
         await stream.start()
         return stream
-
-    def _count_missing(self, upstream: Upstream) -> int:
-        """The number of requested items that the node lacks; 0 if the call failed for another reason."""
-        if upstream.status not in _SUCCESS:
-            return sum(upstream.status == b"%d" % code for code in MISSING)
-        if upstream.client is not self._clients[CALL] or upstream.remaining:
-            return 0
-        return count_not_found(bytes(upstream.part[GRPC_PREFIX_BYTES:]))
 
     def _admit_stream(self, new: Upstream, stack: ExitStack) -> bool:
         """Count a new stream until `stack` is closed. Return False if its account has too many already."""
@@ -238,20 +224,6 @@ def decode_base64(text: bytes) -> bytes:
         return b"".join(base64.b64decode(part, validate=True) for part in parts)
     except binascii.Error as error:
         raise Malformed("the body is not base64") from error
-
-
-def count_not_found(message: bytes) -> int:
-    """Count the objects or transactions that the node lacks in its response to a gRPC lookup of several items.
-
-    An item is lacking if its status (protobuf field 2) is NOT_FOUND or FAILED_PRECONDITION. An empty item counts too: a
-    node returns that for a pruned transaction if the call asks only for the transaction's checkpoint and time."""
-    try:
-        parts = [fields(part) for part in repeated(message, 1) if isinstance(part, bytes)]
-        statuses = (part.get(2) for part in parts)
-        failed = sum(isinstance(status, bytes) and fields(status).get(1) in MISSING for status in statuses)
-        return failed + parts.count({1: b""})
-    except Malformed:
-        return 0
 
 
 def check_call(body: bytes) -> None:

@@ -11,8 +11,10 @@ from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.errors import GRPC_CODES
 from nodegate.haproxy.contract.headers import (
     ACCOUNT,
+    ANSWERED,
     CHARGED,
     PRUNED,
+    SOURCE,
     SUBSCRIPTION_LIMIT,
 )
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
@@ -38,8 +40,10 @@ _STATUS_TRAILERS = frozenset({b"grpc-status", b"grpc-message", b"grpc-status-det
 _DROPPED_RESPONSE_HEADERS = frozenset(
     name.encode()
     for name in (
+        ANSWERED,
         CHARGED,
         PRUNED,
+        SOURCE,
         "connection",
         "content-length",
         "content-type",
@@ -72,6 +76,8 @@ class Upstream:
         self.remaining = 0
         """Bytes of the current message that are still to come after the current piece."""
         self.headers: Pairs = ()
+        self.node = ""
+        """The id of the node that has responded."""
         self.account = b""
         """The client under which HAProxy counts this call for its limits; empty if the client is exempt from limits."""
         self.max_streams = 0
@@ -147,6 +153,7 @@ class Upstream:
             self._bill.check(head.status, received)
         if PRUNED in received:
             self.kept_from = kept_by_all(parse_heights(received[PRUNED]))
+        self.node = received.get(SOURCE, "")
         self.account = encode(compat.value_of(received, ACCOUNT))
         self.max_streams = int(compat.value_of(received, SUBSCRIPTION_LIMIT) or 0)
         headers = [pair for pair in _pairs(received) if pair[0] not in _DROPPED_RESPONSE_HEADERS]

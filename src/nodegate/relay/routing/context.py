@@ -7,7 +7,7 @@ import asyncio
 import math
 import random
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from http import HTTPStatus
@@ -107,6 +107,24 @@ class HeadsRound:
     """The height of each node that has responded, by server name."""
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a round runs, so that other requests wait for its result."""
+
+    async def current(
+        self,
+        ask: Callable[[], Awaitable[dict[str, int]]],
+        now: Callable[[], float],
+        sleep: Callable[[float], Awaitable[None]],
+    ) -> dict[str, int]:
+        """Return the heights that `ask` finds. Concurrent callers share one round, but never a round that began before
+        they called, whose heights could be outdated."""
+        called = now()
+        async with self.lock:
+            if self.started < called:
+                if (pause := self.started + PROBE_INTERVAL - now()) > 0:
+                    await sleep(pause)
+                started = now()
+                self.heights = await ask()
+                self.started = started
+            return self.heights
 
 
 @dataclass(slots=True)

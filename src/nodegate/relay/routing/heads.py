@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 
 from nodegate.haproxy.contract.referrals import Flag
-from nodegate.relay.routing.context import PROBE_INTERVAL, HeadsRound, RoutingContext
+from nodegate.relay.routing.context import HeadsRound, RoutingContext
 
 MAX_ASKED = 8
 """Maximum number of nodes that are asked for their heads at once. In a larger pool, nodes that the guard knows to be
@@ -43,21 +43,16 @@ async def highest(ctx: RoutingContext, lacking: str) -> str:
 
 
 async def current_heights(ctx: RoutingContext) -> dict[str, int]:
-    """Ask the nodes for their heads, and return the heights by server. Concurrent callers share one round of requests,
-    but never a round that began before they called, whose heights could be outdated."""
-    now = ctx.gateway.now()
+    """Ask the nodes for their heads, and return the heights by server."""
+
+    async def ask() -> dict[str, int]:
+        servers = _servers(ctx)[:MAX_ASKED]
+        asked = await asyncio.gather(*(ctx.ask(server, timeout=HEAD_TIMEOUT) for server in servers))
+        heights = zip(servers, (each.height for each in asked), strict=True)
+        return {server: height for server, height in heights if height is not None}
+
     shared = ctx.recent.heads.setdefault(ctx.referral.pool, HeadsRound())
-    async with shared.lock:
-        if shared.started < now:
-            if (pause := shared.started + PROBE_INTERVAL - ctx.gateway.now()) > 0:
-                await ctx.gateway.sleep(pause)
-            started = ctx.gateway.now()
-            servers = _servers(ctx)[:MAX_ASKED]
-            asked = await asyncio.gather(*(ctx.ask(server, timeout=HEAD_TIMEOUT) for server in servers))
-            heights = zip(servers, (each.height for each in asked), strict=True)
-            shared.heights = {server: height for server, height in heights if height is not None}
-            shared.started = started
-        return shared.heights
+    return await shared.current(ask, ctx.gateway.now, ctx.gateway.sleep)
 
 
 def _servers(ctx: RoutingContext) -> list[str]:

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.nodes.kinds.protobuf import field, number
+from nodegate.nodes.kinds.rebased_grpc import results
 from nodegate.relay.grpc.server import (
     MAX_BASE64_PADDING,
     check_call,
-    count_not_found,
     decode_base64,
     trailer_frame,
 )
@@ -56,11 +56,11 @@ def test_trailers_are_the_last_frame() -> None:
 def test_results_that_a_node_does_not_have_are_counted() -> None:
     lacks, failed = (field(1, field(2, number(1, code) + field(2, b"sorry"))) for code in (5, 13))
     found = field(1, field(1, field(2, b"\x08\x05")))
-    assert count_not_found(found + lacks + failed + lacks + number(2, 1)) == 2
+    assert sum(results.lacks(found + lacks + failed + lacks + number(2, 1))) == 2
     assert (
-        count_not_found(found)
-        == count_not_found(b"")
-        == count_not_found(lacks[:-1])
-        == count_not_found(b"\xff")
+        sum(results.lacks(found))
+        == sum(results.lacks(b""))
+        == sum(results.lacks(lacks[:-1]))
+        == sum(results.lacks(b"\xff"))
         == 0
     )

@@ -17,11 +17,13 @@ from nodegate.haproxy.contract.headers import (
     CALL,
     GRPC,
     HISTORY_RETRY,
+    PRUNED,
     STREAM,
     SUBSCRIPTION_LIMIT,
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.protobuf import field, number
+from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.grpc.server import (
     CALL_BYTES,
     GrpcProxy,
@@ -29,7 +31,9 @@ from nodegate.relay.grpc.server import (
     trailer_frame,
 )
 from nodegate.relay.grpc.upstream import MAX_MESSAGE_BYTES, NODE_LOST
+from nodegate.relay.grpc.whereabouts import Whereabouts
 from nodegate.relay.http.client import StreamClient
+from nodegate.relay.members import Members
 from nodegate.relay.memory import uploads
 from nodegate.relay.memory.budget import MemoryBudget
 from support import remove_folder, until
@@ -94,7 +98,9 @@ async def haproxy() -> AsyncIterator[Haproxy]:
     haproxy = Haproxy()
     loop = asyncio.get_running_loop()
     paths = haproxy.paths
-    calls = GrpcProxy(haproxy.paths, haproxy.budget)
+    calls = GrpcProxy(
+        paths, haproxy.budget, Whereabouts(Nodes(paths.evidence_socket), lambda pool: Members())
+    )
     service = web.Server(calls.handle, handler_cancellation=True)
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket), force_close=True)
     async with (
@@ -234,12 +240,17 @@ LACKS = field(1, field(2, number(1, 5)))
 HAS = field(1, field(1, b"x"))
 
 
+def pruned(response: bytes) -> bytes:
+    return response.replace(b"\r\n", f"\r\n{PRUNED}: 1000|0|0|500|0|0|0|-1\r\n".encode(), 1)
+
+
 @pytest.mark.parametrize(
     ("first", "second", "wins"),
     [
         (answer(LACKS + HAS), answer(HAS + HAS), 1),
         (answer(LACKS + LACKS), answer(LACKS + HAS), 1),
-        (answer(LACKS + HAS), answer(HAS + LACKS), 0),
+        (answer(LACKS + HAS), answer(HAS + LACKS), 1),
+        (answer(LACKS + HAS), answer(LACKS + HAS), 0),
         (answer(LACKS), status(14), 0),
         (status(5), answer(HAS), 1),
         (status(5), status(5), 0),
@@ -248,7 +259,10 @@ HAS = field(1, field(1, b"x"))
 async def test_missing_data_is_retried_on_a_node_with_more_history(
     haproxy: Haproxy, first: bytes, second: bytes, wins: int
 ) -> None:
-    haproxy.answers = [first.replace(b"x-node: a", b"x-node: 0"), second.replace(b"x-node: a", b"x-node: 1")]
+    haproxy.answers = [
+        pruned(first).replace(b"x-node: a", b"x-node: 0"),
+        second.replace(b"x-node: a", b"x-node: 1"),
+    ]
     async with haproxy.call(WEB) as response:
         await response.read()
     assert response.headers.get("x-node", "0") == str(wins)
@@ -258,7 +272,7 @@ async def test_missing_data_is_retried_on_a_node_with_more_history(
 async def test_a_message_that_comes_in_pieces_is_looked_at_as_a_whole(haproxy: Haproxy) -> None:
     whole = framed(LACKS + HAS)
     pieces = b"".join(b"%x\r\n%b\r\n" % (len(each), each) for each in (whole[:7], whole[7:]))
-    haproxy.answers = [answer().replace(b"0\r\ngrpc", pieces + b"0\r\ngrpc"), answer(LACKS + HAS)]
+    haproxy.answers = [pruned(answer()).replace(b"0\r\ngrpc", pieces + b"0\r\ngrpc"), answer(LACKS + HAS)]
     async with haproxy.call(WEB) as response:
         assert (await response.read()).startswith(whole)
     assert len(haproxy.asked) == 2

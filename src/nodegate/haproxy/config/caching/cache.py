@@ -196,7 +196,7 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         # This backend normally sends requests through the relay, which retries them. Those that came from the relay
         # already have its retries, and go straight back to HAProxy.
         words("use-server", f"{FALLBACK}1", "if", *for_relay),
-        *fallback_lines(gateway, gateway.paths.ready_socket),
+        *fallback_lines(gateway.paths.ready_socket, gateway.paths.calls_socket),
     )
     return Backend(name=FILL_BACKEND, lines=lines)
 

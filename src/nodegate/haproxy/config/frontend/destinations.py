@@ -58,7 +58,7 @@ def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool
     if speaks_grpc and returned:
         yield from lane_rules(gateway, DYNAMIC_POOL, HISTORY_LANE, *if_found(Var.GRPC), *grpc.if_admitted())
     elif speaks_grpc:
-        yield _to(grpc.BACKEND, *if_found(Var.GRPC))
+        yield from grpc.destination_lines(gateway)
     if gateway.policies:
         yield from _by_decision(gateway, pool, returned=returned)
     if gateway.guarded.plain:

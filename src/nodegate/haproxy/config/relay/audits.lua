@@ -13,7 +13,7 @@ do
   -- the number of samples.
   local OVERHEAD_BYTES = 64 * 1024
   local SEND_TIMEOUT_MS = 5 * 1000
-  local CLIENT_FRONTENDS = { clients = true, forwarded = true, calls = true, history = true }
+  local CLIENT_FRONTENDS = { clients = true, forwarded = true, calls = true, grpc = true, history = true }
 
   local held_bytes, held_by_server = 0, {}
 
@@ -69,9 +69,11 @@ do
     self.line = f:method() .. " " .. (f:pathq() or "/")
     self.accept = f:req_fhdr("accept")
     self.chunks = { body }
-    -- A request body that exceeds HAProxy's buffer is copied as it streams by. It needs no memory limit here, because
-    -- such bodies come through the relay, which limits their total size.
-    if #body < (f:req_body_size() or 0) then
+    -- A request body that exceeds HAProxy's buffer is copied as it streams by. Few do so at once, unless they come
+    -- through the relay, which limits their total size. gRPC announces the size only in its message's prefix.
+    local is_grpc = #body > 5 and string.find(f:req_fhdr("content-type") or "", "^application/grpc")
+    if #body < (is_grpc and 5 + string.unpack(">I4", body, 2) or f:req_body_size() or 0) then
+      self.request_bytes = 0
       self.chunks = {}
       filter.register_data_filter(self, channel)
     end
@@ -94,7 +96,12 @@ do
     local chunk = self.chunks and message:body()
     if not chunk then return end
     table.insert(self.chunks, chunk)
-    if self.server then self:hold(#chunk) end
+    if not self.server then
+      self.request_bytes = self.request_bytes + #chunk
+      if self.request_bytes > Sample.max_bytes // 2 then self:release() end
+      return
+    end
+    self:hold(#chunk)
     -- If a response is too large to copy, the relay still gets the request, marked as truncated. Otherwise a node could
     -- evade audits by padding a wrong result.
     if self.chunks and self.size > Sample.max_bytes then

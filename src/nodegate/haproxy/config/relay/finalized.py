@@ -154,7 +154,7 @@ def with_fallback(
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
         words("http-response", "set-log-level", "silent", "if", *is_direct),
         unbilled_error_line(*is_direct),
-        *fallback_lines(gateway, socket or gateway.paths.ready_socket),
+        *fallback_lines(socket or gateway.paths.ready_socket, gateway.paths.calls_socket),
     )
     return Backend(name=BACKEND + policy.name, lines=lines)
 

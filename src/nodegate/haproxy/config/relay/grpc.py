@@ -2,7 +2,7 @@
 
 A gRPC response ends with its status, in trailers. HAProxy forwards those, but it cannot write them once a response has
 begun, nor convert them to gRPC-Web for browsers. So the relay (`nodegate.relay.grpc`) handles gRPC-Web calls,
-long-lived streams, and calls for data that some nodes have pruned. It sends each call back as plain gRPC through an
+long-lived streams, and lookups, which it repeats if another node may have the data. It sends each call back as plain gRPC through an
 internal listener, where it is validated, counted, logged and forwarded like any other request of its client.
 """
 
@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.common.model.lanes import HISTORY_LANE, backend_name
 from nodegate.common.model.runtime_maps import HAS_HISTORY
 from nodegate.haproxy.config.backend.error_responses import http_errors
-from nodegate.haproxy.config.firewall import bans
+from nodegate.haproxy.config.firewall import bans, uploads
 from nodegate.haproxy.config.firewall.policies import limit
 from nodegate.haproxy.config.frontend.client_address import UNMAPPED
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -36,7 +36,7 @@ from nodegate.haproxy.config.language.syntax import (
     milliseconds,
     words,
 )
-from nodegate.haproxy.config.relay.handover import relay_backend
+from nodegate.haproxy.config.relay.handover import fallback_lines, relay_backend
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract import compat
@@ -45,19 +45,32 @@ from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import (
     ACCOUNT,
     CALL,
+    CHARGED,
     CLIENT,
     CLIENT_NETWORK,
     GRPC,
     HISTORY_RETRY,
+    PICK,
     PRUNED,
     RESUMED,
+    SOURCE,
     STREAM,
     SUBSCRIPTION_LIMIT,
+    TRIED,
 )
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "grpc:"
 """The name of the backend that hands gRPC calls to the relay. Its server is not a node."""
+
+OPTIONAL_BACKEND = f"{BACKEND}optional"
+"""The same for the calls that only Shared needs there. They bypass the relay while it is down."""
+
+MAX_OPTIONAL_RATE = 500
+"""Such calls per second that the relay takes. Further ones go straight to a node, so the relay limits no pool's throughput."""
+
+_OPTIONAL = "optional"
+"""Beside `CALL` and `STREAM`, the value of `txn.grpc` for these calls."""
 
 FRONTEND = "grpc"
 """The name of the frontend through which the relay sends gRPC calls back to HAProxy, on their way to a node."""
@@ -70,6 +83,9 @@ MAX_PAUSE_SECONDS = 330.0
 
 _PAUSE_FACTOR = 11
 """Turns the default `client_timeout` into that pause."""
+
+_INTERNAL_HEADERS = (ACCOUNT, CHARGED, PRUNED, SOURCE, SUBSCRIPTION_LIMIT)
+"""Those of responses to the relay, which it removes unless it is bypassed."""
 
 EXPOSED_HEADERS = "grpc-status, grpc-message, grpc-status-details-bin, *"
 """Response headers that cross-origin pages may read, including all that nodes send."""
@@ -121,8 +137,8 @@ def exposed_headers_line() -> Words:
 
 
 def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that select the gRPC calls which go through the relay: gRPC-Web calls, long-lived streams, and
-    calls for old data if some nodes have pruned more than others.
+    """Yield the rules that select the gRPC calls which go through the relay: gRPC-Web calls, long-lived streams,
+    lookups, and the transactions that clients will look up.
 
     HAProxy itself refuses invalid calls and those of banned clients, so that the relay never reads their bodies. The
     other calls are rate limited and logged only when the relay sends them back to HAProxy.
@@ -132,6 +148,7 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
     historic = sorted({path for each in traffic for path in each.historic})
     posted = (IS_GRPC_POOL, *cond("method", "POST"))
     handed = if_found(Var.GRPC)
+    yield from _optional_lines(gateway)
     yield set_var(Var.GRPC, f"str({CALL})", *posted, *if_found(Var.GRPC_WEB))
     for pool in gateway.grpc:
         if historic and HISTORY_LANE in gateway.guarded.lanes(pool):
@@ -149,6 +166,42 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
         for is_banned in bans.key_ban_conditions():
             yield words(*keep, *is_banned)
     yield from _handover_lines()
+
+
+def _optional_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Select lookups and small executions, in pools in which another node may have what one lacks."""
+    has_room = cond(f"be_sess_rate({OPTIONAL_BACKEND})", "lt", MAX_OPTIONAL_RATE)
+    for pool in _sharing_pools(gateway):
+        traffic = gateway.traffic_of(pool)
+        here = (*if_equals(Var.POOL, pool), *cond("method", "POST"), *has_room)
+        is_lookup = (*here, *cond("path", *sorted(traffic.historic)))
+        is_execution = (*here, *cond("path", *sorted(traffic.executes)))
+        has_others = cond(f"nbsrv({backend_name(pool)})", "gt", 1)
+        yield set_var(Var.GRPC, f"str({_OPTIONAL})", *is_lookup, *has_others)
+        yield from uploads.wait_lines(gateway, *is_execution, *if_admitted())
+        is_whole = cond("internal.htx.has_eom")
+        yield set_var(Var.GRPC, f"str({_OPTIONAL})", *is_execution, *is_whole, *has_others)
+        if HISTORY_LANE in gateway.guarded.lanes(pool):
+            yield set_var(
+                Var.GRPC, f"str({_OPTIONAL})", *is_execution, *is_whole, *history.if_nodes_differ(pool)
+            )
+
+
+def _sharing_pools(gateway: GatewaySpec) -> list[str]:
+    return [
+        pool
+        for pool in gateway.grpc
+        if gateway.guarded.of(pool) is not None
+        and gateway.pool(pool).retries
+        and gateway.traffic_of(pool).executes
+    ]
+
+
+def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the `use_backend` rules for the calls that `relay_lines` has selected."""
+    if _sharing_pools(gateway):
+        yield words("use_backend", OPTIONAL_BACKEND, "if", *if_equals(Var.GRPC, _OPTIONAL))
+    yield words("use_backend", BACKEND, "if", *if_found(Var.GRPC))
 
 
 def late_relay_lines(*when: str) -> Iterator[Words]:
@@ -189,18 +242,30 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
                 "http-request", "set-header", CLIENT_NETWORK, client_id, "if", *if_guard(Part.KEY_CLIENT_ID)
             ),
         )
-    return (relay_backend(BACKEND, gateway, headers, *lines),)
+    needed = relay_backend(BACKEND, gateway, headers, *lines)
+    if not _sharing_pools(gateway):
+        return (needed,)
+    optional = relay_backend(OPTIONAL_BACKEND, gateway, headers | {GRPC: CALL}, *lines)
+    replaced = {words("timeout", "connect"), words("server-template", "service")}
+    lines = (
+        *(line for line in optional.lines if line[:2] not in replaced),
+        *(words("http-response", "del-header", name) for name in _INTERNAL_HEADERS),
+        *fallback_lines(gateway.paths.subscriptions_socket, gateway.paths.grpc_socket),
+    )
+    return needed, Backend(name=OPTIONAL_BACKEND, lines=lines)
 
 
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules for the internal headers of a gRPC call that comes back from the relay.
 
-    Request headers say whether the call must go to the nodes with the longest history, and whether it resumes a stream.
-    Response headers inform the relay whether the responding node has pruned old data. They also give it the client's id
+    Request headers say whether the call must go to the nodes with the longest history or to another node, and whether it is a repeat.
+    Response headers name the responding node, and say whether it has pruned old data. They also give it the client's id
     and maximum number of streams, unless the client is exempt from limits.
     """
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")
+    yield set_var(Var.PICK, f"req.hdr({PICK})")
+    yield set_var(Var.TRIED, f"req.fhdr({TRIED})")
     yield set_var(Var.RESUMED, f"req.hdr({RESUMED})")
     rule = ("http-after-response", "set-header")
     for pool in gateway.grpc:
@@ -214,6 +279,7 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
                 *if_equals(Var.POOL, pool),
                 *is_pruned,
             )
+    yield words(*rule, SOURCE, f"%[{gateway.node}]")
     # Nodes must not be able to forge this internal header.
     yield words("http-response", "del-header", PRUNED)
     counted = cond(from_guard("account"), "-m", "found")
@@ -225,6 +291,6 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def resumed_limits_line() -> Words:
-    """Return the rule by which a stream is resumed even while its client's other calls exceed a limit. It must follow the
+    """Return the rule by which a call is repeated, or a stream resumed, even while its client's other calls exceed a limit. It must follow the
     rule in which the guard validates the call."""
     return set_var(Var.DECISION, f"var({Var.DECISION}),{WITHOUT_LIMITS}", *if_found(Var.RESUMED))

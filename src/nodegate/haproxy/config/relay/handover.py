@@ -89,9 +89,9 @@ def relay_backend(
     )
 
 
-def fallback_lines(gateway: GatewaySpec, socket: Path) -> tuple[Words, ...]:
+def fallback_lines(socket: Path, frontend: Path) -> tuple[Words, ...]:
     """Return the lines that send a request to the relay at `socket`. If the relay refuses the connection or dies,
-    HAProxy retries on its own internal frontend, which sends the request straight to a node. A health check would not
+    HAProxy retries on its own internal `frontend`, which sends the request straight to a node. A health check would not
     do: requests would fail until it had noticed the outage."""
     return (
         words("balance", "first"),
@@ -99,7 +99,7 @@ def fallback_lines(gateway: GatewaySpec, socket: Path) -> tuple[Words, ...]:
         # The connect timeout is short, because HAProxy also pauses this long before a retry.
         words("timeout", "connect", "100ms"),
         words("server-template", "service", 1, f"unix@{socket}"),
-        words("server-template", FALLBACK, 1, f"unix@{gateway.paths.calls_socket}", "pool-max-conn", 0),
+        words("server-template", FALLBACK, 1, f"unix@{frontend}", "pool-max-conn", 0),
     )
 
 

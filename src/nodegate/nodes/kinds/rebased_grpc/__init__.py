@@ -15,6 +15,7 @@ from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, quote
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 from nodegate.nodes.kinds.rebased import CHAIN_NAMES, PEERS
+from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE
 from nodegate.nodes.kinds.responses import responses_of
 
 _LEDGER: Final = "/iota.grpc.v1.ledger_service.LedgerService"
@@ -46,6 +47,7 @@ class RebasedGrpc(KindAdapter):
         historic=frozenset(
             f"{_LEDGER}/{name}" for name in ("GetCheckpoint", "GetObjects", "GetTransactions")
         ),
+        executes=frozenset({EXECUTE}),
         counts_hops=True,
     )
     criteria = Criteria(

@@ -1,17 +1,22 @@
-"""How old the data may be that a gRPC call to an IOTA Rebased node asks for. Pure."""
+"""What a gRPC call to an IOTA Rebased node asks for: which items, and how old they may be. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from hashlib import blake2b
 
 from nodegate.common.errors import Malformed
-from nodegate.nodes.kinds.protobuf import fields, repeated
+from nodegate.nodes.kinds.protobuf import child, children, fields, wrapped
+
+EXECUTE = "/iota.grpc.v1.transaction_execution_service.TransactionExecutionService/ExecuteTransactions"
 
 _CHECKPOINT_FIELDS = {"GetCheckpoint": 2, "StreamCheckpoints": 1}
 """The request's field for the number of its first checkpoint."""
 
 _VERSION_FIELD = 2
 """In a reference to an object. Without it, the call reads the current version, which every node has."""
+
+_BCS_FIELD = 2
+_DIGEST_PREFIX = b"TransactionData::"
 
 
 def may_read_before(path: str, message: bytes, checkpoint: int) -> bool:
@@ -22,14 +27,29 @@ def may_read_before(path: str, message: bytes, checkpoint: int) -> bool:
             first = fields(message).get(_CHECKPOINT_FIELDS[method])
             return not isinstance(first, int) or first < checkpoint
         if method == "GetObjects":
-            requests = _children(_children([message]))  # a message of its own wraps the list
-            references = _children(requests)
-            return any(_VERSION_FIELD in fields(each) for each in references)
+            return any(_VERSION_FIELD in fields(child(each, 1)) for each in _requests(message))
     except Malformed:
         return True
     return method == "GetTransactions"
 
 
-def _children(messages: Iterable[bytes]) -> list[bytes]:
-    """The messages in the first field of each of these."""
-    return [child for each in messages for child in repeated(each, 1) if isinstance(child, bytes)]
+def subjects_of(path: str, message: bytes) -> list[bytes]:
+    """The ids of the transactions or objects that a request names, in the order of its results. Empty if it names none, or
+    cannot be read."""
+    method = path.rpartition("/")[2]
+    try:
+        if path == EXECUTE:
+            transactions = (wrapped(each, 1, _BCS_FIELD) for each in children(message, 1))
+            return [blake2b(_DIGEST_PREFIX + each, digest_size=32).digest() for each in transactions]
+        if method == "GetTransactions":
+            return [wrapped(each, 1) for each in _requests(message)]
+        if method == "GetObjects":
+            return [wrapped(each, 1, 1) for each in _requests(message)]
+    except Malformed:
+        return []
+    return []
+
+
+def _requests(message: bytes) -> list[bytes]:
+    """The items of a lookup. A message of its own wraps their list."""
+    return children(child(message, 1), 1)

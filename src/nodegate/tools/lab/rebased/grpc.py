@@ -6,7 +6,7 @@ Services, methods and field numbers match the real node's definitions. Checkpoin
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping
 from typing import Final, NamedTuple
 
 from nodegate.common.errors import Malformed
@@ -20,6 +20,7 @@ MAX_TRANSACTIONS: Final = 20
 _PROGRESS_INTERVAL_MS: Final = 2000
 _MIN_PROGRESS_INTERVAL_MS: Final = 500
 _MAX_WAIT_MS: Final = 60_000
+_MAX_SENT: Final = 10_000
 _UNBOUNDED: Final = 2**64
 _CATCH_UP_CHECKPOINTS: Final = 50
 """Checkpoints sent per poll while a stream catches up."""
@@ -115,9 +116,17 @@ def _checkpoint(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _transactions(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
-    """Each checkpoint has one transaction, whose digest is the checkpoint's number in 32 bytes."""
+    """Each checkpoint has one transaction whose digest is the checkpoint's number in 32 bytes, and those that clients have sent."""
     digests = [_submessage(_submessage(each, 1), 1) for each in repeated(_submessage(message, 1), 1)]
-    return (yield from _results(node, [int.from_bytes(each) for each in digests], now))
+
+    def result(digest: bytes) -> bytes:
+        checkpoint, executor = node.ledger.sent.get(digest, (int.from_bytes(digest), ""))
+        if executor == node.name and checkpoint > node.height(now):
+            return field(1, _executed(digest))
+        return _result(node, checkpoint, _executed(digest) + number(5, checkpoint % 2**64), now)
+
+    yield (b"".join(field(1, result(each)) for each in digests),)
+    return OK
 
 
 def _objects(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
@@ -125,24 +134,26 @@ def _objects(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     versions = (
         fields(_submessage(each, 1)).get(2, node.height(now)) for each in repeated(_submessage(message, 1), 1)
     )
-    return (yield from _results(node, [_integer(each) for each in versions], now))
-
-
-def _results(node: RebasedGrpcNode, checkpoints: Sequence[int], now: Instant) -> Call:
-    """One result per checkpoint: its number, NOT_FOUND, or FAILED_PRECONDITION if only its objects are pruned."""
-    available = range(node.lowest(now), node.height(now) + 1)
-    missing = field(2, number(1, NOT_FOUND) + field(2, b"not found"))
-    pruned = field(2, number(1, FAILED_PRECONDITION) + field(2, b"the objects are pruned"))
-
-    def result(checkpoint: int) -> bytes:
-        if checkpoint not in available:
-            return missing
-        if checkpoint < node.first_state(now):
-            return pruned
-        return field(1, number(2, checkpoint))
-
-    yield (b"".join(field(1, result(each)) for each in checkpoints),)
+    results = (_result(node, each, field(1, number(2, each)), now) for each in map(_integer, versions))
+    yield (b"".join(field(1, each) for each in results),)
     return OK
+
+
+def _result(node: RebasedGrpcNode, checkpoint: int, item: bytes, now: Instant) -> bytes:
+    """The `item` of a checkpoint, NOT_FOUND, or FAILED_PRECONDITION if only its objects are pruned."""
+    if not node.lowest(now) <= checkpoint <= node.height(now):
+        return _error(NOT_FOUND, b"not found")
+    if checkpoint < node.first_state(now):
+        return _error(FAILED_PRECONDITION, b"the objects are pruned")
+    return field(1, item)
+
+
+def _error(code: int, text: bytes) -> bytes:
+    return field(2, number(1, code) + field(2, text))
+
+
+def _executed(digest: bytes) -> bytes:
+    return field(1, field(1, field(1, digest)))
 
 
 def _submessage(message: int | bytes, field_number: int) -> bytes:
@@ -187,12 +198,27 @@ def _execute(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     transactions = [each for each in repeated(message, 1) if isinstance(each, bytes)]
     if not 1 <= len(transactions) <= MAX_TRANSACTIONS:
         return Status(INVALID_ARGUMENT, f"from 1 to {MAX_TRANSACTIONS} transactions")
+    results = [_run(node, each, now) for each in transactions]
     began = now
     height = node.height(now)
     while wait and node.height(now) == height and now - began < wait:
         now = yield ()
-    yield (b"".join(field(1, hashlib.blake2b(each, digest_size=32).digest()) for each in transactions),)
+    yield (b"".join(field(1, each) for each in results),)
     return OK
+
+
+def _run(node: RebasedGrpcNode, item: bytes, now: Instant) -> bytes:
+    """Any bytes count as a transaction, which the next checkpoint includes."""
+    try:
+        data = _submessage(_submessage(_submessage(item, 1), 2), 1)
+    except Malformed:
+        return _error(INVALID_ARGUMENT, b"transaction BCS is required")
+    digest = hashlib.blake2b(b"TransactionData::" + data, digest_size=32).digest()
+    sent = node.ledger.sent
+    sent.setdefault(digest, (node.chain.height(now) + 1, node.name))
+    if len(sent) > _MAX_SENT:
+        del sent[next(iter(sent))]
+    return field(1, _executed(digest))
 
 
 def _integer(value: int | bytes) -> int:

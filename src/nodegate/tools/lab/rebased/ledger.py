@@ -107,6 +107,8 @@ class Ledger(Chain):
         self.epoch_seconds = CHECKPOINTS_PER_EPOCH * step
         """The least time that an epoch takes."""
         self.executed: dict[str, Executed] = {}
+        self.sent: dict[bytes, tuple[int, str]] = {}
+        """The checkpoint and the executing node of each transaction that came over gRPC, by digest."""
         self._order: list[Executed] = []  # the same, oldest first
         self._pruned_count = 0
         self._versions: dict[str, list[Coin]] = {}  # by id, oldest first

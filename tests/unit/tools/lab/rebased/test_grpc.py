@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from nodegate.common.model import Answer, Instant, Node, Seconds
-from nodegate.nodes.kinds.protobuf import field, fields, number, repeated
+from nodegate.nodes.kinds.protobuf import child, field, fields, number, repeated
 from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.rebased.grpc import RebasedGrpcNode
@@ -76,7 +76,7 @@ async def test_lists_have_a_result_for_what_is_there_and_a_status_for_the_rest(l
             there, missing = repeated(answer, 1)[:: 1 if first == 1 else -1]
             assert isinstance(there, bytes)
             assert isinstance(missing, bytes)
-            assert fields(there) == {1: number(2, height - 1)}
+            assert (fields(child(there, 1))[5] if first == 1 else fields(child(there, 1, 1))[2]) == height - 1
             assert fields(missing).keys() == {2}
 
 

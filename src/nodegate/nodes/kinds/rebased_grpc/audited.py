@@ -1,0 +1,162 @@
+"""Translates between gRPC's messages and the JSON that audits compare. Pure.
+
+The rules in `data/audits.toml` name the fields of `_transaction`. Long values become their hashes."""
+
+from __future__ import annotations
+
+import zlib
+from hashlib import sha256
+from typing import Any
+
+from nodegate.common.errors import Malformed
+from nodegate.nodes.kinds.protobuf import (
+    GRPC_PREFIX_BYTES,
+    child,
+    children,
+    field,
+    fields,
+    framed,
+    number,
+    wrapped,
+)
+from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, subjects_of
+
+LOOKUP = "GetTransactions"
+
+_LEDGER = "/iota.grpc.v1.ledger_service.LedgerService/"
+_MASK = (
+    b"transaction",
+    b"effects",
+    b"events",
+    b"checkpoint",
+    b"timestamp",
+    b"input_objects",
+    b"output_objects",
+)
+_MASK_WITHOUT_OBJECTS = _MASK[:-2]
+_MAX_MESSAGE_BYTES = 2**24
+_GZIP = 16 + zlib.MAX_WBITS
+
+# The fields of an `ExecutedTransaction`.
+_TRANSACTION = 1
+_EFFECTS = 3
+_EVENTS = 4
+_CHECKPOINT = 5
+_TIMESTAMP = 6
+_INPUTS = 7
+_OUTPUTS = 8
+
+_EVENT_FIELDS = {"bcs": 1, "package": 2, "module": 3, "sender": 4, "type": 5, "contents": 6}
+
+
+def executed_digests(path: str, request: bytes) -> list[str]:
+    """The digests of the transactions that a request executes, computed from their bytes."""
+    if path != EXECUTE or request[:1] != b"\0":
+        return []
+    return [_hex(each) for each in subjects_of(path, request[GRPC_PREFIX_BYTES:])]
+
+
+def executions(response: bytes, digests: list[str]) -> list[dict[str, Any] | None]:
+    """What a response says about each of these transactions; None where it reports an error. Raises Malformed."""
+    results = children(_message(response), 1)
+    if len(results) != len(digests):
+        raise Malformed("the response has another number of results")
+    return [_transaction(*pair) for pair in zip(results, digests, strict=True)]
+
+
+def request_of(method: str, params: list[Any]) -> tuple[str, bytes]:
+    """The path and body of an audit's call, which looks up a transaction or a checkpoint."""
+    if method == LOOKUP:
+        digest = field(1, bytes.fromhex(params[0].removeprefix("0x")))
+        mask = b"".join(field(1, name) for name in (_MASK if params[1:] == [True] else _MASK_WITHOUT_OBJECTS))
+        message = field(1, field(1, field(1, digest))) + field(2, mask) + number(3, _MAX_MESSAGE_BYTES)
+    else:
+        message = number(2, int(params[0])) + field(4, field(1, b"checkpoint.summary.digest"))
+    return _LEDGER + method, framed(message)
+
+
+def result_of(method: str, params: list[Any], response: bytes) -> dict[str, Any] | None:
+    """The result of a call from `request_of`; None after any error."""
+    try:
+        if method != LOOKUP:
+            return _present(digest=_hex(wrapped(_message(response), 1, 2, 1))) or None
+        (result,) = executions(response, params[:1])
+    except Malformed:
+        return None
+    # The digest of no events proves nothing, because pruned ones look the same.
+    if result is not None and "events" not in result:
+        result.pop("eventsDigest", None)
+    return result
+
+
+def _message(body: bytes) -> bytes:
+    """The first message. Raises Malformed."""
+    length = int.from_bytes(body[1:GRPC_PREFIX_BYTES])
+    message = body[GRPC_PREFIX_BYTES : GRPC_PREFIX_BYTES + length]
+    if len(body) < GRPC_PREFIX_BYTES + length:
+        raise Malformed("the message is incomplete")
+    if not body[0]:
+        return message
+    inflater = zlib.decompressobj(_GZIP)
+    try:
+        message = inflater.decompress(message, _MAX_MESSAGE_BYTES)
+    except zlib.error as error:
+        raise Malformed("the message is not compressed with gzip") from error
+    if not inflater.eof or inflater.unused_data:
+        raise Malformed("the message is too long")
+    return message
+
+
+def _transaction(result: bytes, digest: str) -> dict[str, Any] | None:
+    """A result without any field still says that the transaction with this `digest` was executed."""
+    if not children(result, 1):
+        return None
+    executed = child(result, 1)
+    return _present(
+        digest=_hex(wrapped(executed, _TRANSACTION, 1)) or digest,
+        transaction=_hash(wrapped(executed, _TRANSACTION, 2)),
+        effectsDigest=_hex(wrapped(executed, _EFFECTS, 1)),
+        effects=_hash(wrapped(executed, _EFFECTS, 2)),
+        eventsDigest=_hex(wrapped(executed, _EVENTS, 1)),
+        events=[_event(each) for each in children(child(executed, _EVENTS, 2), 1)],
+        checkpoint=_integer(executed, _CHECKPOINT),
+        time=_integer(child(executed, _TIMESTAMP), 1),
+        inputs=_objects(child(executed, _INPUTS)),
+        outputs=_objects(child(executed, _OUTPUTS)),
+    )
+
+
+def _event(event: bytes) -> dict[str, Any]:
+    values = fields(event)
+    return _present(**{name: _hash(values.get(each, b"")) for name, each in _EVENT_FIELDS.items()})
+
+
+def _objects(objects: bytes) -> list[dict[str, Any]]:
+    """Those that have an id, by which they are paired with the other node's."""
+    found = (
+        _present(
+            id=_hex(wrapped(each, 1, 1)),
+            version=_integer(child(each, 1), 2),
+            digest=_hex(wrapped(each, 1, 3)),
+            bcs=_hash(wrapped(each, 2)),
+        )
+        for each in children(objects, 1)
+    )
+    return [each for each in found if "id" in each]
+
+
+def _present(**values: Any) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if value not in (None, "", [])}
+
+
+def _integer(message: bytes, field_number: int) -> int | None:
+    value = fields(message).get(field_number)
+    return value if isinstance(value, int) else None
+
+
+def _hex(data: bytes) -> str:
+    return f"0x{data.hex()}" if data else ""
+
+
+def _hash(data: int | bytes) -> str:
+    return _hex(sha256(data).digest()) if data and isinstance(data, bytes) else ""

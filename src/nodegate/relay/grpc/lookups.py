@@ -1,0 +1,133 @@
+"""Sends a gRPC call, and repeats it at other nodes while the response lacks items that they may have."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract import compat
+from nodegate.haproxy.contract.attempts import Advice, Attempt, format_advice, format_attempts
+from nodegate.haproxy.contract.headers import HISTORY_RETRY, PICK, TRIED
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, framed
+from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, may_read_before, subjects_of
+from nodegate.nodes.kinds.rebased_grpc.results import MISSING, lacks, merged
+from nodegate.relay.grpc.resumption import height_of
+from nodegate.relay.grpc.upstream import Pairs, Upstream
+from nodegate.relay.grpc.whereabouts import Whereabouts
+
+MAX_MERGED_BYTES = 2**20
+"""Two responses are merged only up to the smallest size to which a client can limit a message."""
+
+_SUCCESS = frozenset({None, b"0"})
+"""The gRPC statuses of a call that has not failed: 0 (OK), or None if the node has begun to send messages."""
+
+_MISSING_STATUSES = frozenset(b"%d" % code for code in MISSING)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Lookup:
+    """One client's call. `send` makes its first attempt, and `repeat` a free one with further headers."""
+
+    pool: str
+    path: str
+    message: bytes
+    is_stream: bool
+    send: Callable[[], Awaitable[Upstream]]
+    repeat: Callable[[Pairs], Awaitable[Upstream]]
+    whereabouts: Whereabouts
+
+    async def run(self) -> Upstream | None:
+        """Return the attempt with the most complete response. Return None if its node may have pruned the data, and no
+        other can confirm that it does not exist; the client is then asked to retry."""
+        subjects = subjects_of(self.path, self.message)
+        if self.path == EXECUTE:
+            self.whereabouts.note_sent(self.pool, subjects)
+        first = await self.send()
+        self._note(first, subjects)
+        if ".TransactionExecutionService/" in self.path or not self._count_missing(first):
+            return first
+        best, is_conclusive = await self._ask_history(first)
+        if not self.is_stream:
+            best = await self._ask_newer(first, best, subjects)
+        if is_conclusive or not self._count_missing(best):
+            return best
+        return best if self.whereabouts.are_just_sent(self.pool, self._missing(best, subjects)) else None
+
+    async def _ask_history(self, first: Upstream) -> tuple[Upstream, bool]:
+        """Repeat the call at the least-pruned nodes. Also return whether pruning is now ruled out as the cause of a miss."""
+        if first.kept_from is None:
+            return first, True
+        second = await self.repeat([(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)])
+        has_decided = second.kept_from is None if self._count_missing(second) else second.status in _SUCCESS
+        may_be_old = bool(first.kept_from) and may_read_before(self.path, self.message, first.kept_from)
+        return self._better(first, second), has_decided or not may_be_old
+
+    async def _ask_newer(self, first: Upstream, best: Upstream, subjects: list[bytes]) -> Upstream:
+        """Repeat the call at a node that has just shown a missing item, and then at the highest."""
+        server = self.whereabouts.witness(self.pool, self._missing(best, subjects), first.node)
+        if server is not None and self.path.endswith("/GetTransactions"):
+            await self._fill_in(best, server)
+        if self._count_missing(best):
+            best = await self._ask(server, first, best)
+        if self._count_missing(best):
+            server = await self.whereabouts.highest(self.pool, first.node, height_of(first) or 0)
+            best = await self._ask(server, first, best)
+        return best
+
+    async def _ask(self, server: str | None, first: Upstream, best: Upstream) -> Upstream:
+        if server is None:
+            return best
+        lacking = Attempt(self.whereabouts.server_of(self.pool, first.node), RetryReason.BEHIND)
+        tried = format_attempts([lacking]) + format_advice(Advice(server))
+        return self._better(best, await self.repeat([(TRIED.encode(), tried.encode())]))
+
+    async def _fill_in(self, best: Upstream, server: str) -> None:
+        """Add the transactions of a node that has executed them before their checkpoint, even if it is behind the client.
+
+        Monotonic reads ignore a pinned call. So this is only for what cannot change, and must show no newer checkpoint."""
+        pinned = await self.repeat([(PICK.encode(), f"0 0 ={server}".encode())])
+        height = height_of(pinned)
+        if height is not None and height <= (height_of(best) or 0):
+            self._merge(best, pinned)
+
+    def _better(self, first: Upstream, second: Upstream) -> Upstream:
+        """The more complete attempt. If each has items that the other lacks, the second gets them all."""
+        if second.status not in _SUCCESS:
+            return first
+        self._merge(second, first)
+        return second if self._count_missing(second) < self._count_missing(first) else first
+
+    def _merge(self, attempt: Upstream, other: Upstream) -> None:
+        """Fill in the items that `attempt` lacks from the `other`."""
+        fits = len(attempt.part) + len(other.part) <= MAX_MERGED_BYTES
+        if not (fits and any(self._items(attempt)) and self._items(other)):
+            return
+        if (both := merged(_message(other), _message(attempt))) is not None:
+            attempt.part = bytearray(framed(both))
+
+    def _note(self, attempt: Upstream, subjects: list[bytes]) -> None:
+        if subjects and attempt.node:
+            pairs = zip(subjects, self._items(attempt), strict=False)
+            shown = [subject for subject, is_lacking in pairs if not is_lacking or self.path == EXECUTE]
+            self.whereabouts.note_shown(self.pool, attempt.node, shown)
+
+    def _missing(self, attempt: Upstream, subjects: list[bytes]) -> list[bytes]:
+        pairs = zip(subjects, self._items(attempt), strict=False)
+        return [subject for subject, is_lacking in pairs if is_lacking]
+
+    def _count_missing(self, attempt: Upstream) -> int:
+        """The number of requested items that the node lacks; 0 if the call has failed for another reason."""
+        if attempt.status not in _SUCCESS:
+            return int(attempt.status in _MISSING_STATUSES)
+        return sum(self._items(attempt))
+
+    def _items(self, attempt: Upstream) -> list[bool]:
+        """For each item in the first message, whether it is missing."""
+        if self.is_stream or attempt.remaining or attempt.part[:1] != b"\0":
+            return []
+        return lacks(_message(attempt))
+
+
+def _message(attempt: Upstream) -> bytes:
+    return bytes(attempt.part[GRPC_PREFIX_BYTES:])

@@ -1,0 +1,122 @@
+"""Which nodes may have an item that a gRPC lookup has not found: one that has just shown it, or the highest.
+
+These are the rules of `routing/lookups.py` and `routing/heads.py`. They start here, because the guard cannot read protobuf."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from random import sample
+from typing import NamedTuple
+
+from nodegate.nodes.kinds.protobuf import framed
+from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER
+from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
+from nodegate.relay.members import Members
+from nodegate.relay.routing.context import HeadsRound
+from nodegate.relay.routing.heads import HEAD_TIMEOUT, MAX_ASKED
+
+SIGHTING_SECONDS = 10.0
+"""How long it is remembered which node has shown an item. By then, that is in a checkpoint."""
+
+SENT_SECONDS = 60.0
+"""How long a transaction counts as just sent. IOTA's libraries poll for as long."""
+
+MAX_SIGHTINGS = 50_000
+
+MAX_NOTED_ITEMS = 50
+"""Larger lookups are not remembered, so that one cannot displace many others."""
+
+_MAX_ID_BYTES = 32
+_HEAD_PATH = "/iota.grpc.v1.ledger_service.LedgerService/GetServiceInfo"
+_HEADERS = {"content-type": "application/grpc", "te": "trailers"}
+
+
+class _Sighting(NamedTuple):
+    node: str
+    until: float
+
+
+_Table = OrderedDict[tuple[str, bytes], _Sighting]
+"""By pool and id, the oldest first."""
+
+
+class Whereabouts:
+    def __init__(
+        self, nodes: Nodes, members_of: Callable[[str], Members], now: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._nodes = nodes
+        self._members_of = members_of
+        self._now = now
+        self._shown: _Table = OrderedDict()
+        self._sent: _Table = OrderedDict()
+        self._rounds: defaultdict[str, HeadsRound] = defaultdict(HeadsRound)
+
+    def note_sent(self, pool: str, digests: Sequence[bytes]) -> None:
+        self._note(self._sent, pool, digests, _Sighting("", self._now() + SENT_SECONDS))
+
+    def note_shown(self, pool: str, node: str, subjects: Sequence[bytes]) -> None:
+        """A third party's claim is ignored, because it must not draw other nodes' clients."""
+        if self._members_of(pool).trust.is_trusted(node):
+            self._note(self._shown, pool, subjects, _Sighting(node, self._now() + SIGHTING_SECONDS))
+
+    def are_just_sent(self, pool: str, digests: Sequence[bytes]) -> bool:
+        return bool(digests) and len(self._current(self._sent, pool, digests)) == len(digests)
+
+    def server_of(self, pool: str, node: str) -> str:
+        """HAProxy's name for the node; its id if it has just left service."""
+        return self._members_of(pool).servers.get(node, node)
+
+    def witness(self, pool: str, subjects: Sequence[bytes], lacking: str) -> str | None:
+        """The server of a node that has just shown one of these items, other than the node `lacking`."""
+        servers = self._members_of(pool).servers
+        nodes = (each.node for each in self._current(self._shown, pool, subjects))
+        return next((servers[node] for node in nodes if node != lacking and node in servers), None)
+
+    async def highest(self, pool: str, lacking: str, height: int) -> str | None:
+        """The server of the highest trusted node, if that is above the `height` at which the node `lacking` has responded.
+
+        That may be the same node, which has got further checkpoints since."""
+        members = self._members_of(pool)
+        nodes = members.first_tier([node for node in members.servers if members.trust.is_trusted(node)])
+        nodes = [node for node in nodes if node not in members.backups or lacking in members.backups]
+        if members.is_paid or nodes in ([], [lacking]):
+            return None
+        ask = partial(self._heights, pool, members, nodes)
+        heights = await self._rounds[pool].current(ask, self._now, asyncio.sleep)
+        best = max(heights, key=lambda node: (heights[node], node != lacking), default=None)
+        return None if best is None or heights[best] <= height else members.servers.get(best)
+
+    async def _heights(self, pool: str, members: Members, nodes: Sequence[str]) -> dict[str, int]:
+        heights = {}
+
+        async def ask(node: str) -> None:
+            server = members.servers[node]
+            headers = {**_HEADERS, **server_headers(pool, server)}
+            with suppress(TimeoutError, ValueError):
+                async with asyncio.timeout(HEAD_TIMEOUT + members.allowance(server)):
+                    if response := await self._nodes.request(
+                        node, _HEAD_PATH, headers, framed(b""), SPARE_BYTES
+                    ):
+                        heights[node] = int(response[0].get(HEIGHT_HEADER.decode(), ""))
+
+        await asyncio.gather(*map(ask, sample(nodes, min(len(nodes), MAX_ASKED))))
+        return heights
+
+    def _note(self, table: _Table, pool: str, subjects: Sequence[bytes], sighting: _Sighting) -> None:
+        if len(subjects) > MAX_NOTED_ITEMS:
+            return
+        for subject in subjects:
+            if 0 < len(subject) <= _MAX_ID_BYTES:
+                table.pop((pool, subject), None)
+                table[pool, subject] = sighting
+        while table and (len(table) > MAX_SIGHTINGS or next(iter(table.values())).until < self._now()):
+            table.popitem(last=False)
+
+    def _current(self, table: _Table, pool: str, subjects: Iterable[bytes]) -> list[_Sighting]:
+        found = (table.get((pool, each)) for each in subjects)
+        return [each for each in found if each is not None and each.until >= self._now()]
