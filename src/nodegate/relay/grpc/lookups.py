@@ -27,7 +27,8 @@ _MISSING_STATUSES = frozenset(b"%d" % code for code in MISSING)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lookup:
-    """One client's call. `send` makes its first attempt, and `repeat` a free one with further headers."""
+    """One client's call. `send` makes its first attempt, and `repeat` a free one with further headers. `read_head` is like
+    `repeat`, but only asks for the node's height."""
 
     pool: str
     path: str
@@ -35,6 +36,7 @@ class Lookup:
     is_stream: bool
     send: Callable[[], Awaitable[Upstream]]
     repeat: Callable[[Pairs], Awaitable[Upstream]]
+    read_head: Callable[[Pairs], Awaitable[Upstream]]
     whereabouts: Whereabouts
 
     async def run(self) -> Upstream | None:
@@ -58,10 +60,18 @@ class Lookup:
         """Repeat the call at the least-pruned nodes. Also return whether pruning is now ruled out as the cause of a miss."""
         if first.kept_from is None:
             return first, True
+        may_be_old = bool(first.kept_from) and may_read_before(self.path, self.message, first.kept_from)
+        if not may_be_old and self.path.endswith(
+            "/GetObjects"
+        ):  # a lagging node may have one that was deleted
+            return first, True
         second = await self.repeat([(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)])
         has_decided = second.kept_from is None if self._count_missing(second) else second.status in _SUCCESS
-        may_be_old = bool(first.kept_from) and may_read_before(self.path, self.message, first.kept_from)
-        return self._better(first, second), has_decided or not may_be_old
+        best = self._better(first, second)
+        # Monotonic reads ignore that lane, so they learn from another call what the client has now seen.
+        if best is second and not self.is_stream and (height_of(second) or 0) > (height_of(first) or 0):
+            await self.read_head(self._steering(first, self.whereabouts.server_of(self.pool, second.node)))
+        return best, has_decided or not may_be_old
 
     async def _ask_newer(self, first: Upstream, best: Upstream, subjects: list[bytes]) -> Upstream:
         """Repeat the call at a node that has just shown a missing item, and then at the highest."""
@@ -78,9 +88,13 @@ class Lookup:
     async def _ask(self, server: str | None, first: Upstream, best: Upstream) -> Upstream:
         if server is None:
             return best
+        return self._better(best, await self.repeat(self._steering(first, server)))
+
+    def _steering(self, first: Upstream, server: str) -> Pairs:
+        """The header that makes a call a retry at this server."""
         lacking = Attempt(self.whereabouts.server_of(self.pool, first.node), RetryReason.BEHIND)
         tried = format_attempts([lacking]) + format_advice(Advice(server))
-        return self._better(best, await self.repeat([(TRIED.encode(), tried.encode())]))
+        return [(TRIED.encode(), tried.encode())]
 
     async def _fill_in(self, best: Upstream, server: str) -> None:
         """Add the transactions of a node that has executed them before their checkpoint, even if it is behind the client.
@@ -89,22 +103,22 @@ class Lookup:
         pinned = await self.repeat([(PICK.encode(), f"0 0 ={server}".encode())])
         height = height_of(pinned)
         if height is not None and height <= (height_of(best) or 0):
-            self._merge(best, pinned)
+            best.part = self._merged(best, pinned) or best.part
 
     def _better(self, first: Upstream, second: Upstream) -> Upstream:
-        """The more complete attempt. If each has items that the other lacks, the second gets them all."""
+        """The more complete attempt. The second gets all items that the first has."""
         if second.status not in _SUCCESS:
             return first
-        self._merge(second, first)
+        second.part = self._merged(first, second) or second.part
         return second if self._count_missing(second) < self._count_missing(first) else first
 
-    def _merge(self, attempt: Upstream, other: Upstream) -> None:
-        """Fill in the items that `attempt` lacks from the `other`."""
+    def _merged(self, attempt: Upstream, other: Upstream) -> bytearray | None:
+        """The message of `attempt`, with its missing items from the `other`; None if they cannot be merged."""
         fits = len(attempt.part) + len(other.part) <= MAX_MERGED_BYTES
-        if not (fits and any(self._items(attempt)) and self._items(other)):
-            return
-        if (both := merged(_message(other), _message(attempt))) is not None:
-            attempt.part = bytearray(framed(both))
+        if not (fits and self._items(attempt) and self._items(other)):
+            return None
+        both = merged(_message(attempt), _message(other))
+        return None if both is None else bytearray(framed(both))
 
     def _note(self, attempt: Upstream, subjects: list[bytes]) -> None:
         if subjects and attempt.node:

@@ -24,14 +24,14 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.receipts import count_notification
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, framed
 from nodegate.nodes.kinds.rebased_grpc.cursor import PATH as RESUMABLE_PATH
 from nodegate.nodes.kinds.rebased_grpc.cursor import Cursor
 from nodegate.relay.billing import Bill
 from nodegate.relay.grpc.lookups import Lookup
 from nodegate.relay.grpc.resumption import ResumedStream, has_begun
 from nodegate.relay.grpc.upstream import CHUNK_BYTES, MAX_MESSAGE_BYTES, NODE_LOST, Pairs, Upstream
-from nodegate.relay.grpc.whereabouts import Whereabouts
+from nodegate.relay.grpc.whereabouts import HEAD_PATH, Whereabouts
 from nodegate.relay.http.client import StreamClient
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
@@ -148,23 +148,24 @@ class GrpcProxy:
             *further_headers,
         ]
 
-        async def attempt(bill: Bill, headers: Pairs) -> Upstream:
+        async def attempt(bill: Bill, path: str, body: bytes, headers: Pairs) -> Upstream:
             upstream = Upstream(self._clients[request.headers[GRPC]], self._reserve(request), bill)
-            await stack.enter_context(upstream).start(request.path_qs, headers, body)
+            await stack.enter_context(upstream).start(path, headers, body)
             return upstream
 
-        async def repeat(further: Pairs) -> Upstream:
+        async def repeat(path: str, body: bytes, further: Pairs) -> Upstream:
             # The client pays for the call once, so this bill is never committed.
             with Bill.of(request.headers) as free:
-                return await attempt(free, [*headers, *_REPEATED, *further])
+                return await attempt(free, path, body, [*headers, *_REPEATED, *further])
 
         return await Lookup(
             pool=bill.pool,
             path=request.path,
             message=body[GRPC_PREFIX_BYTES:],
             is_stream=request.headers[GRPC] == STREAM,
-            send=partial(attempt, bill, headers),
-            repeat=repeat,
+            send=partial(attempt, bill, request.path_qs, body, headers),
+            repeat=partial(repeat, request.path_qs, body),
+            read_head=partial(repeat, HEAD_PATH, framed(b"")),
             whereabouts=self._whereabouts,
         ).run()
 

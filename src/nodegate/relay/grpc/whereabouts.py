@@ -32,7 +32,7 @@ MAX_NOTED_ITEMS = 50
 """Larger lookups are not remembered, so that one cannot displace many others."""
 
 _MAX_ID_BYTES = 32
-_HEAD_PATH = "/iota.grpc.v1.ledger_service.LedgerService/GetServiceInfo"
+HEAD_PATH = "/iota.grpc.v1.ledger_service.LedgerService/GetServiceInfo"
 _HEADERS = {"content-type": "application/grpc", "te": "trailers"}
 
 
@@ -100,7 +100,7 @@ class Whereabouts:
             with suppress(TimeoutError, ValueError):
                 async with asyncio.timeout(HEAD_TIMEOUT + members.allowance(server)):
                     if response := await self._nodes.request(
-                        node, _HEAD_PATH, headers, framed(b""), SPARE_BYTES
+                        node, HEAD_PATH, headers, framed(b""), SPARE_BYTES
                     ):
                         heights[node] = int(response[0].get(HEIGHT_HEADER.decode(), ""))
 

@@ -21,11 +21,11 @@ def lacks(message: bytes) -> list[bool]:
 
 
 def merged(first: bytes, second: bytes) -> bytes | None:
-    """The `second` response, in which the items that only the `first` has are filled in. None if their items differ in number."""
+    """The `first` response, in which the items that only the `second` has are filled in. None if their items differ in number."""
     try:
         pairs = zip(children(first, _RESULTS), children(second, _RESULTS), strict=True)
-        items = [own if _is_lacking(other) else other for own, other in pairs]
-        return b"".join(field(_RESULTS, each) for each in items) + without(second, _RESULTS)
+        items = [other if _is_lacking(own) else own for own, other in pairs]
+        return b"".join(field(_RESULTS, each) for each in items) + without(first, _RESULTS)
     except (Malformed, ValueError):
         return None
 
