@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import NotFound
+from nodegate.nodes.kinds import conventions_of
 from nodegate.tools.host.provision.wheel import own_wheel
 from support import until_sync
 from support.hosts import hostimage, hostlab, netlab
@@ -28,6 +29,8 @@ DOMAIN = "rpc.example.org"
 SSH_PORT = 19522
 OTHER_SERVICE, METRICS = 8899, 9184
 AGAIN = "sudo nodegate setup"
+SIMULATOR = "/opt/simulator/bin/python -m nodegate lab nodes --count=1"
+HEALTH = "/iota.grpc.v1.ledger_service.LedgerService/GetHealth"
 UNIT = """\
 [Service]
 DynamicUser=yes
@@ -63,7 +66,7 @@ def start_services(host: hostlab.Debian) -> None:
     start_service(
         host,
         "iota-node",
-        "/opt/simulator/bin/python -m nodegate lab nodes --kind=rebased --count=1 --base-port=9000",
+        f"{SIMULATOR} --kind=rebased --base-port=9000",
     )
     for port in (OTHER_SERVICE, METRICS):
         start_service(host, f"other-{port}", f"/usr/bin/python3 -m http.server {port}")
@@ -190,3 +193,45 @@ def test_root_installs_a_node_behind_ufw_without_a_domain(tmp_path: Path) -> Non
         code, text = typed(host, AGAIN, user="admin", port=SSH_PORT)
         assert (code, "SSH accepts only keys" in text) == (0, True)
         assert "Permission denied" in host.ssh("true", user="root", port=SSH_PORT).stderr
+
+
+@pytest.mark.parametrize("apis", [("rebased-grpc",), ("rebased", "rebased-grpc")], ids=["only gRPC", "both"])
+def test_a_nodes_grpc_is_published_at_the_same_name_port_and_certificate(
+    tmp_path: Path, apis: tuple[str, ...]
+) -> None:
+    grpc = pytest.importorskip("grpc", reason="needs grpcio: see scripts/setup")
+    with (
+        netlab.network(2) as net,
+        way_out(net.address) as way,
+        hostlab.host(net.hosts[0], tmp_path, suite=hostimage.NEXT) as host,
+    ):
+        way.show(host.root)
+        install_nodegate(host)
+        for kind in apis:
+            port = conventions_of(kind).port
+            start_service(host, kind, f"{SIMULATOR} --kind={kind} --base-port={port} --control=0")
+            until_sync(
+                lambda port=port: f":{port}" in host.must("ss", "-ltn"), within=120, what="the node listens"
+            )
+        acme = AcmeServer(net.hosts[1], tmp_path, names_at=host.address)
+        acme.start()
+        acme.be_asked_by(host)
+        acme.be_trusted_by(host)
+        host.must("sh", "-c", f"echo {host.address} {DOMAIN} >> /etc/hosts")
+
+        def has_grpc() -> bool:
+            roots = grpc.ssl_channel_credentials(
+                (host.root / "etc/ssl/certs/ca-certificates.crt").read_bytes()
+            )
+            with grpc.secure_channel(
+                f"{host.address}:443", roots, [("grpc.ssl_target_name_override", DOMAIN)]
+            ) as channel:
+                return channel.unary_unary(HEALTH).future(b"", timeout=30).code() is grpc.StatusCode.OK
+
+        code, text = typed(host, f'sudo "$(command -v nodegate)" setup --yes --domain {DOMAIN}')
+        assert (code, f"public at https://{DOMAIN}/" in text) == (0, True)
+        assert (has_grpc(), serves(host)) == (True, "rebased" in apis)
+        if "rebased" in apis:
+            for port, is_published in (("''", False), ("", False), ("50051", True)):
+                assert typed(host, f"{AGAIN} --yes {port and '--grpc'} {port}")[0] == 0
+                assert (has_grpc(), serves(host)) == (is_published, True)

@@ -22,6 +22,8 @@ NODE = """\
 #!/bin/sh -e
 test -s "$2"
 test -s /opt/iota/db/authorities_db/live/store
+grep -q '^enable-grpc-api: true' "$2"
+/opt/nodegate/bin/nodegate lab nodes --kind=rebased-grpc --count=1 --base-port=50051 --control=0 &
 exec /opt/nodegate/bin/nodegate lab nodes --kind=rebased --count=1 --base-port=9000
 """
 TOOL = """\
