@@ -309,6 +309,8 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
     }
     if method.is_cached_for_epoch:
         part["epoch"] = "changing" if method.changes_in_epoch else "constant"
+    if method.partial and method.partial.ids:
+        part["omits_unknown"] = True
     if method.range is not None:
         part["range"] = {
             **{key: argument(getattr(method.range, key)) for key in ("start", "end", "unless")},

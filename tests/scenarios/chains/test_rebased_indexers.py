@@ -9,6 +9,7 @@ import pytest
 from nodegate.common.model import Seconds
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.nodes.kinds.probe_errors import classify
+from support.daemon.relay_outage import cut_off_relay
 from support.gateway import Gateway
 from support.nodes.rebased_pool import (
     CHANGES,
@@ -90,6 +91,26 @@ async def test_the_client_of_a_pruned_indexer_gets_what_the_archive_has(archive_
                             rpc("iota_multiGetTransactionBlocks", [UNKNOWN, new], options)
                         )
                         assert known["result"][-1]["digest"] == new
+
+
+async def test_a_transaction_that_an_indexer_leaves_out_is_found_while_the_relay_is_down() -> None:
+    async with still_lab() as lab:
+        full, indexer = nodes = [await lab.add("rebased", habit=each) for each in ("", "indexer")]
+        for node in nodes:
+            node.simulated.delay = Seconds(0)
+        old = pay(full)
+        extend(full, 2)
+        async with Gateway(nodes, trusted=True) as gateway:
+            await gateway.until_serving(full.id, indexer.id)
+            async with clients_of(gateway, nodes) as (payer, client):
+                await cut_off_relay(gateway)
+                indexer.simulated.delay = Seconds(3600 * 24)
+                new = pay(full)
+                extend(full)
+                assert (await payer.send(rpc("iota_getTransactionBlock", new)))["result"]["digest"] == new
+                call = rpc("iota_multiGetTransactionBlocks", [old, new])
+                assert len(directly(indexer, call)["result"]) < 2
+                assert [item["digest"] for item in (await client.send(call))["result"]] == [old, new]
 
 
 async def test_no_error_that_a_client_can_cause_is_an_indexers_fault() -> None:

@@ -23,6 +23,8 @@ pub const max_items = 100;
 /// The shortest string in a write's response that is taken for the id of a new transaction or object. This is the
 /// length of a digest in base58.
 const min_id_bytes = 43;
+/// The shortest digest in base58, which is one with leading zeros.
+const min_named_bytes = 32;
 /// The longest string in a write's response that is taken for the id of a new transaction or object. This is the length
 /// of an IOTA hash in trytes.
 const max_id_bytes = 81;
@@ -301,7 +303,10 @@ pub fn needsMore(context: Context, request: *const Request, body: []const u8) bo
 /// on.
 pub fn readResponse(context: Context, request: *const Request, status: i64, body: []const u8, results: []Result) void {
     assert(results.len == request.count);
-    if (request.shape != .batch) return @memset(results, resultOfCall(context.policy, context.method(), status, body));
+    if (request.shape != .batch) {
+        const result = resultOfCall(context.policy, context.method(), status, body);
+        return @memset(results, if (result == .found and omitsItem(context, request, body)) .not_found else result);
+    }
     if (status != ok_status or !std.mem.startsWith(u8, body, "[")) return @memset(results, .unknown);
     @memset(results, if (context.is_diverted) .unread else .unknown);
     var responses: classify.Responses = .{ .batch = body };
@@ -312,6 +317,22 @@ pub fn readResponse(context: Context, request: *const Request, status: i64, body
             result.* = resultOfCall(context.policy, context.methodOf(request, item), status, response);
         }
     }
+}
+
+/// True if a complete response leaves out one of the requested ids. The relay notices that too, but may be down.
+fn omitsItem(context: Context, request: *const Request, body: []const u8) bool {
+    const method = context.method() orelse return false;
+    if (!method.omits_unknown or classify.endOfObject(body) == null) return false;
+    var named: std.StaticBitSet(max_items) = .empty;
+    var at: usize = 0;
+    while (find(body, at, '"')) |start| {
+        at = classify.endOfString(body, start) orelse return false;
+        const text = body[start + 1 .. at - 1];
+        if (text.len < min_named_bytes or text.len > max_id_bytes) continue;
+        const key = context.keyOfId(text);
+        for (request.all(), 0..) |item, index| if (item.key == key) named.set(index);
+    }
+    return named.count() < request.count;
 }
 
 pub fn resultOfCall(

@@ -103,6 +103,8 @@ pub const Method = struct {
     /// The arguments that hold ids which an earlier write may have created, such as a transaction hash. After a "not
     /// found", the node that took that write is tried too.
     lookup_ids: []const Path,
+    /// True if a node may leave the ids that it does not know out of its result, instead of marking them.
+    omits_unknown: bool,
     /// Strings, such as `"block":null`, that mark an otherwise successful response as "not found", so that it may be
     /// retried on another node.
     not_found: ?[]const []const u8,
@@ -431,6 +433,7 @@ const Reader = struct {
         .encoded_slash = false,
         .encoded_slashes = false,
         .epoch = .none,
+        .omits_unknown = false,
     };
 
     /// Read a field as type `T`. JSON `null` is valid only for optional types.
