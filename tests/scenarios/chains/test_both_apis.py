@@ -22,7 +22,7 @@ grpc = pytest.importorskip("grpc", reason="needs grpcio: see scripts/setup")
 pytestmark = pytest.mark.scenario
 
 LEDGER = "/iota.grpc.v1.ledger_service.LedgerService"
-BOTH = QUICK + "grpc = true\ndrain_timeout = 2\n"
+BOTH = QUICK + 'kind = "rebased"\ngrpc = true\ndrain_timeout = 2\n'
 OWNER = "you@example.org"
 _HOSTS = count(1)
 
@@ -167,7 +167,11 @@ async def test_whatever_closes_json_rpc_to_a_client_closes_grpc_too(tmp_path: An
         assert await outcomes(gateway) == (False, False, False)
         await apply("rebased", '[client]\ndenied = ["127.0.0.0/8"]\n')
         assert await outcomes(gateway) == (False, False, False)
-        await apply("rebased", "")
+        await apply("rebased", "[head.headers.x-origin]\nrequired = true\n")
+        assert (await outcomes(gateway), await outcomes(gateway, x_origin="1")) == ((False,) * 3, (True,) * 3)
+        await apply("rebased", '[head]\npaths = ["/secret"]\n')
+        assert await outcomes(gateway) == (False, False, False)
+        await apply("rebased", f'[keys.own]\nhash = "{"ab" * 32}"\nquorum = 2\n')
         assert await outcomes(gateway) == (True, True, True)
 
 
@@ -224,3 +228,9 @@ async def test_volunteers_bring_their_grpc_by_form_and_by_join() -> None:
 
             await until(only_the_gateway_serves, what="the others are drained")
             assert await outcomes(pool) == (True, True, True)
+
+            await pool.intend(f"{only_grpc}-50051", "serve")
+            pool.config.write_text(BOTH.replace("grpc = true", "") + portal)
+            assert (await pool.cli("reload")).code == 0
+            await pool.until_status(lambda status: len(status["pools"]) == 1, "has no companion")
+            assert await outcomes(pool) == (True, False, False)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nodegate.common.model.companions import COMPANION_KIND, PRIMARY_KIND, companion_name
+from nodegate.common.model.companions import COMPANION_KIND, companion_name
 from nodegate.common.settings.pools import PoolSettings
 from nodegate.common.settings.sections import Settings
 
@@ -27,7 +27,6 @@ def with_companion_pools(settings: Settings) -> Settings:
     pools = dict(settings.pools)
     for name, companion in companions.items():
         pools[companion] = _companion(pools[name], settings.pool(companion))
-        pools[name] = pools[name].model_copy(update={"kind": pools[name].kind or PRIMARY_KIND})
     keyless = settings.gateway.keyless_pools
     inherited = (companions[name] for name in keyless if name in companions)
     gateway = settings.gateway.model_copy(

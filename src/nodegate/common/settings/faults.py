@@ -197,10 +197,14 @@ def _companions(settings: Settings, _: Document) -> Found:
     guarded: dict[object, str] = {}
     for name, companion in companion_pools(settings).items():
         pool = settings.pool(name)
-        if pool.kind != PRIMARY_KIND:
+        # Without a fixed kind, nodes that have only gRPC could take the pool over once `grpc` is turned off.
+        kind = pool.kind or next((node.kind for node in settings.nodes if node.pool == name), None)
+        if kind is None:
+            yield ("pools", name, "grpc"), f'set kind = "{PRIMARY_KIND}" too'
+        elif kind != PRIMARY_KIND:
             yield (
                 ("pools", name, "grpc"),
-                f"is only for {PRIMARY_KIND} nodes, and this pool holds {pool.kind} nodes",
+                f"is only for {PRIMARY_KIND} nodes, and this pool holds {kind} nodes",
             )
         if settings.pool(companion).kind != COMPANION_KIND:
             yield (

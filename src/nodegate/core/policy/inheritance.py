@@ -14,6 +14,9 @@ _ACCESS_RULES = {
     "head": ("user_agents_denied",),
 }
 
+_FORMAT_HEADERS = ("accept", "content-")
+"""Rules for these are about one API's format."""
+
 
 def access_rules(document: Document | None) -> dict[str, Any]:
     """The part of an operator's valid document that says who may call. A key for certain methods stays with their API."""
@@ -22,9 +25,18 @@ def access_rules(document: Document | None) -> dict[str, Any]:
         table: {name: data[table][name] for name in names if name in data.get(table, {})}
         for table, names in _ACCESS_RULES.items()
     }
-    keys = data.get("keys", {})
+    head = data.get("head", {})
+    if headers := {
+        name: rule for name, rule in _tables(head, "headers") if not name.lower().startswith(_FORMAT_HEADERS)
+    }:
+        rules["head"]["headers"] = headers
+    # gRPC clients cannot send a secret path, so they need another secret.
+    if "/" not in head.get("paths", ["/"]):
+        rules["client"]["key_required"] = True
     rules["keys"] = {
-        name: key for name, key in keys.items() if isinstance(key, Mapping) and "methods" not in key
+        name: {setting: value for setting, value in key.items() if setting != "quorum"}
+        for name, key in _tables(data, "keys")
+        if "methods" not in key
     }
     return {table: values for table, values in rules.items() if values}
 
@@ -37,3 +49,7 @@ def with_inherited(own: Document | None, rules: Mapping[str, Any]) -> Document |
         return Document(file="inherited rules", data=dict(rules), lines={})
     tables = {table: {**values, **own.data.get(table, {})} for table, values in rules.items()}
     return replace(own, data={**own.data, **tables})
+
+
+def _tables(data: Mapping[str, Any], key: str) -> list[tuple[str, Mapping[str, Any]]]:
+    return [(name, table) for name, table in data.get(key, {}).items() if isinstance(table, Mapping)]

@@ -13,6 +13,7 @@ from nodegate.common.model import OWNER_LABEL, Intent, Inventory, Node, Ownershi
 from nodegate.common.model.companions import LABEL as GRPC_LABEL
 from nodegate.common.ports import Registry
 from nodegate.common.settings import Settings, default_id
+from nodegate.common.settings.companions import companion_pools
 from nodegate.common.settings.labels import MAX_LABELS
 from nodegate.core.access import operator_override, stopped_by_operator
 from nodegate.nodes.registry.records.node import new_node
@@ -112,11 +113,13 @@ class Nodes:
         labels: Mapping[str, str],
         inventory: Inventory,
     ) -> Node:
+        # A node with only gRPC is declared in the pool that has the setting, so that it stops serving without that.
+        primaries = {companion: pool for pool, companion in companion_pools(self.settings).items()}
         fields = {
             "id": name,
             "url": registration.url,
             "kind": registration.kind,
-            "pool": registration.pool,
+            "pool": primaries.get(registration.pool, registration.pool),
             "weight": weight,
             "address": registration.address,
             "labels": dict(labels),

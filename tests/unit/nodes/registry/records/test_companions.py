@@ -13,7 +13,8 @@ from nodegate.common.model.trust import owner_of
 from nodegate.common.settings import Settings, load_settings, routes_of
 from nodegate.nodes.registry.records.companions import with_companions
 
-BOTH = "[pools.main]\ngrpc = true\n"
+GRPC = 'grpc = true\nkind = "rebased"\n'
+BOTH = "[pools.main]\n" + GRPC
 NODE = Node(id="a", url="https://node.example.org/rpc", kind="rebased", labels={"grpc": "50051"})
 
 
@@ -79,7 +80,7 @@ def test_the_companion_pool_inherits_what_its_own_table_does_not_set(tmp_path: P
     settings = settings_of(
         tmp_path,
         '[gateway]\nkey_required = true\nkeyless_pools = ["iota"]\n'
-        '[pools.iota]\ngrpc = true\nhosts = ["iota.example.org"]\nretries = 1\nmax_lag = 7\nupstream_path = "/rpc"\n'
+        '[pools.iota]\nkind = "rebased"\ngrpc = true\nhosts = ["iota.example.org"]\nretries = 1\nmax_lag = 7\nupstream_path = "/rpc"\n'
         '[pools."iota.grpc"]\nretries = 2\n',
     )
     companion = settings.pool("iota.grpc")
@@ -93,13 +94,10 @@ def test_the_companion_pool_inherits_what_its_own_table_does_not_set(tmp_path: P
 @pytest.mark.parametrize(
     ("text", "line", "message"),
     [
-        (BOTH + 'kind = "evm"\n', 2, "is only for rebased nodes"),
-        (BOTH + "[pools.test]\ngrpc = true\n", 4, "already leads to pool 'main.grpc'"),
-        (
-            BOTH + '[pools.test]\ngrpc = true\nhosts = ["test.example.org"]\npolicy = "p.toml"\n',
-            4,
-            "another policy",
-        ),
+        (BOTH.replace("rebased", "evm"), 2, "is only for rebased nodes"),
+        ("[pools.main]\ngrpc = true\n", 2, 'set kind = "rebased" too'),
+        (f"{BOTH}[pools.test]\n{GRPC}", 5, "already leads to pool 'main.grpc'"),
+        (f'{BOTH}[pools.test]\n{GRPC}hosts = ["test.example.org"]\npolicy = "p.toml"\n', 5, "another policy"),
     ],
 )
 def test_contradicting_settings_are_errors_at_their_line(
