@@ -36,8 +36,9 @@ def as_lookup(claim: Claim, kind: str) -> Claim:
 
 def grpc_lookups(sample: Sample) -> list[Claim]:
     """The same for each transaction that a gRPC call has executed. A call that has failed as a whole has no body."""
-    digests = audited.executed_digests(sample.target.partition("?")[0], sample.request)
-    if not digests or not (sample.response or sample.is_truncated):
+    if not (sample.response or sample.is_truncated):
+        return []
+    if not (digests := audited.executed_digests(sample.target.partition("?")[0], sample.request)):
         return []
     results: Sequence[Any]
     try:

@@ -35,6 +35,9 @@ _MASK = (
 )
 _MASK_WITHOUT_OBJECTS = _MASK[:-2]
 _MAX_MESSAGE_BYTES = 2**24
+_MIN_INFLATED_BYTES = 2**17
+_MAX_INFLATION = 20
+"""With the line above, limits the work for a small compressed request. Transactions consist mostly of ids and signatures."""
 _GZIP = 16 + zlib.MAX_WBITS
 
 # The fields of an `ExecutedTransaction`.
@@ -51,9 +54,13 @@ _EVENT_FIELDS = {"bcs": 1, "package": 2, "module": 3, "sender": 4, "type": 5, "c
 
 def executed_digests(path: str, request: bytes) -> list[str]:
     """The digests of the transactions that a request executes, computed from their bytes."""
-    if path != EXECUTE or request[:1] != b"\0":
+    if path != EXECUTE:
         return []
-    return [_hex(each) for each in subjects_of(path, request[GRPC_PREFIX_BYTES:])]
+    try:
+        message = _message(request, _MIN_INFLATED_BYTES + _MAX_INFLATION * len(request))
+    except Malformed:
+        return []
+    return [_hex(each) for each in subjects_of(path, message)]
 
 
 def executions(response: bytes, digests: list[str]) -> list[dict[str, Any] | None]:
@@ -89,8 +96,8 @@ def result_of(method: str, params: list[Any], response: bytes) -> dict[str, Any]
     return result
 
 
-def _message(body: bytes) -> bytes:
-    """The first message. Raises Malformed."""
+def _message(body: bytes, max_bytes: int = _MAX_MESSAGE_BYTES) -> bytes:
+    """The first message, which is the only one that a node or a client reads. Raises Malformed."""
     length = int.from_bytes(body[1:GRPC_PREFIX_BYTES])
     message = body[GRPC_PREFIX_BYTES : GRPC_PREFIX_BYTES + length]
     if len(body) < GRPC_PREFIX_BYTES + length:
@@ -99,7 +106,7 @@ def _message(body: bytes) -> bytes:
         return message
     inflater = zlib.decompressobj(_GZIP)
     try:
-        message = inflater.decompress(message, _MAX_MESSAGE_BYTES)
+        message = inflater.decompress(message, min(max_bytes, _MAX_MESSAGE_BYTES))
     except zlib.error as error:
         raise Malformed("the message is not compressed with gzip") from error
     if not inflater.eof or inflater.unused_data:

@@ -46,3 +46,12 @@ def test_any_other_response_raises_only_malformed(message: bytes) -> None:
         read(message)
     with suppress(Malformed):
         audited.executions(message, ["0x01"])
+
+
+def test_a_request_is_read_as_its_node_reads_it() -> None:
+    message = MESSAGES["ExecuteRequest"](
+        transactions=[{"transaction": {"bcs": {"data": b"tx"}}}]
+    ).SerializeToString()
+    (digest,) = audited.executed_digests(EXECUTE, framed(message))
+    assert audited.executed_digests(EXECUTE, framed(message) + framed(message * 50)) == [digest]
+    assert audited.executed_digests(EXECUTE, b"\1" + framed(gzip.compress(message))[1:]) == [digest]
