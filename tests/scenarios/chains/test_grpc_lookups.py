@@ -135,6 +135,15 @@ async def _finds(client: Client, digest: bytes) -> bool:
     return await client.find(digest) == [True]
 
 
+async def test_a_node_that_hangs_does_not_hold_up_other_nodes_clients() -> None:
+    own, hung = nodes = ExecutingNode("own", behind=1), ExecutingNode("hung")
+    async with pool(nodes) as (_, client_of):
+        client = await client_of(own)
+        hung.hangs = True
+        assert [await client.find(UNKNOWN) for _ in range(3)] == [[False]] * 3
+        assert hung.calls == ["lookup"]
+
+
 async def test_calls_bypass_a_relay_that_is_down() -> None:
     nodes = ExecutingNode("a"), ExecutingNode("b")
     async with pool(nodes) as (gateway, client_of):

@@ -181,8 +181,10 @@ class GrpcNode:
 
 
 class ExecutingNode(GrpcNode):
-    """Executes and looks up transactions as `iota-grpc-server` does, at a height that stands still. `known` has those that it
-    finds, by digest. `alter` may change the result of an execution."""
+    """Executes and looks up transactions as `iota-grpc-server` does, at a fixed height. `known` has those that it
+    finds, by digest. `alter` may change the result of an execution. With `hangs`, lookups get no response."""
+
+    hangs = False
 
     def __init__(self, name: str, *, behind: int = 0, lowest: int = 0) -> None:
         super().__init__(name, behind=behind, lowest=lowest)
@@ -225,6 +227,8 @@ class ExecutingNode(GrpcNode):
 
     def _transactions(self, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
         self.calls.append("lookup")
+        while self.hangs and context.is_active():
+            time.sleep(0.02)
         self._begin(context)
         asked = MESSAGES["LookupRequest"].FromString(request).requests.requests
         found = (self.known.get(each.digest.digest) for each in asked)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract import compat
@@ -18,6 +19,11 @@ from nodegate.relay.grpc.whereabouts import Whereabouts
 
 MAX_MERGED_BYTES = 2**20
 """Two responses are merged only up to the smallest size to which a client can limit a message."""
+
+MAX_READ_BYTES = 2**16
+"""The ids in a larger request are not read, because that would block the event loop."""
+
+_REFUSED = b"8"
 
 _SUCCESS = frozenset({None, b"0"})
 """The gRPC statuses of a call that has not failed: 0 (OK), or None if the node has begun to send messages."""
@@ -42,12 +48,14 @@ class Lookup:
     async def run(self) -> Upstream | None:
         """Return the attempt with the most complete response. Return None if its node may have pruned the data, and no
         other can confirm that it does not exist; the client is then asked to retry."""
-        subjects = subjects_of(self.path, self.message)
+        first = await self.send()
+        is_readable = len(self.message) <= MAX_READ_BYTES and first.status != _REFUSED
+        subjects = subjects_of(self.path, self.message) if is_readable else []
         if self.path == EXECUTE:
             self.whereabouts.note_sent(self.pool, subjects)
-        first = await self.send()
-        self._note(first, subjects)
         if ".TransactionExecutionService/" in self.path or not self._count_missing(first):
+            if first.status is None:
+                self.whereabouts.note_shown(self.pool, first.node, subjects)
             return first
         best, is_conclusive = await self._ask_history(first)
         if not self.is_stream:
@@ -61,34 +69,38 @@ class Lookup:
         if first.kept_from is None:
             return first, True
         may_be_old = bool(first.kept_from) and may_read_before(self.path, self.message, first.kept_from)
-        if not may_be_old and self.path.endswith(
-            "/GetObjects"
-        ):  # a lagging node may have one that was deleted
+        # A lagging node may still have an object that was deleted.
+        if not may_be_old and self.path.endswith("/GetObjects"):
             return first, True
         second = await self.repeat([(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)])
         has_decided = second.kept_from is None if self._count_missing(second) else second.status in _SUCCESS
         best = self._better(first, second)
         # Monotonic reads ignore that lane, so they learn from another call what the client has now seen.
         if best is second and not self.is_stream and (height_of(second) or 0) > (height_of(first) or 0):
-            await self.read_head(self._steering(first, self.whereabouts.server_of(self.pool, second.node)))
+            server = self.whereabouts.server_of(self.pool, second.node)
+            async with self.whereabouts.asking(self.pool, server):
+                await self.read_head(self._steering(first, server))
         return best, has_decided or not may_be_old
 
     async def _ask_newer(self, first: Upstream, best: Upstream, subjects: list[bytes]) -> Upstream:
         """Repeat the call at a node that has just shown a missing item, and then at the highest."""
-        server = self.whereabouts.witness(self.pool, self._missing(best, subjects), first.node)
-        if server is not None and self.path.endswith("/GetTransactions"):
-            await self._fill_in(best, server)
-        if self._count_missing(best):
+        witness = partial(self.whereabouts.witness, self.pool, self._missing(best, subjects), first.node)
+        if self.path.endswith("/GetTransactions") and (server := witness()):
+            async with self.whereabouts.asking(self.pool, server):
+                await self._fill_in(best, server)
+        if self._count_missing(best) and (server := witness()):
             best = await self._ask(server, first, best)
-        if self._count_missing(best):
-            server = await self.whereabouts.highest(self.pool, first.node, height_of(first) or 0)
+        height = height_of(first) or 0
+        if self._count_missing(best) and (
+            server := await self.whereabouts.highest(self.pool, first.node, height)
+        ):
             best = await self._ask(server, first, best)
         return best
 
-    async def _ask(self, server: str | None, first: Upstream, best: Upstream) -> Upstream:
-        if server is None:
-            return best
-        return self._better(best, await self.repeat(self._steering(first, server)))
+    async def _ask(self, server: str, first: Upstream, best: Upstream) -> Upstream:
+        async with self.whereabouts.asking(self.pool, server):
+            return self._better(best, await self.repeat(self._steering(first, server)))
+        return best  # it has timed out
 
     def _steering(self, first: Upstream, server: str) -> Pairs:
         """The header that makes a call a retry at this server."""
@@ -119,12 +131,6 @@ class Lookup:
             return None
         both = merged(_message(attempt), _message(other))
         return None if both is None else bytearray(framed(both))
-
-    def _note(self, attempt: Upstream, subjects: list[bytes]) -> None:
-        if subjects and attempt.node:
-            pairs = zip(subjects, self._items(attempt), strict=False)
-            shown = [subject for subject, is_lacking in pairs if not is_lacking or self.path == EXECUTE]
-            self.whereabouts.note_shown(self.pool, attempt.node, shown)
 
     def _missing(self, attempt: Upstream, subjects: list[bytes]) -> list[bytes]:
         pairs = zip(subjects, self._items(attempt), strict=False)

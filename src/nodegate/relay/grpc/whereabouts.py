@@ -7,8 +7,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import sample
 from typing import NamedTuple
@@ -25,6 +25,15 @@ SIGHTING_SECONDS = 10.0
 
 SENT_SECONDS = 60.0
 """How long a transaction counts as just sent. IOTA's libraries poll for as long."""
+
+HEADS_INTERVAL = 0.02
+"""The least seconds between two rounds of asking for heads, which a client's consecutive misses each wait for."""
+
+REPEAT_TIMEOUT = 2.0
+"""Seconds for a repeat at a node that may have an item. The client's own node has already responded."""
+
+AVOID_SECONDS = 5.0
+"""How long a node gets no such calls after one has timed out."""
 
 MAX_SIGHTINGS = 50_000
 
@@ -54,6 +63,8 @@ class Whereabouts:
         self._now = now
         self._shown: _Table = OrderedDict()
         self._sent: _Table = OrderedDict()
+        self._avoided: dict[tuple[str, str], float] = {}
+        """Until when, by pool and server."""
         self._rounds: defaultdict[str, HeadsRound] = defaultdict(HeadsRound)
 
     def note_sent(self, pool: str, digests: Sequence[bytes]) -> None:
@@ -73,7 +84,7 @@ class Whereabouts:
 
     def witness(self, pool: str, subjects: Sequence[bytes], lacking: str) -> str | None:
         """The server of a node that has just shown one of these items, other than the node `lacking`."""
-        servers = self._members_of(pool).servers
+        servers = self._responsive(pool)
         nodes = (each.node for each in self._current(self._shown, pool, subjects))
         return next((servers[node] for node in nodes if node != lacking and node in servers), None)
 
@@ -82,14 +93,32 @@ class Whereabouts:
 
         That may be the same node, which has got further checkpoints since."""
         members = self._members_of(pool)
-        nodes = members.first_tier([node for node in members.servers if members.trust.is_trusted(node)])
+        nodes = members.first_tier(
+            [node for node in self._responsive(pool) if members.trust.is_trusted(node)]
+        )
         nodes = [node for node in nodes if node not in members.backups or lacking in members.backups]
         if members.is_paid or nodes in ([], [lacking]):
             return None
         ask = partial(self._heights, pool, members, nodes)
-        heights = await self._rounds[pool].current(ask, self._now, asyncio.sleep)
+        heights = await self._rounds[pool].current(ask, self._now, asyncio.sleep, HEADS_INTERVAL)
         best = max(heights, key=lambda node: (heights[node], node != lacking), default=None)
-        return None if best is None or heights[best] <= height else members.servers.get(best)
+        return None if best is None or heights[best] <= height else self._responsive(pool).get(best)
+
+    @asynccontextmanager
+    async def asking(self, pool: str, server: str, seconds: float = REPEAT_TIMEOUT) -> AsyncIterator[None]:
+        """End the block after these seconds, and then avoid the server."""
+        try:
+            async with asyncio.timeout(seconds + self._members_of(pool).allowance(server)):
+                yield
+        except TimeoutError:
+            now = self._now()
+            self._avoided = {key: until for key, until in self._avoided.items() if until > now}
+            self._avoided[pool, server] = now + AVOID_SECONDS
+
+    def _responsive(self, pool: str) -> dict[str, str]:
+        servers = self._members_of(pool).servers.items()
+        now = self._now()
+        return {node: server for node, server in servers if self._avoided.get((pool, server), now) <= now}
 
     async def _heights(self, pool: str, members: Members, nodes: Sequence[str]) -> dict[str, int]:
         heights = {}
@@ -97,11 +126,9 @@ class Whereabouts:
         async def ask(node: str) -> None:
             server = members.servers[node]
             headers = {**_HEADERS, **server_headers(pool, server)}
-            with suppress(TimeoutError, ValueError):
-                async with asyncio.timeout(HEAD_TIMEOUT + members.allowance(server)):
-                    if response := await self._nodes.request(
-                        node, HEAD_PATH, headers, framed(b""), SPARE_BYTES
-                    ):
+            async with self.asking(pool, server, HEAD_TIMEOUT):
+                if response := await self._nodes.request(node, HEAD_PATH, headers, framed(b""), SPARE_BYTES):
+                    with suppress(ValueError):
                         heights[node] = int(response[0].get(HEIGHT_HEADER.decode(), ""))
 
         await asyncio.gather(*map(ask, sample(nodes, min(len(nodes), MAX_ASKED))))

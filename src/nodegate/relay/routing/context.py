@@ -113,13 +113,14 @@ class HeadsRound:
         ask: Callable[[], Awaitable[dict[str, int]]],
         now: Callable[[], float],
         sleep: Callable[[float], Awaitable[None]],
+        interval: float = PROBE_INTERVAL,
     ) -> dict[str, int]:
         """Return the heights that `ask` finds. Concurrent callers share one round, but never a round that began before
         they called, whose heights could be outdated."""
         called = now()
         async with self.lock:
             if self.started < called:
-                if (pause := self.started + PROBE_INTERVAL - now()) > 0:
+                if (pause := self.started + interval - now()) > 0:
                     await sleep(pause)
                 started = now()
                 self.heights = await ask()

@@ -2,8 +2,8 @@
 
 A gRPC response ends with its status, in trailers. HAProxy forwards those, but it cannot write them once a response has
 begun, nor convert them to gRPC-Web for browsers. So the relay (`nodegate.relay.grpc`) handles gRPC-Web calls,
-long-lived streams, and lookups, which it repeats if another node may have the data. It sends each call back as plain gRPC through an
-internal listener, where it is validated, counted, logged and forwarded like any other request of its client.
+long-lived streams, and lookups, which it repeats if another node may have the data. It sends each call back as plain
+gRPC through an internal listener, where it is validated, counted, logged and forwarded like any other request of its client.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from nodegate.common.model.lanes import HISTORY_LANE, backend_name
 from nodegate.common.model.runtime_maps import HAS_HISTORY
 from nodegate.haproxy.config.backend.error_responses import http_errors
 from nodegate.haproxy.config.firewall import bans, uploads
+from nodegate.haproxy.config.firewall.counters import TRACK_METHOD
 from nodegate.haproxy.config.firewall.policies import limit
 from nodegate.haproxy.config.frontend.client_address import UNMAPPED
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -34,6 +35,7 @@ from nodegate.haproxy.config.language.syntax import (
     Backend,
     Words,
     milliseconds,
+    stick_table,
     words,
 )
 from nodegate.haproxy.config.relay.handover import fallback_lines, relay_backend
@@ -68,6 +70,9 @@ OPTIONAL_BACKEND = f"{BACKEND}optional"
 
 MAX_OPTIONAL_RATE = 500
 """Such calls per second that the relay takes. Further ones go straight to a node, so the relay limits no pool's throughput."""
+
+MAX_OPTIONAL_CLIENT_RATE = 100
+"""The same for one address, so that a busy one leaves room for the others."""
 
 _OPTIONAL = "optional"
 """Beside `CALL` and `STREAM`, the value of `txn.grpc` for these calls."""
@@ -170,7 +175,12 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def _optional_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Select lookups and small executions, in pools in which another node may have what one lacks."""
-    has_room = cond(f"be_sess_rate({OPTIONAL_BACKEND})", "lt", MAX_OPTIONAL_RATE)
+    own_rate = f"var({gateway.client_network}),table_http_req_rate({OPTIONAL_BACKEND})"
+    has_room = (
+        *cond(f"be_sess_rate({OPTIONAL_BACKEND})", "lt", MAX_OPTIONAL_RATE),
+        "!",
+        *cond(own_rate, "ge", MAX_OPTIONAL_CLIENT_RATE),
+    )
     for pool in _sharing_pools(gateway):
         traffic = gateway.traffic_of(pool)
         here = (*if_equals(Var.POOL, pool), *cond("method", "POST"), *has_room)
@@ -249,6 +259,9 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     replaced = {words("timeout", "connect"), words("server-template", "service")}
     lines = (
         *(line for line in optional.lines if line[:2] not in replaced),
+        stick_table(48, "10k", "2s", "http_req_rate(1s)"),
+        # The method's slot is free, because it is counted when the call returns.
+        words("http-request", f"track-sc{TRACK_METHOD}", f"var({gateway.client_network})"),
         *(words("http-response", "del-header", name) for name in _INTERNAL_HEADERS),
         *fallback_lines(gateway.paths.subscriptions_socket, gateway.paths.grpc_socket),
     )
@@ -258,9 +271,8 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules for the internal headers of a gRPC call that comes back from the relay.
 
-    Request headers say whether the call must go to the nodes with the longest history or to another node, and whether it is a repeat.
-    Response headers name the responding node, and say whether it has pruned old data. They also give it the client's id
-    and maximum number of streams, unless the client is exempt from limits.
+    Request headers say whether the call is a repeat, and which nodes it must go to. Response headers name the responding
+    node, and say whether it has pruned old data. They also give the relay the client's id and maximum number of streams, unless the client is exempt from limits.
     """
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")
@@ -291,6 +303,6 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def resumed_limits_line() -> Words:
-    """Return the rule by which a call is repeated, or a stream resumed, even while its client's other calls exceed a limit. It must follow the
-    rule in which the guard validates the call."""
+    """Return the rule by which a call is repeated, or a stream resumed, even while its client's other calls exceed a limit.
+    It must follow the rule in which the guard validates the call."""
     return set_var(Var.DECISION, f"var({Var.DECISION}),{WITHOUT_LIMITS}", *if_found(Var.RESUMED))
