@@ -78,16 +78,14 @@ class Lookup:
         # Monotonic reads ignore that lane, so they learn from another call what the client has now seen.
         if best is second and not self.is_stream and (height_of(second) or 0) > (height_of(first) or 0):
             server = self.whereabouts.server_of(self.pool, second.node)
-            async with self.whereabouts.asking(self.pool, server):
-                await self.read_head(self._steering(first, server))
+            await self.whereabouts.ask(self.pool, server, self.read_head(self._steering(first, server)))
         return best, has_decided or not may_be_old
 
     async def _ask_newer(self, first: Upstream, best: Upstream, subjects: list[bytes]) -> Upstream:
         """Repeat the call at a node that has just shown a missing item, and then at the highest."""
         witness = partial(self.whereabouts.witness, self.pool, self._missing(best, subjects), first.node)
         if self.path.endswith("/GetTransactions") and (server := witness()):
-            async with self.whereabouts.asking(self.pool, server):
-                await self._fill_in(best, server)
+            await self.whereabouts.ask(self.pool, server, self._fill_in(best, server))
         if self._count_missing(best) and (server := witness()):
             best = await self._ask(server, first, best)
         height = height_of(first) or 0
@@ -98,9 +96,8 @@ class Lookup:
         return best
 
     async def _ask(self, server: str, first: Upstream, best: Upstream) -> Upstream:
-        async with self.whereabouts.asking(self.pool, server):
-            return self._better(best, await self.repeat(self._steering(first, server)))
-        return best  # it has timed out
+        other = await self.whereabouts.ask(self.pool, server, self.repeat(self._steering(first, server)))
+        return best if other is None else self._better(best, other)
 
     def _steering(self, first: Upstream, server: str) -> Pairs:
         """The header that makes a call a retry at this server."""

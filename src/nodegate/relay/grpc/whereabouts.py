@@ -7,11 +7,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import OrderedDict, defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from random import sample
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from nodegate.nodes.kinds.protobuf import framed
 from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER
@@ -19,6 +19,8 @@ from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
 from nodegate.relay.members import Members
 from nodegate.relay.routing.context import HeadsRound
 from nodegate.relay.routing.heads import HEAD_TIMEOUT, MAX_ASKED
+
+T = TypeVar("T")
 
 SIGHTING_SECONDS = 10.0
 """How long it is remembered which node has shown an item. By then, that is in a checkpoint."""
@@ -104,16 +106,18 @@ class Whereabouts:
         best = max(heights, key=lambda node: (heights[node], node != lacking), default=None)
         return None if best is None or heights[best] <= height else self._responsive(pool).get(best)
 
-    @asynccontextmanager
-    async def asking(self, pool: str, server: str, seconds: float = REPEAT_TIMEOUT) -> AsyncIterator[None]:
-        """End the block after these seconds, and then avoid the server."""
+    async def ask(
+        self, pool: str, server: str, call: Awaitable[T], seconds: float = REPEAT_TIMEOUT
+    ) -> T | None:
+        """Await a call to the server. After these seconds, return None and avoid the server for a while."""
         try:
             async with asyncio.timeout(seconds + self._members_of(pool).allowance(server)):
-                yield
+                return await call
         except TimeoutError:
             now = self._now()
             self._avoided = {key: until for key, until in self._avoided.items() if until > now}
             self._avoided[pool, server] = now + AVOID_SECONDS
+            return None
 
     def _responsive(self, pool: str) -> dict[str, str]:
         servers = self._members_of(pool).servers.items()
@@ -123,15 +127,15 @@ class Whereabouts:
     async def _heights(self, pool: str, members: Members, nodes: Sequence[str]) -> dict[str, int]:
         heights = {}
 
-        async def ask(node: str) -> None:
+        async def read(node: str) -> None:
             server = members.servers[node]
             headers = {**_HEADERS, **server_headers(pool, server)}
-            async with self.asking(pool, server, HEAD_TIMEOUT):
-                if response := await self._nodes.request(node, HEAD_PATH, headers, framed(b""), SPARE_BYTES):
-                    with suppress(ValueError):
-                        heights[node] = int(response[0].get(HEIGHT_HEADER.decode(), ""))
+            request = self._nodes.request(node, HEAD_PATH, headers, framed(b""), SPARE_BYTES)
+            if response := await self.ask(pool, server, request, HEAD_TIMEOUT):
+                with suppress(ValueError):
+                    heights[node] = int(response[0].get(HEIGHT_HEADER.decode(), ""))
 
-        await asyncio.gather(*map(ask, sample(nodes, min(len(nodes), MAX_ASKED))))
+        await asyncio.gather(*map(read, sample(nodes, min(len(nodes), MAX_ASKED))))
         return heights
 
     def _note(self, table: _Table, pool: str, subjects: Sequence[bytes], sighting: _Sighting) -> None:
