@@ -270,6 +270,16 @@ async def test_a_not_found_waits_for_the_block_of_a_node_that_cannot_serve_the_c
         assert (instruction.refusal, lane.executed) == (history.NOT_CAUGHT_UP.format(HEAD + 1), [])
 
 
+async def test_a_not_found_waits_for_the_clients_block_if_the_node_that_has_shown_it_is_gone() -> None:
+    lane = lane_with_late_archive(2, imports_at=9.0)
+    lane.floor = HEAD + 1
+    lane.node("n1").hangs = True
+    instruction = await lane.refer(
+        Cause.LOOKUP, server="n0", tried="n1=pruned", **MISS | {"needs_heads": False, "alternatives": "2"}
+    )
+    assert (instruction.refusal, lane.executed) == (history.NOT_CAUGHT_UP.format(HEAD + 1), [])
+
+
 async def test_another_least_pruned_node_gets_the_call_only_once_it_has_that_block() -> None:
     lane = lane_with_late_archive(3, imports_at=9.0)
     lane.node("n2").is_least_pruned = True
