@@ -62,6 +62,14 @@ SCENARIOS: dict[str, dict[tuple[str, str], str]] = {
             "Today's scenario of this name checks that only the owner can read that file too."
         ),
     },
+    "0.8.0": {
+        (
+            "test_grpc::test_streams_do_not_block_calls_and_end_with_a_status_when_their_node_fails",
+            "Timeout",
+        ): (
+            "It waits for a stream of checkpoints to fail with its drained node. The stream now continues at another."
+        ),
+    },
 }
 """A release's scenarios that fail today. Each key is the beginning of `MODULE::NAME`, and a part of the failure's message."""
 
