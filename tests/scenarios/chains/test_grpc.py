@@ -103,7 +103,7 @@ async def stream_and_call(gateway: Gateway, lab: Lab, channel: grpc.aio.Channel)
 
     node = streams[0].node
     streams.pop().call.cancel()
-    await old_start(lab, node, channel)
+    await old_start(gateway, lab, node, channel)
     await preflights(gateway)
     await gateway.intend(node, "drain")
     await gateway.until_node(node, lambda row: not row["sessions"], "has no streams")
@@ -195,7 +195,7 @@ async def test_closed_methods_and_banned_clients_are_refused_before_their_body_i
             assert await refused(f"{LEDGER}/GetHealth") == "banned"
 
 
-async def old_start(lab: Lab, node: str, channel: grpc.aio.Channel) -> None:
+async def old_start(gateway: Gateway, lab: Lab, node: str, channel: grpc.aio.Channel) -> None:
     """The client's node has pruned what its stream is to begin with, and so has another one."""
     *pruned, longest = sorted(lab.nodes, key=lambda each: each.id != node)
     for each in pruned:
@@ -210,6 +210,8 @@ async def old_start(lab: Lab, node: str, channel: grpc.aio.Channel) -> None:
             return None
         return dict(await call.initial_metadata())["x-nodegate-node"]
 
+    # Before that, a lookup may reach the longest history merely because that node is ahead.
+    await gateway.until_history(longest.id)
     what = "the gateway knows who has the checkpoint"
     assert await until(lambda: asked("GetCheckpoint", number(2, first)), what=what, every=0.5) == longest.id
 
