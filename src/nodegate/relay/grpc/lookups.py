@@ -8,14 +8,16 @@ from functools import partial
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract import compat
-from nodegate.haproxy.contract.attempts import Advice, Attempt, format_advice, format_attempts
-from nodegate.haproxy.contract.headers import HISTORY_RETRY, PICK, TRIED
+from nodegate.haproxy.contract.attempts import Advice, Attempt
+from nodegate.haproxy.contract.headers import HISTORY_RETRY, PICK
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, framed
 from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, may_read_before, subjects_of
 from nodegate.nodes.kinds.rebased_grpc.results import MISSING, lacks, merged
 from nodegate.relay.grpc.resumption import height_of
 from nodegate.relay.grpc.upstream import Pairs, Upstream
 from nodegate.relay.grpc.whereabouts import Whereabouts
+from nodegate.relay.requests.sending.chosen_nodes import named_pick
+from nodegate.relay.requests.sending.job import tried_header
 
 MAX_MERGED_BYTES = 2**20
 """Two responses are merged only up to the smallest size to which a client can limit a message."""
@@ -102,14 +104,14 @@ class Lookup:
     def _steering(self, first: Upstream, server: str) -> Pairs:
         """The header that makes a call a retry at this server."""
         lacking = Attempt(self.whereabouts.server_of(self.pool, first.node), RetryReason.BEHIND)
-        tried = format_attempts([lacking]) + format_advice(Advice(server))
-        return [(TRIED.encode(), tried.encode())]
+        headers = tried_header([lacking], Advice(server))
+        return [(name.encode(), value.encode()) for name, value in headers.items()]
 
     async def _fill_in(self, best: Upstream, server: str) -> None:
         """Add the transactions of a node that has executed them before their checkpoint, even if it is behind the client.
 
         Monotonic reads ignore a pinned call. So this is only for what cannot change, and must show no newer checkpoint."""
-        pinned = await self.repeat([(PICK.encode(), f"0 0 ={server}".encode())])
+        pinned = await self.repeat([(PICK.encode(), named_pick(server).encode())])
         height = height_of(pinned)
         if height is not None and height <= (height_of(best) or 0):
             best.part = self._merged(best, pinned) or best.part
