@@ -9,6 +9,9 @@ from nodegate.common.errors import Malformed
 GRPC_PREFIX_BYTES = 5
 """gRPC sends a compression flag and four bytes of length before each message."""
 
+GRPC_HEADERS: Mapping[str, str] = {"content-type": "application/grpc", "te": "trailers"}
+"""The headers that every gRPC request needs."""
+
 _VARINT = 0
 _FIXED64 = 1
 _BYTES = 2

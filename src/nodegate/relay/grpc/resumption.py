@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from typing import Self
 
 from nodegate.common.errors import Malformed
-from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER, Cursor, Place
+from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER, Cursor, Place, parse_height
 from nodegate.relay.grpc.upstream import NODE_LOST, Pairs, Upstream
 from nodegate.relay.memory.budget import Reservation
 
@@ -40,8 +40,7 @@ Resume = Callable[[bytes, ExitStack], Awaitable[Upstream | None]]
 
 
 def height_of(upstream: Upstream) -> int | None:
-    text = dict(upstream.headers).get(HEIGHT_HEADER, b"")
-    return int(text) if text.isdigit() and len(text) < 20 else None
+    return parse_height(dict(upstream.headers).get(HEIGHT_HEADER, b""))
 
 
 def has_begun(upstream: Upstream) -> bool:

@@ -27,11 +27,12 @@ from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, framed
 from nodegate.nodes.kinds.rebased_grpc.cursor import PATH as RESUMABLE_PATH
 from nodegate.nodes.kinds.rebased_grpc.cursor import Cursor
+from nodegate.nodes.kinds.rebased_grpc.requests import SERVICE_INFO
 from nodegate.relay.billing import Bill
 from nodegate.relay.grpc.lookups import Lookup
 from nodegate.relay.grpc.resumption import ResumedStream, has_begun
 from nodegate.relay.grpc.upstream import CHUNK_BYTES, MAX_MESSAGE_BYTES, NODE_LOST, Pairs, Upstream
-from nodegate.relay.grpc.whereabouts import HEAD_PATH, Whereabouts
+from nodegate.relay.grpc.whereabouts import Whereabouts
 from nodegate.relay.http.client import StreamClient
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
@@ -165,7 +166,7 @@ class GrpcProxy:
             is_stream=request.headers[GRPC] == STREAM,
             send=partial(attempt, bill, request.path_qs, body, headers),
             repeat=partial(repeat, request.path_qs, body),
-            read_head=partial(repeat, HEAD_PATH, framed(b"")),
+            read_head=partial(repeat, SERVICE_INFO, framed(b"")),
             whereabouts=self._whereabouts,
         ).run()
 

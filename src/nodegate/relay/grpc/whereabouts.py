@@ -8,14 +8,15 @@ import asyncio
 import time
 from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from random import sample
 from typing import NamedTuple, TypeVar
 
-from nodegate.nodes.kinds.protobuf import framed
-from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER
+from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, framed
+from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER, parse_height
+from nodegate.nodes.kinds.rebased_grpc.requests import SERVICE_INFO
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
+from nodegate.relay.http.messages import encode
 from nodegate.relay.members import Members
 from nodegate.relay.routing.context import HeadsRound
 from nodegate.relay.routing.heads import HEAD_TIMEOUT, MAX_ASKED
@@ -43,8 +44,6 @@ MAX_NOTED_ITEMS = 50
 """Larger lookups are not remembered, so that one cannot displace many others."""
 
 _MAX_ID_BYTES = 32
-HEAD_PATH = "/iota.grpc.v1.ledger_service.LedgerService/GetServiceInfo"
-_HEADERS = {"content-type": "application/grpc", "te": "trailers"}
 
 
 class _Sighting(NamedTuple):
@@ -129,11 +128,12 @@ class Whereabouts:
 
         async def read(node: str) -> None:
             server = members.servers[node]
-            headers = {**_HEADERS, **server_headers(pool, server)}
-            request = self._nodes.request(node, HEAD_PATH, headers, framed(b""), SPARE_BYTES)
+            headers = {**GRPC_HEADERS, **server_headers(pool, server)}
+            request = self._nodes.request(node, SERVICE_INFO, headers, framed(b""), SPARE_BYTES)
             if response := await self.ask(pool, server, request, HEAD_TIMEOUT):
-                with suppress(ValueError):
-                    heights[node] = int(response[0].get(HEIGHT_HEADER.decode(), ""))
+                height = parse_height(encode(response[0].get(HEIGHT_HEADER.decode(), "")))
+                if height is not None:
+                    heights[node] = height
 
         await asyncio.gather(*map(read, sample(nodes, min(len(nodes), MAX_ASKED))))
         return heights

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from nodegate.haproxy.contract.referrals import Referral
+from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, framed
 from nodegate.relay.jsonrpc import encode_call, to_bytes
 from nodegate.relay.routing.ports import NodeRequest, Response
 
 _HEADER_PREFIX = "@"
 """The prefix that marks a block height as coming from a response header: `@NAME` is the header NAME, whereas a plain
 name is a JSON field. It must match `guard/chain/shown_block.zig`."""
-
-_EMPTY_GRPC_MESSAGE = bytes(5)
-_GRPC_HEADERS = (("content-type", "application/grpc"), ("te", "trailers"))
 
 
 def form_headers(referral: Referral) -> tuple[tuple[str, str], ...]:
@@ -47,7 +45,7 @@ def evidence_in(response: Response, field: str) -> bytes:
 def _head_request(referral: Referral, name: str) -> NodeRequest:
     headers = form_headers(referral)
     if referral.head_field.startswith(_HEADER_PREFIX):
-        return NodeRequest(name, _EMPTY_GRPC_MESSAGE, _GRPC_HEADERS)
+        return NodeRequest(name, framed(b""), tuple(GRPC_HEADERS.items()))
     if referral.form == "jsonrpc":
         return NodeRequest(body=encode_call(name, []), headers=headers)
     if referral.form == "command":

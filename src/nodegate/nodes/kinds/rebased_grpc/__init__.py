@@ -13,14 +13,10 @@ from nodegate.nodes.kinds import protobuf
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
 from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, quote
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
+from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, GRPC_PREFIX_BYTES
 from nodegate.nodes.kinds.rebased import CHAIN_NAMES, PEERS
-from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE
+from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, LEDGER, SERVICE_INFO
 from nodegate.nodes.kinds.responses import responses_of
-
-_LEDGER: Final = "/iota.grpc.v1.ledger_service.LedgerService"
-_SERVICE_INFO: Final = f"{_LEDGER}/GetServiceInfo"
-_HEADERS: Final = {"content-type": "application/grpc", "te": "trailers"}
 
 # Field numbers in the response, and their names in the read mask.
 _CHAIN = 1
@@ -43,10 +39,8 @@ class RebasedGrpc(KindAdapter):
         affinity=True,
         http2=True,
         grpc=True,
-        lasting=frozenset({f"{_LEDGER}/StreamCheckpoints"}),
-        historic=frozenset(
-            f"{_LEDGER}/{name}" for name in ("GetCheckpoint", "GetObjects", "GetTransactions")
-        ),
+        lasting=frozenset({f"{LEDGER}/StreamCheckpoints"}),
+        historic=frozenset(f"{LEDGER}/{name}" for name in ("GetCheckpoint", "GetObjects", "GetTransactions")),
         executes=frozenset({EXECUTE}),
         counts_hops=True,
     )
@@ -60,7 +54,7 @@ class RebasedGrpc(KindAdapter):
 
     conventions = Conventions(
         port=50051,
-        headers=_HEADERS,
+        headers=GRPC_HEADERS,
         policy=("nodegate.nodes.kinds", "rebased_grpc.toml"),
         guarded=True,
         label="IOTA Rebased (gRPC)",
@@ -71,7 +65,7 @@ class RebasedGrpc(KindAdapter):
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         mask = b"".join(protobuf.field(1, name.encode()) for name in _MASK)
-        (response,) = yield (request(_SERVICE_INFO, protobuf.field(1, mask)),)
+        (response,) = yield (request(SERVICE_INFO, protobuf.field(1, mask)),)
         info = protobuf.fields(_message(response))
         epoch = info.get(_EPOCH)
         lowest = info.get(_LOWEST)
@@ -92,7 +86,7 @@ class RebasedGrpc(KindAdapter):
 
 
 def request(path: str, message: bytes) -> Question:
-    return Question(path=path, headers=_HEADERS, body=protobuf.framed(message), http2=True)
+    return Question(path=path, headers=GRPC_HEADERS, body=protobuf.framed(message), http2=True)
 
 
 def _message(response: Answer) -> bytes:

@@ -10,8 +10,9 @@ from enum import Enum, auto
 
 from nodegate.common.errors import Malformed
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, framed, number, without
+from nodegate.nodes.kinds.rebased_grpc.requests import LEDGER
 
-PATH = "/iota.grpc.v1.ledger_service.LedgerService/StreamCheckpoints"
+PATH = f"{LEDGER}/StreamCheckpoints"
 
 HEIGHT_HEADER = b"x-iota-checkpoint-height"
 """The response header with the node's newest checkpoint when the call began."""
@@ -27,6 +28,11 @@ _EVENTS = 3
 _PROGRESS = 4
 _END_MARKER = 5
 _NUMBER = 1
+
+
+def parse_height(text: bytes) -> int | None:
+    """The number in a `HEIGHT_HEADER`; None if it has none."""
+    return int(text) if text.isdigit() and len(text) < 20 else None
 
 
 class Place(Enum):

@@ -7,6 +7,8 @@ from hashlib import blake2b
 from nodegate.common.errors import Malformed
 from nodegate.nodes.kinds.protobuf import child, children, fields, wrapped
 
+LEDGER = "/iota.grpc.v1.ledger_service.LedgerService"
+SERVICE_INFO = f"{LEDGER}/GetServiceInfo"
 EXECUTE = "/iota.grpc.v1.transaction_execution_service.TransactionExecutionService/ExecuteTransactions"
 
 _CHECKPOINT_FIELDS = {"GetCheckpoint": 2, "StreamCheckpoints": 1}
