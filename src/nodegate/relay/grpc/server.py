@@ -155,8 +155,7 @@ class GrpcProxy:
             return upstream
 
         async def repeat(path: str, body: bytes, further: Pairs) -> Upstream:
-            # The client pays for the call once, so this bill is never committed.
-            with Bill.of(request.headers) as free:
+            with _free_bill(request) as free:
                 return await attempt(free, path, body, [*headers, *_REPEATED, *further])
 
         return await Lookup(
@@ -176,8 +175,7 @@ class GrpcProxy:
         """Start a stream that continues `first` at other nodes. `calls` has the clean-up of the calls so far."""
 
         async def resume(body: bytes, calls: ExitStack) -> Upstream | None:
-            # The client has paid for the call once, so this bill is never committed.
-            with Bill.of(request.headers) as free:
+            with _free_bill(request) as free:
                 return await self._call(request, body, calls, free, _REPEATED)
 
         stream = stack.enter_context(ResumedStream(first, calls, cursor, self._reserve(request), resume))
@@ -208,6 +206,11 @@ class GrpcProxy:
             stream.stop_resuming()
         for client in self._clients.values():
             client.close()
+
+
+def _free_bill(request: web.BaseRequest) -> Bill:
+    """The bill for a further attempt. The client pays for its call once, so this one is never committed."""
+    return Bill.of(request.headers)
 
 
 def trailer_frame(trailers: Pairs) -> bytes:

@@ -65,7 +65,7 @@ class Upstream:
     - `bill`: collects the call's charge to the client's API key."""
 
     def __init__(self, client: StreamClient, reservation: Reservation, bill: Bill) -> None:
-        self.client = client
+        self._client = client
         self._bill = bill
         self._reservation = reservation
         self._reply: Reply | None = None
@@ -101,7 +101,7 @@ class Upstream:
         raised."""
         fields = [(decode(name), decode(value)) for name, value in headers]
         try:
-            self._reply = await self.client.request("POST", path, fields, body, reuse=False)
+            self._reply = await self._client.request("POST", path, fields, body, reuse=False)
         except OSError:
             return
         self._read_head(self._reply)
