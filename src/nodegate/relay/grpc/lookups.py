@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from nodegate.common.model.call_stats import RetryReason
@@ -24,6 +24,9 @@ MAX_MERGED_BYTES = 2**20
 
 MAX_READ_BYTES = 2**16
 """The ids in a larger request are not read, because that would block the event loop."""
+
+MAX_NOTED_ITEMS = 50
+"""Larger lookups are not remembered, so that one cannot displace many others."""
 
 _REFUSED = b"8"
 
@@ -46,25 +49,35 @@ class Lookup:
     repeat: Callable[[Pairs], Awaitable[Upstream]]
     read_head: Callable[[Pairs], Awaitable[Upstream]]
     whereabouts: Whereabouts
+    _parsed: dict[Upstream, list[bool]] = field(default_factory=dict, init=False)
+    """The results of `_items`."""
 
     async def run(self) -> Upstream | None:
         """Return the attempt with the most complete response. Return None if its node may have pruned the data, and no
         other can confirm that it does not exist; the client is then asked to retry."""
         first = await self.send()
-        is_readable = len(self.message) <= MAX_READ_BYTES and first.status != _REFUSED
-        subjects = subjects_of(self.path, self.message) if is_readable else []
-        if self.path == EXECUTE:
-            self.whereabouts.note_sent(self.pool, subjects)
         if ".TransactionExecutionService/" in self.path or not self._count_missing(first):
-            if first.status is None:
-                self.whereabouts.note_shown(self.pool, first.node, subjects)
+            self._note(first)
             return first
+        subjects = self._subjects(first)
         best, is_conclusive = await self._ask_history(first)
         if not self.is_stream:
             best = await self._ask_newer(first, best, subjects)
         if is_conclusive or not self._count_missing(best):
             return best
         return best if self.whereabouts.are_just_sent(self.pool, self._missing(best, subjects)) else None
+
+    def _subjects(self, first: Upstream, at_most: int | None = None) -> list[bytes]:
+        is_readable = len(self.message) <= MAX_READ_BYTES and first.status != _REFUSED
+        return subjects_of(self.path, self.message, at_most) if is_readable else []
+
+    def _note(self, first: Upstream) -> None:
+        """Remember the items that the call has sent, or that its node has shown."""
+        subjects = self._subjects(first, MAX_NOTED_ITEMS)
+        if self.path == EXECUTE:
+            self.whereabouts.note_sent(self.pool, subjects)
+        if first.status is None:
+            self.whereabouts.note_shown(self.pool, first.node, subjects)
 
     async def _ask_history(self, first: Upstream) -> tuple[Upstream, bool]:
         """Repeat the call at the least-pruned nodes. Also return whether pruning is now ruled out as the cause of a miss."""
@@ -114,22 +127,23 @@ class Lookup:
         pinned = await self.repeat([(PICK.encode(), named_pick(server).encode())])
         height = height_of(pinned)
         if height is not None and height <= (height_of(best) or 0):
-            best.part = self._merged(best, pinned) or best.part
+            self._merge(best, pinned, into=best)
 
     def _better(self, first: Upstream, second: Upstream) -> Upstream:
         """The more complete attempt. The second gets all items that the first has."""
         if second.status not in _SUCCESS:
             return first
-        second.part = self._merged(first, second) or second.part
+        self._merge(first, second, into=second)
         return second if self._count_missing(second) < self._count_missing(first) else first
 
-    def _merged(self, attempt: Upstream, other: Upstream) -> bytearray | None:
-        """The message of `attempt`, with its missing items from the `other`; None if they cannot be merged."""
+    def _merge(self, attempt: Upstream, other: Upstream, *, into: Upstream) -> None:
+        """Give `into` the message of `attempt` with its missing items from the `other`, if they can be merged."""
         fits = len(attempt.part) + len(other.part) <= MAX_MERGED_BYTES
         if not (fits and self._items(attempt) and self._items(other)):
-            return None
-        both = merged(_message(attempt), _message(other))
-        return None if both is None else bytearray(framed(both))
+            return
+        if (both := merged(_message(attempt), _message(other))) is not None:
+            into.part = bytearray(framed(both))
+            del self._parsed[into]
 
     def _missing(self, attempt: Upstream, subjects: list[bytes]) -> list[bytes]:
         pairs = zip(subjects, self._items(attempt), strict=False)
@@ -143,9 +157,10 @@ class Lookup:
 
     def _items(self, attempt: Upstream) -> list[bool]:
         """For each item in the first message, whether it is missing."""
-        if self.is_stream or attempt.remaining or attempt.part[:1] != b"\0":
-            return []
-        return lacks(_message(attempt))
+        if attempt not in self._parsed:
+            is_readable = not (self.is_stream or attempt.remaining) and attempt.part[:1] == b"\0"
+            self._parsed[attempt] = lacks(_message(attempt)) if is_readable else []
+        return self._parsed[attempt]
 
 
 def _message(attempt: Upstream) -> bytes:

@@ -40,9 +40,6 @@ AVOID_SECONDS = 5.0
 
 MAX_SIGHTINGS = 50_000
 
-MAX_NOTED_ITEMS = 50
-"""Larger lookups are not remembered, so that one cannot displace many others."""
-
 _MAX_ID_BYTES = 32
 
 
@@ -136,8 +133,6 @@ class Whereabouts:
         return heights
 
     def _note(self, table: _Table, pool: str, subjects: Sequence[bytes], sighting: _Sighting) -> None:
-        if len(subjects) > MAX_NOTED_ITEMS:
-            return
         for subject in subjects:
             if 0 < len(subject) <= _MAX_ID_BYTES:
                 table.pop((pool, subject), None)

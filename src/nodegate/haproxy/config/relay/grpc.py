@@ -183,9 +183,9 @@ def _optional_lines(gateway: GatewaySpec) -> Iterator[Words]:
     )
     for pool in _sharing_pools(gateway):
         traffic = gateway.traffic_of(pool)
-        here = (*if_equals(Var.POOL, pool), *cond("method", "POST"), *has_room)
-        is_lookup = (*here, *cond("path", *sorted(traffic.historic)))
-        is_execution = (*here, *cond("path", *sorted(traffic.executes)))
+        here = (*if_equals(Var.POOL, pool), *cond("method", "POST"))
+        is_lookup = (*here, *cond("path", *sorted(traffic.historic)), *has_room)
+        is_execution = (*here, *cond("path", *sorted(traffic.executes)), *has_room)
         has_others = cond(f"nbsrv({backend_name(pool)})", "gt", 1)
         yield set_var(Var.GRPC, f"str({_OPTIONAL})", *is_lookup, *has_others)
         yield from uploads.wait_lines(gateway, *is_execution, *if_admitted())

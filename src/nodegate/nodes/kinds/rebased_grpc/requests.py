@@ -14,6 +14,9 @@ EXECUTE = "/iota.grpc.v1.transaction_execution_service.TransactionExecutionServi
 _CHECKPOINT_FIELDS = {"GetCheckpoint": 2, "StreamCheckpoints": 1}
 """The request's field for the number of its first checkpoint."""
 
+_ID_FIELDS = {"GetTransactions": (1,), "GetObjects": (1, 1)}
+"""The path to the id in each item of a lookup."""
+
 _VERSION_FIELD = 2
 """In a reference to an object. Without it, the call reads the current version, which every node has."""
 
@@ -35,21 +38,22 @@ def may_read_before(path: str, message: bytes, checkpoint: int) -> bool:
     return method == "GetTransactions"
 
 
-def subjects_of(path: str, message: bytes) -> list[bytes]:
-    """The ids of the transactions or objects that a request names, in the order of its results. Empty if it names none, or
-    cannot be read."""
+def subjects_of(path: str, message: bytes, at_most: int | None = None) -> list[bytes]:
+    """The ids of the transactions or objects that a request names, in the order of its results. Empty if it names none or
+    more than `at_most`, or cannot be read."""
     method = path.rpartition("/")[2]
+    if path != EXECUTE and method not in _ID_FIELDS:
+        return []
     try:
+        items = children(message, 1) if path == EXECUTE else _requests(message)
+        if at_most is not None and len(items) > at_most:
+            return []
         if path == EXECUTE:
-            transactions = (wrapped(each, 1, _BCS_FIELD) for each in children(message, 1))
+            transactions = (wrapped(each, 1, _BCS_FIELD) for each in items)
             return [blake2b(_DIGEST_PREFIX + each, digest_size=32).digest() for each in transactions]
-        if method == "GetTransactions":
-            return [wrapped(each, 1) for each in _requests(message)]
-        if method == "GetObjects":
-            return [wrapped(each, 1, 1) for each in _requests(message)]
+        return [wrapped(each, *_ID_FIELDS[method]) for each in items]
     except Malformed:
         return []
-    return []
 
 
 def _requests(message: bytes) -> list[bytes]:
