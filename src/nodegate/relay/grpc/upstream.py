@@ -13,6 +13,7 @@ from nodegate.haproxy.contract.headers import (
     ACCOUNT,
     ANSWERED,
     CHARGED,
+    GRPC_RESPONSE_HEADERS,
     PRUNED,
     SOURCE,
     SUBSCRIPTION_LIMIT,
@@ -41,9 +42,7 @@ _DROPPED_RESPONSE_HEADERS = frozenset(
     name.encode()
     for name in (
         ANSWERED,
-        CHARGED,
-        PRUNED,
-        SOURCE,
+        *GRPC_RESPONSE_HEADERS,
         "connection",
         "content-length",
         "content-type",

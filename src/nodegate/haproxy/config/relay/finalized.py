@@ -27,9 +27,9 @@ from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, wo
 from nodegate.haproxy.config.relay.handover import (
     FALLBACK,
     charge_hit_lines,
-    fallback_lines,
     stopping_lines,
     unbilled_error_line,
+    with_fallback_lines,
 )
 from nodegate.haproxy.contract.decision import Outcome, Part, Route, internal_call_line
 from nodegate.haproxy.contract.headers import DECISION, HITS, POOL, SERVER, SOURCE, UNFINALIZED, UNITS
@@ -137,11 +137,11 @@ def with_fallback(
     - `socket`: the relay's socket; by default the one that it shares with its workers.
     """
     direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
-    replaced = [words("timeout", "connect"), words("server-template", "service")]
+    replaced: tuple[Words, ...] = ()
     is_direct = cond("srv_name", "-m", "beg", FALLBACK)
     reuse: tuple[Words, ...] = ()
     if not policy.is_rest:
-        replaced += [words("http-reuse", "never"), words("option", "http-server-close")]
+        replaced = (words("http-reuse", "never"), words("option", "http-server-close"))
         reuse = (words("http-reuse", "always"),)
     lines = (
         *(line for line in relay.lines if line[:2] not in replaced),
@@ -154,8 +154,8 @@ def with_fallback(
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
         words("http-response", "set-log-level", "silent", "if", *is_direct),
         unbilled_error_line(*is_direct),
-        *fallback_lines(socket or gateway.paths.ready_socket, gateway.paths.calls_socket),
     )
+    lines = with_fallback_lines(lines, socket or gateway.paths.ready_socket, gateway.paths.calls_socket)
     return Backend(name=BACKEND + policy.name, lines=lines)
 
 

@@ -38,7 +38,7 @@ from nodegate.haproxy.config.language.syntax import (
     stick_table,
     words,
 )
-from nodegate.haproxy.config.relay.handover import fallback_lines, relay_backend
+from nodegate.haproxy.config.relay.handover import relay_backend, with_fallback_lines
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract import compat
@@ -47,10 +47,10 @@ from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import (
     ACCOUNT,
     CALL,
-    CHARGED,
     CLIENT,
     CLIENT_NETWORK,
     GRPC,
+    GRPC_RESPONSE_HEADERS,
     HISTORY_RETRY,
     PICK,
     PRUNED,
@@ -88,9 +88,6 @@ MAX_PAUSE_SECONDS = 330.0
 
 _PAUSE_FACTOR = 11
 """Turns the default `client_timeout` into that pause."""
-
-_INTERNAL_HEADERS = (ACCOUNT, CHARGED, PRUNED, SOURCE, SUBSCRIPTION_LIMIT)
-"""Those of responses to the relay, which it removes unless it is bypassed."""
 
 EXPOSED_HEADERS = "grpc-status, grpc-message, grpc-status-details-bin, *"
 """Response headers that cross-origin pages may read, including all that nodes send."""
@@ -256,15 +253,15 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     if not _sharing_pools(gateway):
         return (needed,)
     optional = relay_backend(OPTIONAL_BACKEND, gateway, headers | {GRPC: CALL}, *lines)
-    replaced = {words("timeout", "connect"), words("server-template", "service")}
     lines = (
-        *(line for line in optional.lines if line[:2] not in replaced),
+        *optional.lines,
         stick_table(48, "10k", "2s", "http_req_rate(1s)"),
         # The method's slot is free, because it is counted when the call returns.
         words("http-request", f"track-sc{TRACK_METHOD}", f"var({gateway.client_network})"),
-        *(words("http-response", "del-header", name) for name in _INTERNAL_HEADERS),
-        *fallback_lines(gateway.paths.subscriptions_socket, gateway.paths.grpc_socket),
+        # The relay removes these, unless it is bypassed.
+        *(words("http-response", "del-header", name) for name in GRPC_RESPONSE_HEADERS),
     )
+    lines = with_fallback_lines(lines, gateway.paths.subscriptions_socket, gateway.paths.grpc_socket)
     return needed, Backend(name=OPTIONAL_BACKEND, lines=lines)
 
 
@@ -272,7 +269,8 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules for the internal headers of a gRPC call that comes back from the relay.
 
     Request headers say whether the call is a repeat, and which nodes it must go to. Response headers name the responding
-    node, and say whether it has pruned old data. They also give the relay the client's id and maximum number of streams, unless the client is exempt from limits.
+    node, and say whether it has pruned old data. They also give the relay the client's id and maximum number of streams,
+    unless the client is exempt from limits.
     """
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")

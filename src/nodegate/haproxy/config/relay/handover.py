@@ -7,7 +7,7 @@ Unix sockets to which only the gateway can connect.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from nodegate.haproxy.config.firewall.counters import METHODS, TRACK_LONG, TRACK_METHOD, TRACK_SHORT
@@ -101,6 +101,12 @@ def fallback_lines(socket: Path, frontend: Path) -> tuple[Words, ...]:
         words("server-template", "service", 1, f"unix@{socket}"),
         words("server-template", FALLBACK, 1, f"unix@{frontend}", "pool-max-conn", 0),
     )
+
+
+def with_fallback_lines(lines: Iterable[Words], socket: Path, frontend: Path) -> tuple[Words, ...]:
+    """Return the lines of a `relay_backend`, with `fallback_lines` in place of its server."""
+    replaced = {words("timeout", "connect"), words("server-template", "service")}
+    return (*(line for line in lines if line[:2] not in replaced), *fallback_lines(socket, frontend))
 
 
 def _header_line(header: str, text: str) -> Words:
