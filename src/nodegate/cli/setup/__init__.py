@@ -91,7 +91,7 @@ def setup(
         )
     else:
         draft = drafts.draft(answers, admin, node=found, grpc=grpc)
-    if answers != stored or (grpc is not None and draft.changes_config):
+    if answers != stored or (grpc is not None and not drafts.is_stored(draft.config)):
         note("\nThe plan:")
         for number, line in enumerate(draft.plan, start=1):
             note(f"  {number}. {line}")

@@ -46,9 +46,10 @@ class Draft:
     """At which clients reach the first pool."""
     plan: tuple[str, ...]
 
-    @property
-    def changes_config(self) -> bool:
-        return not CONFIG.exists() or read_text(CONFIG) != self.config
+
+def is_stored(config: str) -> bool:
+    """Whether nodegate.toml has this text already."""
+    return CONFIG.exists() and read_text(CONFIG) == config
 
 
 def draft(
@@ -131,7 +132,7 @@ def _with_grpc_port(config: str, port: str) -> str:
 
 
 def _settings_of(config: str) -> Settings:
-    if CONFIG.exists() and read_text(CONFIG) == config:
+    if is_stored(config):
         return load_settings(CONFIG, {}, try_files=False)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, CONFIG.name)

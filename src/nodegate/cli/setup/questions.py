@@ -48,14 +48,14 @@ def node_or_version(node: str | None, version: str | None, *, may_ask: bool) -> 
 async def _local_node() -> NamedNode | None:
     """The first node on a port that is usual for a kind. Other programs' ports get no request."""
     usual = dict.fromkeys(conventions_of(kind).port for kind in adapters())
-    for port in filter(machine.local_ports().__contains__, usual):
-        assert port is not None
+    listening = machine.local_ports()
+    for port in (port for port in usual if port is not None and port in listening):
         nodes = candidates(f"http://{host_port(loopback(), port)}")
         node, observation = await detect(nodes, ProbeSettings(timeout=TIMEOUT), SteadyClock())
         if isinstance(observation.outcome, Reading) and is_node(observation.outcome):
             note(description(node, observation.outcome))
             chain = observation.outcome.chain
-            ports = [port for port in likely_ports(node) if port in machine.local_ports()]
+            ports = [port for port in likely_ports(node) if port in listening]
             return NamedNode(f"{node.kind}={node.url}", chain, await grpc_port_of(node, chain, ports))
     return None
 

@@ -17,7 +17,7 @@ from nodegate.cli.doctor import doctor
 from nodegate.cli.join import join
 from nodegate.cli.nodes.naming import companions_of
 from nodegate.cli.provision import show_progress
-from nodegate.cli.setup.drafts import FLEET, Draft
+from nodegate.cli.setup.drafts import FLEET, Draft, is_stored
 from nodegate.cli.up import wait_until_healthy
 from nodegate.common.addresses import is_address, url_host_port
 from nodegate.common.errors import NodegateError, Unavailable, Unsafe
@@ -94,7 +94,7 @@ def _write_files(draft: Draft, answers: Answers) -> None:
         write_answers(answers)
     if not CONFIG.exists():
         write_private(CONFIG, draft.config)
-    elif CONFIG.read_text() != draft.config:
+    elif not is_stored(draft.config):
         write(CONFIG, draft.config)
 
 

@@ -194,8 +194,10 @@ def _policies(settings: Settings, _: Document) -> Found:
 
 def _companions(settings: Settings, _: Document) -> Found:
     """Only IOTA Rebased has a second API. Its policy takes over the rules of access from one policy of the first."""
-    guarded: dict[object, str] = {}
-    for name, companion in companion_pools(settings).items():
+    companions = companion_pools(settings)
+    policies = {name: settings.pool(name).policy or "default" for name in companions}
+    guarded = [name for name, policy in policies.items() if policy != "off"]
+    for name, companion in companions.items():
         pool = settings.pool(name)
         # Without a fixed kind, nodes that have only gRPC could take the pool over once `grpc` is turned off.
         kind = pool.kind or next((node.kind for node in settings.nodes if node.pool == name), None)
@@ -211,13 +213,11 @@ def _companions(settings: Settings, _: Document) -> Found:
                 ("pools", companion, "kind"),
                 f"must be {COMPANION_KIND}: this pool serves the gRPC of {name!r}",
             )
-        if pool.policy != "off":
-            guarded.setdefault(pool.policy or "default", name)
-            if (other := next(iter(guarded.values()))) != guarded[pool.policy or "default"]:
-                yield (
-                    ("pools", name, "grpc"),
-                    f"pool {other!r} has another policy; all pools with gRPC need the same",
-                )
+        if name in guarded and policies[name] != policies[guarded[0]]:
+            yield (
+                ("pools", name, "grpc"),
+                f"pool {guarded[0]!r} has another policy; all pools with gRPC need the same",
+            )
 
 
 def _keyless_pools(settings: Settings, _: Document) -> Found:

@@ -84,11 +84,12 @@ def endpoints_of(settings: Settings, pools: Iterable[str]) -> dict[str, str]:
     listener = min(listeners, key=lambda each: is_loopback(split_host_port(each)[0]))
     scheme = "https" if listener in gateway.https_addresses else "http"
     host, port = split_host_port(listener)
+    companions = companion_pools(settings).values()
     urls = {}
     for pool in pools:
         if routes := routes_of(pool, settings.pool(pool)):
             name, _, path = routes[0].partition("/")
-            if pool in companion_pools(settings).values():
+            if pool in companions:
                 path = ""  # gRPC clients add it
             urls[pool] = f"{scheme}://{host_port(name or host, port)}/{path}".rstrip("/")
     return urls

@@ -204,8 +204,7 @@ class Policies(active.Policies):
                 f"the policy of {kind} cannot take over the rules of access, nearly all is refused: {error}"
             )
             self._faults[f"{name} inherited"] = fault
-            loaded = closed_policy(kind)
-            enforcement = replace(self._compile(loaded, name, None), identity=PolicyIdentity())
+            loaded, enforcement = self._closed(name, kind)
         self._active[name] = replace(before, loaded=loaded, enforcement=enforcement, inherited=rules)
 
     def _of(self, kind: str) -> _ActivePolicy:
@@ -249,6 +248,11 @@ class Policies(active.Policies):
         keyless_pools = gateway.keyless_pools if gateway.key_required else None
         compiled = compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
         return replace(compiled, identity=self._identify(compiled, keyless_pools, operator, path))
+
+    def _closed(self, name: str, kind: str) -> tuple[LoadedPolicy, EnforcedPolicy]:
+        """The policy that refuses nearly everything. It has no identity, because no document defines it."""
+        loaded = closed_policy(kind)
+        return loaded, replace(self._compile(loaded, name, None), identity=PolicyIdentity())
 
     def _identify(
         self,
@@ -295,8 +299,7 @@ class Policies(active.Policies):
                 f"the shipped policy of {kind} cannot be used, nearly all is refused: {error}"
             )
             log.error("%s", self._faults[name])
-            loaded = closed_policy(kind)
-            enforcement = replace(self._compile(loaded, name, None), identity=PolicyIdentity())
+            loaded, enforcement = self._closed(name, kind)
         return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement)
 
 
