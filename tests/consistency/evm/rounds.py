@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import selectors
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from random import Random
@@ -24,12 +24,12 @@ from consistency.runner import play
 from consistency.schedule import choose, draw
 from consistency.workload import Run
 from nodegate.common import model
-from nodegate.core.health.consensus.pool import PoolState, Round
+from nodegate.core.health.consensus.pool import Round
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.gateway.daemon.consensus import TICK_INTERVAL
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.evm import checks as evm
 from support.daemon.consensus import PROBE_INTERVAL, converse
+from support.daemon.links import checked_pool, reconcile
 
 DURATION = 30.0
 WARM_UP = 3.0
@@ -71,7 +71,7 @@ async def _run(seed: int, frequency: int, limits: Limits) -> list[Violation]:
 
 
 class _Comparison:
-    """Probes and compares the nodes as the daemon does."""
+    """Probes and compares the nodes as the daemon does, and is the pool's link to them."""
 
     def __init__(self, network: Network) -> None:
         self.ejections: list[Ejection] = []
@@ -79,7 +79,7 @@ class _Comparison:
         self._random = network.run.random("comparison")
         self._nodes = {node.name: node for node in network.nodes}
         self._candidates: dict[str, Candidate] = {}
-        self._state = PoolState()
+        self._pool = checked_pool("evm", self, finality_depth=FINALITY_DEPTH)
 
     async def probe(self, node: Node) -> None:
         declared = model.Node(id=node.name, url=f"http://{node.name}", kind="evm")
@@ -94,41 +94,34 @@ class _Comparison:
     async def run_rounds(self) -> None:
         view = model.PoolView(pool="main", chain=str(CHAIN_ID), step=model.Seconds(self._network.block_time))
         while True:
-            planned = self._state.next_round(
-                list(self._candidates.values()),
-                view,
-                unit="block",
-                finality_depth=FINALITY_DEPTH,
-                now=model.Instant(self._network.run.now()),
-            )
-            if planned is not None:
+            reconcile(self._pool, list(self._candidates.values()), view)
+            if self._candidates and (planned := self._pool.next_round(self.now())):
                 await self._run_round(planned)
             await asyncio.sleep(TICK_INTERVAL)
 
     async def _run_round(self, planned: Round) -> None:
-        before = self._state
-        reports = await self._ask_all(
-            {each.node.id: evm.blocks(each.node, planned.heights) for each in planned.members}
-        )
-        spot, members = before.spot_check(planned, reports) or (None, [])
-        responses = await self._ask_all(
-            {each.node.id: evm.data(each.node, each.reading, spot) for each in members if spot}
-        )
-        self._state = before.after(planned, [each.node for each in planned.members], reports, spot, responses)
+        before = self._pool.state
+        await self._pool.run_round(planned)
         now = self._network.run.now()
-        for (name, _), dispute in self._state.disputes.open.items():
+        for (name, _), dispute in self._pool.state.disputes.open.items():
             if dispute.ejects and name not in before.disputes.ejected:
                 self.ejections.append(
                     Ejection(node=name, at=now, reason=dispute.mismatch.text, for_wrong_data=True)
                 )
 
-    async def _ask_all(self, conversations: dict[str, Conversation[_T]]) -> dict[str, _T]:
-        async def ask(name: str) -> _T:
-            await asyncio.sleep(self._random.uniform(0.0, MAX_LATENCY))
-            return converse(conversations[name], partial(response_to, handler=self._nodes[name].call))
+    def now(self) -> model.Instant:
+        return model.Instant(self._network.run.now())
 
-        results = await asyncio.gather(*map(ask, conversations))
-        return dict(zip(conversations, results, strict=True))
+    async def ask_all(
+        self, members: Sequence[Candidate], conversation: Callable[[Candidate, model.Node], Conversation[_T]]
+    ) -> dict[str, _T]:
+        async def ask(member: Candidate) -> tuple[str, _T]:
+            name = member.node.id
+            await asyncio.sleep(self._random.uniform(0.0, MAX_LATENCY))
+            respond = partial(response_to, handler=self._nodes[name].call)
+            return name, converse(conversation(member, member.node), respond)
+
+        return dict(await asyncio.gather(*map(ask, members)))
 
 
 class _VirtualClock(selectors.SelectSelector):

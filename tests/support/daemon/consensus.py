@@ -20,11 +20,11 @@ from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.pool import PoolState
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.evm import checks as evm
 from nodegate.tools.lab.chain import Chain
 from nodegate.tools.lab.evm.habits import Habit
 from nodegate.tools.lab.evm.node import EvmNode
 from nodegate.tools.lab.faults import fault
+from support.daemon.links import DirectLink, checked_pool, finish, reconcile
 
 Result = TypeVar("Result")
 START = Instant(1_800_000_000.0)
@@ -43,13 +43,20 @@ class Pool:
         self.chain = Chain(seed="test", now=START, step=block_time)
         self.lab = {f"n{n}": EvmNode(self.chain, name=f"n{n}", delay=Seconds(0.0)) for n in range(size)}
         self.nodes = {name: Node(id=name, url=f"http://{name}", kind="evm") for name in self.lab}
-        self.state = PoolState()
+        link = DirectLink(
+            lambda: self.now, lambda name, start: self.ask(self.nodes[name], start(self.nodes[name]))
+        )
+        self.checked = checked_pool("evm", link, finality_depth=10)
         self.calls: Counter[str] = Counter()
         self.ever_ejected: set[str] = set()
         self.silent: set[str] = set()
         self._methods: dict[str, Callable[[str, list[Any]], object]] = {}
         self._probed: dict[str, tuple[float, Reading]] = {}
         self._block_at: float = START
+
+    @property
+    def state(self) -> PoolState:
+        return self.checked.state
 
     @property
     def consensus(self) -> Consensus:
@@ -109,25 +116,10 @@ class Pool:
         view = PoolView(
             pool="main", chain="1337", step=Seconds(self.block_time), trust=Trust.of(self.nodes.values())
         )
-        planned = self.state.next_round(
-            self._candidates(), view, unit="block", finality_depth=10, now=self.now
-        )
-        if planned is None:
-            return
-        is_sampled = self.state.is_spot_check_due(planned.view, planned.at)
-        reports = {
-            each.node.id: self.ask(
-                each.node, evm.blocks(each.node, planned.heights, with_transactions=is_sampled)
-            )
-            for each in planned.members
-        }
-        spot, members = self.state.spot_check(planned, reports) or (None, [])
-        responses = {
-            each.node.id: self.ask(each.node, evm.data(each.node, each.reading, spot))
-            for each in members
-            if spot
-        }
-        self.state = self.state.after(planned, list(self.nodes.values()), reports, spot, responses)
+        reconcile(self.checked, self._candidates(), view)
+        self.checked.nodes = list(self.nodes.values())
+        if planned := self.checked.next_round(self.now):
+            finish(self.checked.run_round(planned))
         self.ever_ejected |= self.ejected
 
     def ask(self, node: Node, conversation: Conversation[Result]) -> Result:

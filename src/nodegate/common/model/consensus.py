@@ -126,6 +126,8 @@ class BlockReport:
     samples: Mapping[int, BlockSample] = field(default_factory=dict)
     is_conclusive: bool = False
     """The blocks are final, and each was read by its height. So a different hash needs no second look."""
+    forged: frozenset[int] = frozenset()
+    """The heights at which other nodes' blocks prove that this node has altered a header."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

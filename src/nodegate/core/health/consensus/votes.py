@@ -77,31 +77,9 @@ class Electorate(NamedTuple):
         return self.trust.elect(values, self.nodes) or self.trust.elect(values, sound)
 
 
-def with_forgeries(reports: Mapping[str, BlockReport], trust: Trust) -> Mapping[str, BlockReport]:
-    """Return the nodes' reported blocks, with the hash replaced by `FORGED` wherever a third party has provably altered
-    the header. That node then differs from the majority, like a forked one.
-
-    The proof is another node's copy of the header that matches the block hash and has a different logs bloom. A header
-    that merely fails to match its hash proves nothing, because some node software omits fields.
-    """
-    if not trust.owners:
-        return reports
-    blooms = {
-        each.block: each.bloom
-        for report in reports.values()
-        for each in report.samples.values()
-        if each.is_proven
-    }
-    marked = dict(reports)
-    for name, report in reports.items():
-        forged = {
-            height: FORGED
-            for height, each in report.samples.items()
-            if each.bloom and each.bloom != blooms.get(each.block, each.bloom)
-        }
-        if forged and not trust.is_trusted(name):
-            marked[name] = replace(report, hashes={**report.hashes, **forged})
-    return marked
+def with_forgeries(report: BlockReport) -> BlockReport:
+    """Replace the hashes of forged blocks by `FORGED`. The node then differs from the majority, like a forked one."""
+    return replace(report, hashes={**report.hashes, **dict.fromkeys(report.forged, FORGED)})
 
 
 def agreed_hashes(reports: Mapping[str, BlockReport], electorate: Electorate) -> dict[int, str]:

@@ -114,6 +114,7 @@ class Evm(KindAdapter):
     }
 
     blocks = staticmethod(checks.blocks)
+    data_checks = "nodegate.nodes.kinds.evm.data_checks:EvmChecks"
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Send the calls, then the health check (wasp only), then the history calls unless their results are known.

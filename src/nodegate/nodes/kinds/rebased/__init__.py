@@ -93,6 +93,7 @@ class Rebased(KindAdapter):
     }
 
     blocks = staticmethod(iota.checkpoints)
+    data_checks = "nodegate.nodes.kinds.rebased.data_checks:RebasedChecks"
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Request the latest checkpoint, under another method name if necessary, then the rest. Of the rest, only a

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from nodegate.common.model import Answer
 from nodegate.common.model.node_errors import ErrorClass
-from nodegate.common.model.objects import Listing, ObjectVersion
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
@@ -21,10 +21,40 @@ MAX_PAGE: Final = 50
 WINDOW_CHECKPOINTS: Final = 32
 """Checkpoints that are searched for users' transactions at once."""
 
+INDEX_MARGIN: Final = 200
+"""A node executes several checkpoints at once, so its indexes may have or lack any that are this near their first entry."""
+
 ZERO_ADDRESS: Final = f"0x{0:064x}"
 """The sender of system transactions. Nobody has its key, so what it receives never changes again."""
 
 _ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObjectVersion:
+    """One version of an object. Versions only grow, and the id and version together determine the content.
+    `owner` is an address, and `amount` a coin's value; None if the response has none."""
+
+    id: str
+    version: int
+    digest: str
+    owner: str | None = None
+    amount: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Listing:
+    """The first page of an owner's `objects` or coins, by id. It `is_complete` if no page follows."""
+
+    objects: Mapping[str, ObjectVersion]
+    is_complete: bool
+
+    def has(self, wanted: ObjectVersion) -> bool:
+        """True if it lists this version or a later one."""
+        return wanted.id in self.objects and self.objects[wanted.id].version >= wanted.version
+
+    def omits(self, object_id: str) -> bool:
+        return self.is_complete and object_id not in self.objects
 
 
 class Age(NamedTuple):

@@ -1,14 +1,14 @@
-"""The requests that test an IOTA Rebased node's owner index; see `nodegate.core.health.consensus.owner_indexes`.
+"""The requests that test an IOTA Rebased node's owner index; see `data_checks.owner_indexes`.
 
 In all of them, `first` is the digest of the oldest transaction in the tested node's indexes."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from nodegate.common.model import Reading
-from nodegate.common.model.objects import INDEX_MARGIN, OldObject
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_hash
@@ -21,6 +21,16 @@ MAX_DATED: Final = 12
 """Transactions whose checkpoint one test looks up."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OldObject:
+    """An object that a tested node should list for its `owner`. `is_proof`: it does so only if its owner index is complete."""
+
+    id: str
+    version: int
+    owner: str
+    is_proof: bool
+
+
 def old_owners(reading: Reading, first: str, skipped: int) -> Conversation[list[str]]:
     """Ask a witness with this `reading` for addresses that were in use before `first`, or as long ago as it knows. The
     search leaves out the `skipped` windows of checkpoints in which earlier tests have found nothing."""
@@ -31,7 +41,7 @@ def old_owners(reading: Reading, first: str, skipped: int) -> Conversation[list[
         latest = start.checkpoint - 1 - offset % (start.checkpoint - lowest)
     else:  # well above what it may have pruned since its probe
         latest = max(lowest, (lowest + (reading.height or 0)) // 2 - offset)
-    owners = yield from _owners_until(max(lowest, latest - INDEX_MARGIN))
+    owners = yield from _owners_until(max(lowest, latest - reads.INDEX_MARGIN))
     if not owners:
         owners = yield from _owners_until(latest)
     if not owners:  # the index of events reaches across a quiet time
@@ -74,7 +84,7 @@ def old_objects(reading: Reading, first: str, owners: Sequence[str]) -> Conversa
         if written_by is None or (age.checkpoint and age.checkpoint >= (start.checkpoint or 0)):
             continue
         # A node fills an empty index with the objects of the genesis, so even a restored one lists these.
-        is_proof = age.checkpoint != 0 and written_by + INDEX_MARGIN < (start.checkpoint or 0)
+        is_proof = age.checkpoint != 0 and written_by + reads.INDEX_MARGIN < (start.checkpoint or 0)
         objects.add(OldObject(id=found.id, version=found.version, owner=owner, is_proof=is_proof))
     return objects
 

@@ -1,13 +1,13 @@
-"""The requests of a spot check of IOTA Rebased's state; see `nodegate.core.health.consensus.object_state`."""
+"""The requests of a spot check of IOTA Rebased's state; see `data_checks.object_state`."""
 
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from nodegate.common.model import INDEXES_FEATURE, Reading
-from nodegate.common.model.objects import StateReport, StateSample, Write
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
@@ -15,6 +15,47 @@ from nodegate.nodes.kinds.rebased import check_reads as reads
 from nodegate.nodes.kinds.rebased.check_reads import call, items, listing_of, object_of, objects_of, results
 
 CLOCK: Final = f"0x{6:064x}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Write:
+    """An `object` as a transaction in this `checkpoint` has left it."""
+
+    object: reads.ObjectVersion
+    checkpoint: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StateSample:
+    """Writes up to the checkpoint `height`: of the chain's `clock`, and of a `coin` that has paid for gas."""
+
+    height: int
+    clock: Write | None = None
+    coin: Write | None = None
+
+    @property
+    def writes(self) -> list[Write]:
+        return [each for each in (self.clock, self.coin) if each is not None]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StateReport:
+    """A node's current `objects` of a sample by id, and what the coin's owner has: its `coins`, all that it has `owned`,
+    and its `balance`, which is None unless the coins were the same before and after. The node's indexes begin at the
+    checkpoint `indexed_by` or earlier; that is read only if they lack the sample's coin."""
+
+    objects: Mapping[str, reads.ObjectVersion] = field(default_factory=dict)
+    coins: reads.Listing | None = None
+    owned: reads.Listing | None = None
+    balance: int | None = None
+    indexed_by: int | None = None
+
+    @property
+    def coin_total(self) -> int | None:
+        """The sum of the owner's coins; None unless all are listed."""
+        if self.coins is None or not self.coins.is_complete:
+            return None
+        return sum(each.amount or 0 for each in self.coins.objects.values())
 
 
 def sample(height: int) -> Conversation[StateSample | None]:
@@ -50,7 +91,7 @@ def report(reading: Reading, wanted: StateSample) -> Conversation[StateReport]:
         owned=listing_of(owned),
         balance=optional_quantity(dig(balance, "totalBalance")),
     )
-    if _contradicts_coins(found):
+    if found.balance is not None and found.coin_total not in {None, found.balance}:
         (after,) = yield from results(get_coins)
         if after != before:  # a transaction between the reads explains it
             found = replace(found, balance=None)
@@ -61,9 +102,3 @@ def report(reading: Reading, wanted: StateSample) -> Conversation[StateReport]:
         return found
     (age,) = yield from reads.ages(first)
     return replace(found, indexed_by=(reading.first_block or None) if age.is_gone else age.checkpoint)
-
-
-def _contradicts_coins(found: StateReport) -> bool:
-    if found.balance is None or found.coins is None or not found.coins.is_complete:
-        return False
-    return found.balance != sum(each.amount or 0 for each in found.coins.objects.values())

@@ -20,6 +20,7 @@ from nodegate.common.model import (
 from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.pool import PoolState
 from nodegate.core.health.consensus.schedule import MAX_ROUND_NODES
+from nodegate.nodes.kinds.evm.data_checks import EvmChecks
 from nodegate.tools.lab.evm.habits import Habit
 from support.daemon.consensus import Pool
 
@@ -286,7 +287,8 @@ def test_the_identity_changes_only_when_a_finalized_block_is_replaced(restart: b
         pool.chain.reorg(depth, pool.now)
         if restart:
             old = pool.state.history
-            pool.state = PoolState(
+            pool.checked.checks = EvmChecks()
+            pool.checked.state = PoolState(
                 history=History(identity=old.identity, origin=old.origin, finalized=old.finalized)
             )
             assert pool.consensus.identity is None
@@ -318,8 +320,8 @@ def test_a_recheck_of_state_reads_no_earlier_logs_and_is_repeated_at_once_if_it_
     usual = pool.lab["n0"].habit
     busy = {"eth_getBalance": lambda *_: {"error": {"code": -32002, "message": "request timed out"}}}
     pool.lab["n0"].habit = Habit("busy", busy)
-    pool.run(10, until=lambda: pool.state.spot.is_recheck)
-    assert pool.state.spot.indexed is None
+    pool.run(10, until=lambda: pool.checked.checks.spot.is_recheck)
+    assert pool.checked.checks.spot.indexed is None
     assert not pool.ejected
     pool.lab["n0"].habit = usual
     assert pool.run(10, until=lambda: pool.ejected) < 2

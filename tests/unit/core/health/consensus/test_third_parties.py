@@ -5,8 +5,9 @@ import pytest
 from nodegate.common.model import BlockRef, BlockReport, BlockSample, Check, Mismatch
 from nodegate.common.model.blooms import bloom_of, entries_of
 from nodegate.common.model.trust import Trust
-from nodegate.core.health.consensus import samples, votes
+from nodegate.core.health.consensus import votes
 from nodegate.core.health.consensus.disputes import Disputes, Progress
+from nodegate.nodes.kinds.evm.data_checks import samples
 from support.daemon.consensus import Pool
 from support.daemon.volunteers import nodes_of, with_owners
 
@@ -80,7 +81,8 @@ def test_a_header_that_matches_its_hash_beats_any_number_of_copies():
         for number, each in enumerate((false, false, real))
     }
     assert samples.canonical_samples(reports, {1: "0xaa"}, 1, trust) == [real]
-    assert [each.hashes[1] for each in votes.with_forgeries(reports, trust).values()] == [
+    marked = samples.with_forged_heights(reports, trust)
+    assert [votes.with_forgeries(each).hashes[1] for each in marked.values()] == [
         "forged",
         "forged",
         "0xaa",

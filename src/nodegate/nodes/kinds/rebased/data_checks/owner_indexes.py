@@ -1,4 +1,4 @@
-"""Schedules and records the tests of whether IOTA Rebased nodes can list old objects by owner.
+"""Schedules and runs the tests of whether IOTA Rebased nodes can list old objects by owner.
 
 A node that was restored from a snapshot has all objects, but its lists of an account's objects may omit those that have
 not changed since the snapshot. A test gets old objects from other nodes, and looks for them in the tested node's lists.
@@ -8,14 +8,16 @@ A node that omits them is not faulty, and stays up.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
-from typing import NamedTuple
 
-from nodegate.common.model import INDEXES_FEATURE, Instant, Reading, Seconds
-from nodegate.common.model.objects import OldObject
+from nodegate.common.model import INDEXES_FEATURE, Consensus, Reading, Seconds
 from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.schedule import Candidate, metered_interval, witnesses
+from nodegate.nodes.kinds.data_checks import CheckedPool, DataChecks, NodeTest, StoredEntry
+from nodegate.nodes.kinds.rebased import check_reads, owner_checks
+from nodegate.nodes.kinds.rebased.owner_checks import OldObject
 
 FIRST_DELAY = Seconds(2.0)
 """Seconds until a node's ability to list old objects by owner is tested again, after a first or changed result. The
@@ -63,46 +65,41 @@ class OwnerIndex:
         return reading.first_indexed in {None, self.first_indexed}
 
 
-class IndexTest(NamedTuple):
-    """A planned test of whether one node lists old objects by owner."""
-
-    member: Candidate
-    """The node under test."""
-    witnesses: Sequence[Candidate]
-    """The reference nodes, which name old objects that the tested node should list."""
-    misses: int
-    """The number of the node's earlier tests that were inconclusive."""
-    min_delay: float
-    """The minimum seconds until this node's next test, so that neither it nor the nodes that it is compared with exceed
-    a provider's quota."""
+_UNTESTED = OwnerIndex()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class OwnerIndexes:
-    """The results of the owner index tests of a pool's nodes, by node id."""
+class PartialIndex(StoredEntry):
+    """A node whose owner index lacks old objects. After a restart, no other node may be up to show that again."""
 
-    nodes: Mapping[str, OwnerIndex] = field(default_factory=dict)
+    first_indexed: int | None
 
-    @property
-    def results(self) -> dict[str, bool]:
-        """Whether each node's lists of an owner's objects include those last changed before it began indexing, by node
-        id. Nodes without a conclusive test are absent."""
-        return {name: each.passes for name, each in self.nodes.items() if each.passes is not None}
 
-    def without(self, node_ids: Collection[str]) -> OwnerIndexes:
-        return OwnerIndexes(nodes={name: each for name, each in self.nodes.items() if name not in node_ids})
+class OwnerIndexTests(DataChecks[OwnerIndex]):
+    """The part of IOTA Rebased's checks that runs between rounds."""
 
-    def current(self, candidates: Sequence[Candidate]) -> OwnerIndexes:
-        """Drop the test results of nodes whose indexes have been rebuilt since their test."""
-        if not self.nodes:
-            return self
-        return self.without(
-            {each.node.id for each in candidates if not self._of(each).holds_for(each.reading)}
-        )
+    stored = ("partial_indexes", PartialIndex)
 
-    def due(self, candidates: Sequence[Candidate], trust: Trust, now: Instant) -> Iterator[IndexTest]:
-        """Yield the owner index tests to run now. The caller must leave ejected nodes out of `candidates`."""
-        able = list(filter(_takes_part, candidates))
+    def report(self, pool: CheckedPool, consensus: Consensus) -> Consensus:
+        if self.findings:
+            self.forget(
+                {each.node.id for each in pool.candidates if not self._of(each).holds_for(each.reading)}
+            )
+        results = {name: each.passes for name, each in self.findings.items() if each.passes is not None}
+        return replace(consensus, state_indexes=results)
+
+    def save(self, finding: OwnerIndex) -> Mapping[str, object] | None:
+        return {"first_indexed": finding.first_indexed} if finding.passes is False else None
+
+    def restore(self, entry: PartialIndex) -> OwnerIndex:
+        return OwnerIndex(passes=False, first_indexed=entry.first_indexed)
+
+    def due_tests(self, pool: CheckedPool, running: Collection[str]) -> Iterator[NodeTest[OwnerIndex]]:
+        if not pool.is_probed or any(node.id in running for node in pool.nodes):
+            return
+        now = pool.link.now()
+        trust = pool.view.trust
+        ejected = pool.state.disputes.ejected
+        able = [each for each in pool.candidates if each.node.id not in ejected and _takes_part(each)]
         tested = [each for each in able if not _begins_at_genesis(each.reading)]
         waiting = sorted(
             (each for each in tested if self._of(each).due_at <= now), key=lambda each: self._of(each).due_at
@@ -118,19 +115,19 @@ class OwnerIndexes:
             chosen = chosen or _witnesses_for(member, able, misses, trust)
             if not chosen:
                 continue
+            # Neither the tested node nor those that it is compared with may exceed a provider's quota.
             shared = len(tested) * max(metered_interval(each.node) or 0.0 for each in chosen)
-            yield IndexTest(
-                member, chosen, misses, ROUNDS_PER_TEST * max(shared, metered_interval(member.node) or 0.0)
-            )
+            min_delay = ROUNDS_PER_TEST * max(shared, metered_interval(member.node) or 0.0)
+            yield member.node, partial(self._test, pool, member, chosen, min_delay)
             if (planned := planned + 1) == MAX_TESTS:
                 return
 
-    def after(self, test: IndexTest, listed: Mapping[OldObject, bool], now: Instant) -> OwnerIndexes:
-        """Record the result of a node's owner index test, and schedule its next one.
-
-        - `listed`: for each old object, whether the node has listed it among its owner's objects.
-        """
-        old = self._of(test.member)
+    async def _test(
+        self, pool: CheckedPool, member: Candidate, chosen: Sequence[Candidate], min_delay: float
+    ) -> tuple[OwnerIndex, bool]:
+        """Test a node with the objects that the `chosen` witnesses name, and schedule its next test."""
+        listed = await _listed_objects(pool, member.node.id, chosen, self._of(member).misses)
+        old = self._of(member)
         has_proof = any(each.is_proof and is_listed for each, is_listed in listed.items())
         has_gap = not all(listed.values())
         is_conclusive = has_proof != has_gap
@@ -138,19 +135,19 @@ class OwnerIndexes:
         # The delay between a node's tests normally doubles while the result is unchanged. It stays short if there is no
         # result yet and probes are still finding out how much history the reference nodes have: older objects from them
         # may soon make the test conclusive.
-        is_early = passes is None and any(each.reading.may_have_more for each in test.witnesses)
+        is_early = passes is None and any(each.reading.may_have_more for each in chosen)
         repeats = old.repeats + 1 if passes == old.passes and old.due_at > -inf and not is_early else 0
         new = OwnerIndex(
             passes=passes,
-            first_indexed=test.member.reading.first_indexed or old.first_indexed,
+            first_indexed=member.reading.first_indexed or old.first_indexed,
             repeats=repeats,
             misses=old.misses + (not is_conclusive),
-            due_at=now + max(test.min_delay, min(MAX_DELAY, FIRST_DELAY * 2 ** min(repeats, 10))),
+            due_at=pool.link.now() + max(min_delay, min(MAX_DELAY, FIRST_DELAY * 2 ** min(repeats, 10))),
         )
-        return OwnerIndexes(nodes={**self.nodes, test.member.node.id: new})
+        return new, passes != old.passes
 
     def _of(self, member: Candidate) -> OwnerIndex:
-        return self.nodes.get(member.node.id, _UNTESTED)
+        return self.findings.get(member.node.id, _UNTESTED)
 
     def _is_complete(self, member: Candidate) -> bool:
         return _begins_at_genesis(member.reading) or bool(self._of(member).passes)
@@ -163,10 +160,23 @@ class OwnerIndexes:
         return first_indexed, first_block
 
 
-_UNTESTED = OwnerIndex()
+async def _listed_objects(
+    pool: CheckedPool, node_id: str, chosen: Sequence[Candidate], misses: int
+) -> Mapping[OldObject, bool]:
+    """The old objects that the `chosen` witnesses name, each with whether the tested node lists it."""
+    link = pool.link
+    if (first := await link.ask(node_id, lambda _: check_reads.first_indexed())) is None:
+        return {}
+    leader = chosen[0]
+    owners = await link.ask(leader.node.id, lambda _: owner_checks.old_owners(leader.reading, first, misses))
+    named = await link.ask_all(
+        chosen, lambda each, _: owner_checks.old_objects(each.reading, first, owners or [])
+    )
+    objects = _confirmed(named, pool.view.trust)
+    return await link.ask(node_id, lambda _: owner_checks.listed(objects)) or {}
 
 
-def confirmed(named: Mapping[str, Collection[OldObject]], trust: Trust) -> set[OldObject]:
+def _confirmed(named: Mapping[str, Collection[OldObject]], trust: Trust) -> set[OldObject]:
     """Return the objects that a trusted node, or the nodes of enough independent owners, have reported.
 
     - `named`: the old objects that each reference node has reported, by node id.

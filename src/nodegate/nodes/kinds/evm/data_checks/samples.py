@@ -74,6 +74,32 @@ def with_indexed(
     return (new, *older)[:MAX_INDEXED_BLOCKS]
 
 
+def with_forged_heights(reports: Mapping[str, BlockReport], trust: Trust) -> Mapping[str, BlockReport]:
+    """Return the nodes' reports, with the heights at which a third party has provably altered the header.
+
+    The proof is another node's copy of the header that matches the block hash and has a different logs bloom. A header
+    that merely fails to match its hash proves nothing, because some node software omits fields.
+    """
+    if not trust.owners:
+        return reports
+    blooms = {
+        each.block: each.bloom
+        for report in reports.values()
+        for each in report.samples.values()
+        if each.is_proven
+    }
+    marked = dict(reports)
+    for name, report in reports.items():
+        forged = frozenset(
+            height
+            for height, each in report.samples.items()
+            if each.bloom and each.bloom != blooms.get(each.block, each.bloom)
+        )
+        if forged and not trust.is_trusted(name):
+            marked[name] = replace(report, forged=forged)
+    return marked
+
+
 def canonical_samples(
     reports: Mapping[str, BlockReport], agreed: Mapping[int, str], low: int, trust: Trust
 ) -> list[BlockSample]:
@@ -81,7 +107,7 @@ def canonical_samples(
     found: dict[int, dict[str, BlockSample]] = {}
     for name, report in reports.items():
         for height, sample in report.samples.items():
-            if 0 <= low - height <= MAX_SAMPLE_DEPTH and has_block(agreed, sample):
+            if 0 <= low - height <= MAX_SAMPLE_DEPTH and has_blocks(agreed, sample):
                 found.setdefault(height, {})[name] = sample
     return [_confirmed(found[height], trust) for height in sorted(found, reverse=True)]
 
@@ -128,5 +154,5 @@ def activity_of(sample: BlockSample) -> tuple[bool, bool]:
     return bool(sample.bloom), sample.transaction is not None
 
 
-def has_block(hashes: Mapping[int, str], sample: BlockSample) -> bool:
-    return hashes.get(sample.block.height) == sample.block.hash
+def has_blocks(hashes: Mapping[int, str], *samples: BlockSample) -> bool:
+    return all(hashes.get(each.block.height) == each.block.hash for each in samples)

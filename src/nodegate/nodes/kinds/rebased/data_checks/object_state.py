@@ -7,69 +7,14 @@ does not find proves nothing, because it may have been deleted since.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from math import inf
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from nodegate.common.model import Check, Instant, Mismatch, Seconds
-from nodegate.common.model.objects import (
-    INDEX_MARGIN,
-    Listing,
-    ObjectVersion,
-    StateReport,
-    StateSample,
-    Write,
-)
-from nodegate.common.model.trust import Trust
-from nodegate.core.health.consensus.disputes import INDEX_GRACE, Disputes
+from nodegate.common.model import Check, Mismatch
 from nodegate.core.health.consensus.votes import Electorate, Result, short_hash
 from nodegate.core.health.formats import format_number
-
-MIN_DEPTH = 50
-"""Objects for comparing nodes are taken from a checkpoint at least this far below every node's head, or `max_lag` below
-if that is more. The margin is needed because a node's URL may lead to several servers, some of which lag."""
-
-MAX_SAMPLE_AGE = Seconds(2 * INDEX_GRACE)
-"""The most seconds for which the objects of one checkpoint are reused to recheck a node that got them wrong. Newer
-objects are sampled afterwards, because old ones cannot reveal that another node's state has stopped updating."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Sampling:
-    """The sample of recently written objects against which a pool's nodes are checked, and when it was taken."""
-
-    sample: StateSample | None = None
-    taken_at: float = -inf
-
-    def next_height(self, low: int, max_lag: int, disputes: Disputes, now: Instant) -> int | None:
-        """Return the checkpoint from which to take a new sample of objects, or None to keep the current sample.
-
-        - `low`: the height that all compared nodes have reached.
-        """
-        height = low - max(MIN_DEPTH, max_lag)
-        if self.sample is not None:
-            disputed = {each.height for (_, check), each in disputes.pending.items() if check is Check.STATE}
-            is_rechecked = self.sample.height in disputed and now - self.taken_at < MAX_SAMPLE_AGE
-            if is_rechecked or height == self.sample.height:
-                return None
-        return height if height > 0 else None
-
-    def after(
-        self, samples: Mapping[str, StateSample], asked: Sequence[str], trust: Trust, now: Instant
-    ) -> Sampling:
-        """Adopt the sample of recently written objects that most of the queried nodes have returned. Without a
-        majority, keep the current sample.
-
-        Balance checks need a gas coin. If the new sample has none, the previous sample's coin is reused.
-        """
-        new = trust.elect(samples, asked)
-        if new is None or 2 * sum(each == new for each in samples.values()) <= len(asked):
-            return self
-        coin = self.sample.coin if self.sample else None
-        if new.coin is None and coin is not None and coin.checkpoint <= new.height:
-            new = replace(new, coin=coin)
-        return Sampling(sample=new, taken_at=now)
+from nodegate.nodes.kinds.rebased.check_reads import INDEX_MARGIN, Listing, ObjectVersion
+from nodegate.nodes.kinds.rebased.state_checks import StateReport, StateSample, Write
 
 
 class _Fault(NamedTuple):
@@ -150,8 +95,8 @@ def _findings(sample: StateSample, report: StateReport, amounts: Mapping[tuple[s
     for read, listing in (("coins", report.coins), ("objects", report.owned)):
         if listing is not None and (is_indexed or listing.has(sample.coin.object)):
             found[read] = _listing_fault(listing, sample.coin, report, f"the {read} of {owner}")
-    if report.balance is not None and report.coins is not None and report.coins.is_complete:
-        found["balance"] = _balance_fault(report.balance, report.coins, owner)
+    if report.balance is not None and report.coin_total is not None:
+        found["balance"] = _balance_fault(report.balance, report.coin_total, owner)
     return found
 
 
@@ -187,8 +132,7 @@ def _listing_fault(listing: Listing, write: Write, report: StateReport, subject:
     return None
 
 
-def _balance_fault(balance: int, coins: Listing, owner: str) -> _Fault | None:
-    total = sum(each.amount or 0 for each in coins.objects.values())
+def _balance_fault(balance: int, total: int, owner: str) -> _Fault | None:
     if balance == total:
         return None
     return _Fault(

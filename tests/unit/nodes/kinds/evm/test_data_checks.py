@@ -103,9 +103,9 @@ def test_a_spot_check_reuses_the_head_of_its_round_unless_that_has_moved(new_blo
     pool = pool_with("exact")
     pool.run(10)
     node = pool.nodes["n0"]
-    assert pool.state.spot is not None
-    assert pool.state.spot.heads.keys() == pool.nodes.keys()
-    spot = replace(pool.state.spot, heads={"n0": pool.ask(node, evm.blocks(node, ())).head})
+    assert pool.checked.checks.spot is not None
+    assert pool.checked.checks.spot.heads.keys() == pool.nodes.keys()
+    spot = replace(pool.checked.checks.spot, heads={"n0": pool.ask(node, evm.blocks(node, ())).head})
     for _ in range(new_blocks):
         pool.chain.extend(pool.now)
     pool.calls.clear()
@@ -120,8 +120,8 @@ def test_a_spot_check_reuses_the_head_of_its_round_unless_that_has_moved(new_blo
 def test_a_recheck_during_which_the_node_replaces_the_block_proves_nothing() -> None:
     pool = pool_with("exact")
     pool.run(10)
-    assert pool.state.spot is not None
-    recheck = replace(pool.state.spot, is_recheck=True)
+    assert pool.checked.checks.spot is not None
+    recheck = replace(pool.checked.checks.spot, is_recheck=True)
 
     def evidence() -> dict[Check, Evidence]:
         return pool.ask(pool.nodes["n0"], evm.data(pool.nodes["n0"], Reading(height=None), recheck))
@@ -356,10 +356,10 @@ def test_a_system_transaction_that_only_some_nodes_list_needs_no_receipt() -> No
 def test_blooms_of_blocks_for_which_no_node_has_logs_are_no_longer_trusted() -> None:
     pool = pool_with("exact")
     pool.run(10)
-    assert not pool.state.has_stray_blooms
+    assert not pool.checked.checks.has_stray_blooms
     pool.override("eth_getLogs", lambda logs: [], *pool.lab)
     pool.run(30)
-    assert (pool.state.has_stray_blooms, pool.ever_ejected) == (True, set())
+    assert (pool.checked.checks.has_stray_blooms, pool.ever_ejected) == (True, set())
 
 
 def test_a_system_transaction_that_a_volunteer_does_not_list_needs_no_receipt_from_it() -> None:

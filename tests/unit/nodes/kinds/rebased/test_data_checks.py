@@ -3,26 +3,35 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from random import Random
 from typing import Any
 
 import pytest
 
-from nodegate.common.model import INDEXES_FEATURE, Answer, Instant, Node, PoolView, Reading, Seconds
+from nodegate.common.model import (
+    INDEXES_FEATURE,
+    Answer,
+    Consensus,
+    Instant,
+    Node,
+    PoolView,
+    Reading,
+    Seconds,
+)
 from nodegate.common.model.trust import Trust
-from nodegate.core.health.consensus.object_state import MIN_DEPTH, Sampling
-from nodegate.core.health.consensus.owner_indexes import MAX_DELAY, OwnerIndexes
 from nodegate.core.health.consensus.pool import PoolState
 from nodegate.core.health.consensus.schedule import Candidate
-from nodegate.gateway.daemon.object_checks import check_owner_index, check_state
-from nodegate.nodes.kinds.checks import iota
+from nodegate.core.health.consensus.votes import Result
+from nodegate.nodes.kinds.rebased.data_checks import MIN_DEPTH
+from nodegate.nodes.kinds.rebased.data_checks.owner_indexes import MAX_DELAY
 from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.rebased.documents import clock_reference
 from nodegate.tools.lab.rebased.ledger import Ledger
 from nodegate.tools.lab.rebased.node import RebasedNode
+from support.daemon.links import DirectLink, checked_pool, reconcile, run_due_tests
 from support.nodes.iota_wallet import Wallet
 from support.nodes.rebased_states import INDEXES, OBJECTS, distort, freeze, pay, repair
 
@@ -48,15 +57,18 @@ class Pool:
         self.trust = Trust(
             trusted=frozenset(names).difference(owners), owners=owners, voters=frozenset(owners)
         )
-        self.state = PoolState()
-        self.sampling = Sampling()
-        self.indexes = OwnerIndexes()
+        self.checked = checked_pool("rebased", DirectLink(lambda: self.now, self._converse))
+        self.checked.checks.learn = self._note
         self.distant = ""
         self.outdated: dict[str, dict[str, Any]] = {}
         self.passed: set[str] = set()
         self.suspected: set[str] = set()
         self.calls = 0
         self.advance(100)
+
+    @property
+    def state(self) -> PoolState:
+        return self.checked.state
 
     def advance(self, checkpoints: int = 1) -> None:
         for _ in range(checkpoints):
@@ -83,13 +95,12 @@ class Pool:
             found.append(Candidate(declared, replace(reading, **self.outdated.get(name, {})), state.height))
         return found
 
-    async def ask(self, members: Sequence[Candidate], conversation: Callable[..., Any]) -> dict[str, Any]:
-        found = {
-            each.node.id: self._converse(each.node.id, conversation(each, each.node)) for each in members
-        }
-        return {name: each for name, each in found.items() if each is not None}
+    def reconcile(self) -> Consensus:
+        view = PoolView(pool="main", step=Seconds(STEP), trust=self.trust)
+        return reconcile(self.checked, self.candidates(), view)
 
-    def _converse(self, name: str, conversation: Any) -> Any:
+    def _converse(self, name: str, start: Callable[[Node], Any]) -> Any:
+        conversation = start(next(node for node in self.checked.nodes if node.id == name))
         try:
             questions = next(conversation)
             while True:
@@ -118,27 +129,19 @@ class Pool:
         return reasons
 
     async def _round(self) -> None:
-        view = PoolView(pool="main", step=Seconds(STEP), trust=self.trust)
-        members = self.candidates()
-        if planned := self.state.next_round(members, view, unit="checkpoint", finality_depth=0, now=self.now):
-            reports = await self.ask(members, lambda _, node: iota.checkpoints(node, planned.heights))
-            self.sampling, results = await check_state(
-                self.ask, planned, self.sampling, self.state.disputes, MIN_DEPTH
-            )
-            self.state = self.state.after(
-                planned, [each.node for each in members], reports, None, {}, results
-            )
-            for each in results:
-                (self.suspected if each.mismatch else self.passed).add(each.node_id)
+        self.reconcile()
+        if planned := self.checked.next_round(self.now):
+            await self.checked.run_round(planned)
 
-    async def tested_indexes(self, after: float = 0.0) -> dict[str, bool]:
+    def _note(self, _: object, results: Sequence[Result]) -> None:
+        for each in results:
+            (self.suspected if each.mismatch else self.passed).add(each.node_id)
+
+    async def tested_indexes(self, after: float = 0.0) -> Mapping[str, bool]:
         self.now = Instant(self.now + after)
-        self.indexes = self.indexes.current(self.candidates())
-        for test in list(self.indexes.due(self.candidates(), self.trust, self.now)):
-            self.indexes = self.indexes.after(
-                test, await check_owner_index(self.ask, test, self.trust), self.now
-            )
-        return self.indexes.results
+        self.reconcile()
+        run_due_tests(self.checked)
+        return self.reconcile().state_indexes
 
 
 def with_field(name: str, value: object) -> Callable[[Any], Any]:
@@ -344,12 +347,13 @@ async def test_malformed_results_are_no_evidence(methods: tuple[str, ...], junk:
 async def test_another_checkpoint_ejects_its_node_in_one_round_without_the_checks_of_state() -> None:
     pool = Pool("abcde")
     pool.fault("c", "fork")
-    members = pool.candidates()
-    view = PoolView(pool="main", step=Seconds(STEP), trust=pool.trust)
-    planned = pool.state.next_round(members, view, unit="checkpoint", finality_depth=0, now=pool.now)
-    reports = await pool.ask(members, lambda _, node: iota.checkpoints(node, planned.heights))
+    pool.reconcile()
+    planned = pool.checked.next_round(pool.now)
+    reports = await pool.checked.checks.read_blocks(pool.checked, planned, is_sampled=True)
     assert pool.state.ejects_by_blocks(planned, reports)
-    state = pool.state.after(planned, [each.node for each in members], reports, None, {})
+    await pool.checked.run_round(planned)
+    assert not pool.passed
+    state = pool.state
     assert state.disputes.ejected == {"c"}
     second_fork = reports | {"d": reports["c"]}
     assert not state.ejects_by_blocks(planned, second_fork), "forks must not keep the others' state unchecked"

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import BlockParameter, Instant, LogAbsence, Node, Provider, Reading
-from nodegate.core.health.consensus.block_parameter import recent_block
-from nodegate.core.health.consensus.capabilities import Capabilities, NodeCapabilities, max_steps
+from nodegate.common.model import (
+    BlockParameter,
+    Consensus,
+    Instant,
+    LogAbsence,
+    Node,
+    PoolView,
+    Provider,
+    Reading,
+)
 from nodegate.core.health.consensus.schedule import Candidate
-from nodegate.nodes.kinds.evm import capabilities as evm_capabilities
 from support.daemon.consensus import converse
+from support.daemon.links import DirectLink, checked_pool, reconcile, run_due_tests
 
 TOKEN = "0x" + "aa" * 20
 HEAD = 1_000_000
@@ -89,46 +97,33 @@ class Pool:
 
     chain: Chain
     nodes: dict[str, Simulated]
-    capabilities: Capabilities = field(default_factory=Capabilities)
     now: Instant = Instant(0.0)  # noqa: RUF009
 
+    def __post_init__(self) -> None:
+        self.checked = checked_pool("evm", DirectLink(lambda: self.now, self._converse), recent_state=128)
+
+    def reconcile(self) -> Consensus:
+        candidates = [Candidate(self._declared(name), Reading(), self.chain.head) for name in self.nodes]
+        return reconcile(self.checked, candidates, PoolView(pool="main", height=self.chain.head))
+
     @property
-    def first_logs(self) -> dict[str, int]:
-        return self.capabilities.first_logs(self.chain.head)
+    def first_logs(self) -> Mapping[str, int]:
+        return self.reconcile().first_logs
 
     def run(self, seconds: int, tick: int = 1) -> None:
         for _ in range(seconds // tick):
             self.now = Instant(self.now + tick)
             self.chain.head += tick
-            candidates = [
-                Candidate(
-                    Node(id=name, url="http://a", kind="evm", provider=each.provider),
-                    Reading(),
-                    self.chain.head,
-                )
-                for name, each in self.nodes.items()
-            ]
-            for member in self.capabilities.due(candidates, (), self.now):
-                self._probe(member, candidates)
+            self.reconcile()
+            run_due_tests(self.checked)
 
-    def _probe(self, member: Candidate, candidates: list[Candidate]) -> None:
-        node = member.node
-        respond = self.nodes[node.id].respond
-        parameter = self.capabilities.nodes.get(node.id, NodeCapabilities()).parameter
-        recent = recent_block(member.height, 128)
-        balances = converse(
-            evm_capabilities.balances(node, account=parameter.account, recent=recent), respond
-        )
-        logs = self.capabilities.resume_search(member, candidates, (), self.now)
-        steps = 0
-        while steps < max_steps(node) and (target := logs.target) is not None:
-            steps += 1
-            found = converse(
-                evm_capabilities.logs(node, target=target, head=member.height, trust_blooms=True), respond
-            )
-            assert found is not LogAbsence.FAILED
-            logs = logs.after(found)
-        self.capabilities = self.capabilities.after(node, logs, parameter.after(balances), steps, self.now)
+    def _declared(self, name: str) -> Node:
+        return Node(id=name, url="http://a", kind="evm", provider=self.nodes[name].provider)
+
+    def _converse(self, name: str, start: Callable[[Node], Any]) -> Any:
+        found = converse(start(self._declared(name)), self.nodes[name].respond)
+        assert found is not LogAbsence.FAILED
+        return found
 
 
 def pool_of(chain: Chain | None = None, **nodes: dict[str, Any]) -> Pool:
@@ -196,26 +191,28 @@ def test_probes_take_at_most_half_a_percent_of_a_quota(quota: int) -> None:
 
 def test_a_declared_limit_replaces_the_search() -> None:
     node = Node(id="a", url="http://a", kind="evm", options={"first_receipt": 700})
-    member = Candidate(node, Reading(first_receipt=700), HEAD)
-    search = Capabilities().resume_search(member, [member], (), Instant(0.0))
-    assert search.target is None
-    assert search.limit is not None
-    assert search.limit.at(HEAD) == 700
+    members = [Candidate(node, Reading(first_receipt=700), HEAD)]
+    pool = pool_of(a={})
+    pool.nodes["a"].eth_getLogs = lambda _: pytest.fail("the probe has searched for logs")
+    view = PoolView(pool="main", height=HEAD)
+    reconcile(pool.checked, members, view)
+    run_due_tests(pool.checked)
+    assert reconcile(pool.checked, members, view).first_logs == {"a": 700}
 
 
 def test_nodes_that_return_the_latest_state_are_found_in_two_probes() -> None:
     pool = pool_of(archive={}, old={"kept_state": 128}, never={"kept_state": 0})
     pool.run(2)
-    assert "never" not in pool.capabilities.block_parameter
+    assert "never" not in pool.reconcile().block_parameter
     pool.run(5)
-    assert pool.capabilities.block_parameter == {
+    assert pool.reconcile().block_parameter == {
         "archive": BlockParameter.HONOURED,
         "old": BlockParameter.RECENT_ONLY,
         "never": BlockParameter.IGNORED,
     }
     pool.nodes["never"] = replace(pool.nodes["never"], kept_state=2**60)
     pool.run(9)
-    assert pool.capabilities.block_parameter["never"] is BlockParameter.HONOURED
+    assert pool.reconcile().block_parameter["never"] is BlockParameter.HONOURED
 
 
 @pytest.mark.parametrize("balance", ["0x0", "0x5"])
@@ -223,4 +220,4 @@ def test_a_constant_balance_does_not_indicate_an_ignored_block_parameter(balance
     pool = pool_of(a={})
     pool.nodes["a"].eth_getBalance = lambda account, name: balance  # type: ignore[method-assign]
     pool.run(20)
-    assert pool.capabilities.block_parameter == {"a": BlockParameter.HONOURED}
+    assert pool.reconcile().block_parameter == {"a": BlockParameter.HONOURED}

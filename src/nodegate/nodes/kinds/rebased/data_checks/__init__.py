@@ -1,0 +1,83 @@
+"""IOTA Rebased's data checks: a spot check of `object_state` in each round, and tests of `owner_indexes` between."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from math import inf
+
+from nodegate.common.model import Check, Seconds
+from nodegate.core.health.consensus.disputes import INDEX_GRACE
+from nodegate.core.health.consensus.pool import Round
+from nodegate.core.health.consensus.schedule import Candidate, witnesses
+from nodegate.core.health.consensus.votes import Result
+from nodegate.nodes.kinds.data_checks import CheckedPool, Reports
+from nodegate.nodes.kinds.rebased import check_reads, state_checks
+from nodegate.nodes.kinds.rebased.data_checks import object_state
+from nodegate.nodes.kinds.rebased.data_checks.owner_indexes import OwnerIndexTests
+from nodegate.nodes.kinds.rebased.state_checks import StateSample
+
+MIN_DEPTH = 50
+"""Objects for comparing nodes are taken from a checkpoint at least this far below every node's head, or `max_lag` below
+if that is more. The margin is needed because a node's URL may lead to several servers, some of which lag."""
+
+MAX_SAMPLE_AGE = Seconds(2 * INDEX_GRACE)
+"""The most seconds for which the objects of one checkpoint are reused to recheck a node that got them wrong. Newer
+objects are sampled afterwards, because old ones cannot reveal that another node's state has stopped updating."""
+
+
+class RebasedChecks(OwnerIndexTests):
+    """Adds the spot check to the tests."""
+
+    _sample: StateSample | None = None
+    """The recently written objects against which the nodes are checked."""
+    _sampled_at = -inf
+
+    def reset(self) -> None:
+        super().reset()
+        self._sample = None
+
+    async def compare(self, pool: CheckedPool, planned: Round, reports: Reports) -> list[Result]:
+        """Take a new sample if one is due, and compare the round's nodes by it."""
+        responding = [each for each in planned.members if each.node.id in reports]
+        if len(responding) <= 1:
+            return []
+        height = planned.low - max(MIN_DEPTH, pool.criteria.max_lag or 0)
+        if height > 0 and not self._keeps_sample(pool, planned, height):
+            await self._take_sample(pool, planned, responding, height)
+        if (sample := self._sample) is None:
+            return []
+        members = [each for each in responding if each.height >= sample.height]
+        states = await pool.link.ask_all(members, lambda each, _: state_checks.report(each.reading, sample))
+        return list(object_state.compare(sample, states, pool.state.electorate(planned, members)))
+
+    def _keeps_sample(self, pool: CheckedPool, planned: Round, height: int) -> bool:
+        if self._sample is None:
+            return False
+        disputed = {
+            each.height for (_, check), each in pool.state.disputes.pending.items() if check is Check.STATE
+        }
+        is_rechecked = self._sample.height in disputed and planned.at - self._sampled_at < MAX_SAMPLE_AGE
+        return is_rechecked or height == self._sample.height
+
+    async def _take_sample(
+        self, pool: CheckedPool, planned: Round, members: Sequence[Candidate], height: int
+    ) -> None:
+        """Adopt the sample that most of the asked nodes return. Without a majority, keep the current one."""
+        trust = planned.view.trust
+        ejected = pool.state.disputes.ejected
+        oldest = max(0, height - check_reads.WINDOW_CHECKPOINTS)
+        able = [each for each in members if (each.reading.first_block or 0) <= oldest]
+        # The nodes take turns, which spreads the load and gets past those that return no sample.
+        turn = height % max(1, len(able))
+        chosen = witnesses(sorted(able[turn:] + able[:turn], key=lambda each: each.node.id in ejected), trust)
+        samples = await pool.link.ask_all(chosen, lambda *_: state_checks.sample(height))
+        new = trust.elect(samples, [each.node.id for each in chosen])
+        if new is None or 2 * sum(each == new for each in samples.values()) <= len(chosen):
+            return
+        # Balance checks need a gas coin. If the new sample has none, the previous sample's coin is reused.
+        coin = self._sample.coin if self._sample else None
+        if new.coin is None and coin is not None and coin.checkpoint <= new.height:
+            new = replace(new, coin=coin)
+        self._sample = new
+        self._sampled_at = planned.at
