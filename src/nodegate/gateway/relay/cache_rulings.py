@@ -12,12 +12,11 @@ from contextlib import suppress
 from itertools import combinations, permutations
 from typing import Any, NamedTuple
 
-import msgspec
-
 from nodegate.common.errors import Malformed
 from nodegate.common.model.trust import Trust
 from nodegate.nodes.kinds.differences import Differences
 from nodegate.nodes.kinds.evm import proofs as evm_proofs
+from nodegate.nodes.kinds.evm.checks import log_content
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.cache import evidence, logs, roots
 from nodegate.relay.cache.calls import is_empty
@@ -25,7 +24,7 @@ from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.roots import Fetch, Part
 from nodegate.relay.subscriptions.topics import is_log, parse_filter
 
-_Log = tuple[int, str]
+_Log = tuple[int, tuple[str, ...]]
 """A log's height, and its hashed fields."""
 
 
@@ -153,5 +152,4 @@ def _logs_in(receipts: Any) -> Counter[_Log]:
 
 
 def _identify(log: Mapping[str, Any]) -> _Log:
-    fields = msgspec.json.encode([log["address"], log["topics"], log.get("data")])
-    return optional_quantity(log.get("blockNumber")) or 0, fields.decode().lower()
+    return optional_quantity(log.get("blockNumber")) or 0, log_content(log)

@@ -1,18 +1,35 @@
-"""How correct nodes differ: the schema of `data/differences.toml`, and the notations of one value."""
+"""Decides whether two nodes' results agree, given how correct nodes differ. `data/differences.toml` lists that."""
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Set
+from dataclasses import dataclass
+from enum import IntEnum, auto
 from functools import cache, lru_cache
+from hashlib import sha256
 from importlib import resources
-from typing import Any
+from itertools import count, repeat
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import Struct
 
+from nodegate.common.placeholders import dig
+
 _DECIMAL = re.compile("-?[0-9]{1,40}")
 _ADDRESS_PADDING = re.compile(r"(?<=\b0x)0+(?=[0-9a-f]+::)")
+
+_RECORD_IDS = frozenset({"hash", "transactionHash", "digest"})
+"""The fields that mark an object as a record: a block, checkpoint, transaction, receipt or log. Node software may add
+fields of its own to a record."""
+
+ESSENTIAL = frozenset(
+    {"transactions", "withdrawals", "logs", "status", "address", "topics", "data", "input", "from", "to"}
+    | {"value", "blockHash", "blockNumber", "contractAddress", "gasUsed", "result", "error", *_RECORD_IDS}
+)
+"""The fields of records that no node software leaves out."""
 
 
 class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -39,12 +56,8 @@ class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     more_pages: str | None = None
     """The field of a page of blocks that is true if more follow. Only then are the blocks' contents surely their own."""
 
-    def is_cosmetic(self, parent: str, name: str) -> bool:
-        return name in self.cosmetic or f"{parent}.{name}" in self.cosmetic
-
-    def proves_nothing(self, parent: str, name: str) -> bool:
-        """Whether correct nodes may differ in this field of an object in the field `parent`."""
-        return name in self.varying or f"{parent}.{name}" in self.varying or self.is_cosmetic(parent, name)
+    def is_unordered(self, name: str) -> bool:
+        return name in self.unordered or name in self.keyed
 
 
 class _Entry(Differences, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -74,13 +87,187 @@ def _entries() -> Mapping[str, tuple[_Entry, ...]]:
     return msgspec.toml.decode(content, type=dict[str, tuple[_Entry, ...]])
 
 
-def normal(value: Any) -> Any:
-    """The value in one notation: node software differs in case, in padding, and in how it writes numbers."""
-    if isinstance(value, dict):
-        return {name: normal(each) for name, each in value.items()}
-    if isinstance(value, list):
-        return [normal(each) for each in value]
-    if isinstance(value, str) and "::" in value:  # a Move type
+class Level(IntEnum):
+    """Each level tolerates what the previous one does, and more."""
+
+    EXACT = auto()
+    """Ignores formatting, null and cosmetic fields, and the order of unordered lists."""
+    EQUIVALENT = auto()
+    """Also the case of hex digits, and an inessential field that only one copy of a record has."""
+    CONSISTENT = auto()
+    """Also varying fields, any field that only one result has, and other notations of a value."""
+    PLAUSIBLE = auto()
+    """Also what pruning may explain: empty lists, placeholders, null, and missing items of keyed lists."""
+
+
+_EXACT, _EQUIVALENT, _CONSISTENT, _PLAUSIBLE = Level  # faster to look up than an enum's attributes
+
+
+class CheckStatus(IntEnum):
+    """How far a second node's result supports the first node's, ordered from the best case to the worst."""
+
+    CONFIRMED = 0
+    PARTLY_CONFIRMED = 1
+    """The results agree, but the second lacks some of the compared fields."""
+    UNVERIFIABLE = 2
+    """The second node neither confirms nor disproves the result, although it should be able to confirm an honest one."""
+    CONTRADICTED = 3
+
+
+class Finding(NamedTuple):
+    """The status of one comparison. If the results differ, it has the place, and the two values there."""
+
+    status: CheckStatus
+    path: str = ""
+    values: tuple[Any, Any] = (None, None)
+
+
+_EQUAL = Finding(CheckStatus.CONFIRMED)
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """Compares JSON values, and tolerates as many of the known `differences` of correct nodes as its `level` permits.
+
+    Two results are compared with `compare`. Nodes that vote must have equal normal forms, so there a field that only
+    one node returns always counts. Both methods raise RecursionError."""
+
+    level: Level
+    differences: Differences
+    fields: Set[str] | None = None
+    """The only fields that count: in a normal form at any depth, and otherwise in records. By default, all do."""
+
+    def normal_form(self, value: Any, name: str = "") -> Any:
+        """Return a copy of a value without what this level ignores. `name` is the field that holds the value."""
+        form: Any
+        # A comprehension would add a stack frame, and so halve the depth that a result may have.
+        if isinstance(value, dict):
+            form = {}
+            ignored = self.ignored(name)
+            for key, each in value.items():
+                if each is None or key in ignored or (self.fields is not None and key not in self.fields):
+                    continue
+                if self.level is _EXACT and isinstance(each, str):
+                    form[key] = each  # the most common case, which saves a call
+                elif (part := self.normal_form(each, key)) is not None:
+                    form[key] = part
+                elif each == [] and self.list_in(value, key) is not None:
+                    form[key] = []
+        elif isinstance(value, list):
+            form = list(map(self.normal_form, value, repeat(name)))
+            if self.level is _EXACT and self.differences.is_unordered(name):
+                form = sorted(map(digest_of, form))
+        else:
+            return value if self.level is _EXACT else self._scalar_form(value, name)
+        return None if not form and self.level is _PLAUSIBLE else form
+
+    def _scalar_form(self, value: Any, name: str) -> Any:
+        if self.level is _CONSISTENT:
+            return _in_one_notation(value)
+        if not isinstance(value, str):
+            return value
+        if self.level is _EQUIVALENT:
+            return value.lower() if value.startswith(("0x", "0X")) and "::" not in value else value
+        # The notation stays, because audits quote the values.
+        placeholder = self.differences.placeholders.get(name)
+        return None if placeholder and re.fullmatch(placeholder, value) else value
+
+    def ignored(self, parent: str) -> Set[str]:
+        """The fields of an object in the field `parent` in which correct nodes may differ at this level."""
+        known = self.differences
+        return _fields_in(parent, known.cosmetic, known.varying if self.level >= _CONSISTENT else ())
+
+    def list_in(self, record: Any, name: str) -> list[Any] | None:
+        """Return the list in a JSON object's field `name`, such as a block's transactions. Return None if the list is
+        missing, or is empty and may have been pruned."""
+        if not isinstance(record, dict) or not isinstance(items := record.get(name), list):
+            return None
+        if items or name in self.differences.never_pruned:
+            return items
+        return items if normal(record.get(self.differences.empty_if_zero.get(name))) == normal(0) else None
+
+    def agree(self, first: Any, second: Any) -> bool:
+        return self.compare(first, second).status < CheckStatus.UNVERIFIABLE
+
+    def compare(self, first: Any, second: Any, path: str = "result", name: str = "") -> Finding:
+        """Return the most serious difference between two values in the field `name`. At the level PLAUSIBLE, both must
+        be in their normal form."""
+        if self.level is _PLAUSIBLE and (first is None or second is None):
+            return _EQUAL if first is None else Finding(CheckStatus.PARTLY_CONFIRMED)
+        parts: Iterable[tuple[int | str, Any, Any]]
+        if isinstance(first, dict) and isinstance(second, dict):
+            parts = ((key, first.get(key), second.get(key)) for key in self._names(first, second, name))
+        elif isinstance(first, list) and isinstance(second, list):
+            if (counterparts := self._counterparts(first, second, name)) is None:
+                return Finding(CheckStatus.CONTRADICTED, path, (first, second))
+            parts = zip(count(), first, counterparts)
+        elif isinstance(first, dict | list) or isinstance(second, dict | list):
+            # A different JSON type proves no lie, because versions of node software may represent one value differently.
+            return Finding(CheckStatus.UNVERIFIABLE, path, (first, second))
+        else:
+            form = normal if self.level is _PLAUSIBLE else self.normal_form
+            is_equal = form(first) == form(second)
+            return _EQUAL if is_equal else Finding(CheckStatus.CONTRADICTED, path, (first, second))
+        worst = _EQUAL
+        for key, mine, theirs in parts:
+            if mine == theirs:
+                continue
+            finding = self.compare(mine, theirs, f"{path}.{key}", key if isinstance(key, str) else name)
+            if finding.status is CheckStatus.CONTRADICTED:
+                return finding
+            if finding.status > worst.status:
+                worst = finding
+        return worst
+
+    def _names(self, first: dict[str, Any], second: dict[str, Any], parent: str) -> Iterable[str]:
+        """Return the fields in which two objects must agree."""
+        if self.level is _PLAUSIBLE:
+            return first
+        names = {*first, *second}
+        common = {name for name, value in first.items() if value is not None and second.get(name) is not None}
+        is_record = not names.isdisjoint(_RECORD_IDS)
+        if is_record and self.fields is not None:
+            names &= self.fields
+        if self.level is _CONSISTENT:
+            names &= common
+        elif self.level is _EQUIVALENT and is_record:
+            names &= common | ESSENTIAL
+            alternatives = self.differences.alternatives
+            if any(map(first.get, alternatives)) and any(map(second.get, alternatives)):
+                names -= alternatives - common
+        return names - self.ignored(parent)
+
+    def _counterparts(self, first: list[Any], second: list[Any], name: str) -> list[Any] | None:
+        """Return the items of the second list in the order of the first. Return None if their numbers must not differ,
+        but do.
+
+        If an item of an unordered list has no match, the result ends at that position, with a leftover item."""
+        if self.level is _PLAUSIBLE and (key := self.differences.keyed.get(name)):
+            by_key = {key_of(each, key): each for each in second}
+            return [by_key.get(key_of(each, key)) for each in first]
+        if len(first) != len(second):
+            return None
+        if not self.differences.is_unordered(name):
+            return second
+        left = list(second)
+        ordered: list[Any] = []
+        for item in first:
+            fitting = (each for each in left if self.agree(item, each))
+            counterpart = item if item in left else next(fitting, None)
+            if counterpart is None:
+                return [*ordered, next((each for each in left if each not in first), left[0])]
+            left.remove(counterpart)
+            ordered.append(counterpart)
+        return ordered
+
+
+normal = Comparison(Level.CONSISTENT, Differences()).normal_form
+"""Returns a value in one notation, for a node of any kind."""
+
+
+def _in_one_notation(value: Any) -> Any:
+    """Node software differs in case, in padding, and in how it writes numbers."""
+    if isinstance(value, str) and "::" in value:  # a Move type, which is case-sensitive
         return _ADDRESS_PADDING.sub("", value)
     if isinstance(value, str) and _DECIMAL.fullmatch(value):
         value = int(value)
@@ -91,3 +278,21 @@ def normal(value: Any) -> Any:
     if isinstance(value, str) and value.startswith(("0x", "0X")):
         return "0x" + value[2:].lower().lstrip("0")
     return value
+
+
+@lru_cache(maxsize=256)
+def _fields_in(parent: str, *tables: Iterable[str]) -> Set[str]:
+    entries = (entry.rpartition(".") for table in tables for entry in table)
+    return {name for holder, _, name in entries if holder in {"", parent}}
+
+
+def compact(value: Any) -> str:
+    return json.dumps(value, sort_keys=True, separators=(",", ":"), check_circular=False)
+
+
+def digest_of(form: Any) -> str:
+    return sha256(compact(form).encode()).hexdigest()
+
+
+def key_of(item: Any, path: str) -> str:
+    return compact(normal(dig(item, path)))

@@ -7,7 +7,7 @@ The audited node is the *suspect*, its result for one call is a *claim*, and a n
 - `samples`: parses a sample into claims.
 - `audit`: asks the witnesses about one claim, and reaches a verdict.
 - `witnesses`: chooses them.
-- `examination`: checks a claim against one witness, using `items` to read results and `comparison` to compare them.
+- `examination`: checks a claim against one witness, using `items` to read results.
 - `pruning`: recognises differences that a node's pruning may explain.
 - `retries`: the second attempt at an inconclusive audit.
 - `submissions`: turns a call that executes a transaction into a lookup, which is safe to repeat.

@@ -12,9 +12,9 @@ from nodegate.common.model.trust import MIN_OWNERS
 from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig, fill, fill_url
 from nodegate.nodes.kinds.audits import audits_of
+from nodegate.nodes.kinds.differences import CheckStatus
 from nodegate.nodes.kinds.fields import parse_balance
-from nodegate.relay.audits.comparison import CheckStatus, excerpt
-from nodegate.relay.audits.examination import Examination, Party, Testimony, checks_of, examine
+from nodegate.relay.audits.examination import Examination, Party, Testimony, checks_of, examine, excerpt
 from nodegate.relay.audits.items import query_of
 from nodegate.relay.audits.messages import AuditedPool, Coverage, Outcome
 from nodegate.relay.audits.samples import Claim

@@ -20,24 +20,15 @@ from nodegate.common.model.suspensions import Tally
 from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig
 from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
+from nodegate.nodes.kinds.differences import CheckStatus, compact
 from nodegate.nodes.kinds.rebased_grpc import audited
 from nodegate.relay.audits import retries
 from nodegate.relay.audits.audit import Audit, Verdict
 from nodegate.relay.audits.backlog import Backlog
-from nodegate.relay.audits.comparison import CheckStatus, excerpt
-from nodegate.relay.audits.examination import Testimony
+from nodegate.relay.audits.examination import Testimony, excerpt
 from nodegate.relay.audits.items import items_of
 from nodegate.relay.audits.messages import STATE_PATH, AuditedPool, Findings, Outcome
-from nodegate.relay.audits.samples import (
-    UNREADABLE,
-    Claim,
-    Sample,
-    claims_of,
-    compact,
-    decode,
-    inflated,
-    parse_sample,
-)
+from nodegate.relay.audits.samples import UNREADABLE, Claim, Sample, claims_of, decode, inflated, parse_sample
 from nodegate.relay.audits.submissions import as_lookup, grpc_lookups
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers

@@ -17,18 +17,21 @@ from __future__ import annotations
 from collections.abc import Generator
 from dataclasses import dataclass, replace
 from enum import Enum, auto
+from itertools import zip_longest
 from typing import Any
 
 from nodegate.common.model.holdings import Data, Need
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.audits import Source
-from nodegate.nodes.kinds.differences import normal
+from nodegate.nodes.kinds.differences import CheckStatus, Finding, compact, normal
 from nodegate.relay.audits import pruning
-from nodegate.relay.audits.comparison import CheckStatus, Finding, excerpt, excerpts
 from nodegate.relay.audits.items import Items, items_of, query_of
 from nodegate.relay.audits.messages import AuditedPool, Coverage
-from nodegate.relay.audits.samples import UNREADABLE, Claim, compact
+from nodegate.relay.audits.samples import UNREADABLE, Claim
 from nodegate.relay.cache.evidence import Query
+
+MAX_EXCERPT_CHARS = 600
+MAX_VALUE_CHARS = 80
 
 
 class Party(Enum):
@@ -176,7 +179,7 @@ class Check:
         finding = self._comparison.compare(mine, theirs)
         if finding.status is CheckStatus.CONFIRMED:
             return Testimony(CheckStatus.CONFIRMED)
-        testimony = Testimony(finding.status, finding.text, excerpts(mine, theirs))
+        testimony = Testimony(finding.status, _describe(finding), _excerpts(mine, theirs))
         if self._rule.reads_state:
             testimony = self._allow_for_pruning(testimony, mine, theirs)
         return self._if_comparable(testimony, item, other, is_same_subject=is_same_subject)
@@ -235,20 +238,21 @@ class Check:
         """Look for an audited item on another node with other calls, after repeating the client's call has decided
         nothing. For example, check that a receipt's transaction is listed in the block that the receipt names."""
         sources = self._rule.sources
-        usable = [each for each in sources if not self._comparison.differences.proves_nothing("", each.field)]
+        usable = [each for each in sources if each.field not in self._comparison.ignored("")]
         for source in usable:
             if testimony := (yield from self._look_up(item, source)):
                 return None if testimony is _MAY_BE_LISTED else testimony
         if len(usable) < len(sources):
             return None
-        finding = Finding(CheckStatus.UNVERIFIABLE, "the witness does not know it")
+        difference = "the witness does not know it"
         if self._may_be_unknown(item, other):
             is_absent = self._items.content(other) is None and self._is_unexplained(item)
-            return Testimony(finding.status, finding.text, is_absent=True) if is_absent else None
+            return Testimony(CheckStatus.UNVERIFIABLE, difference, is_absent=True) if is_absent else None
         if (theirs := self._items.content(other)) is not None:
             finding = self._comparison.compare(self._items.content(item), theirs)
-        if finding.status < CheckStatus.UNVERIFIABLE:
-            return None
+            if finding.status < CheckStatus.UNVERIFIABLE:
+                return None
+            difference = _describe(finding)
         if self._rule.height or self._items.anchor(item) is None:
             height = self._items.height_of(item)
             # A transaction without a height in the audited result may be very old, because pruned nodes can omit the
@@ -258,9 +262,9 @@ class Check:
             # A client may have sent an old transaction again, which only an archive still knows.
             is_absent = self._claim.is_submission and theirs is None
             return Testimony(
-                CheckStatus.UNVERIFIABLE, finding.text, height=height, needs=needs, is_absent=is_absent
+                CheckStatus.UNVERIFIABLE, difference, height=height, needs=needs, is_absent=is_absent
             )
-        return Testimony(CheckStatus.UNVERIFIABLE, finding.text, version=compact(self._items.anchor(other)))
+        return Testimony(CheckStatus.UNVERIFIABLE, difference, version=compact(self._items.anchor(other)))
 
     def _may_be_unknown(self, item: Any, other: Any) -> bool:
         """Whether an honest node may return this item although another, up-to-date node cannot find it, for example
@@ -323,7 +327,7 @@ class Check:
 
     def _find_item(self, item: Any, record: Any, listed: list[Any], difference: str) -> Testimony | None:
         mine = self._items.content(item)
-        listed = [self._comparison.comparable(each) for each in listed]
+        listed = [self._comparison.normal_form(each) for each in listed]
         best = min(
             (self._comparison.compare(mine, each).status for each in listed), default=CheckStatus.CONTRADICTED
         )
@@ -335,3 +339,30 @@ class Check:
     def _unlisted(self, item: Any, listed: list[Any], difference: str) -> Testimony:
         responses = (excerpt(compact(self._items.content(item))), excerpt(compact(listed)))
         return Testimony(CheckStatus.CONTRADICTED, difference, responses)
+
+
+def _describe(finding: Finding) -> str:
+    """Say how the audited node's result differs from the other node's; "" if it does not."""
+    if not finding.path:
+        return ""
+    claimed, expected = finding.values
+    if isinstance(claimed, list) and isinstance(expected, list):
+        return f"{finding.path} has {len(claimed)} items instead of {len(expected)}"
+    first, second = _excerpts(claimed, expected, MAX_VALUE_CHARS)
+    return f"{finding.path} is {first} instead of {second}"
+
+
+def _excerpts(first: Any, second: Any, limit: int = MAX_EXCERPT_CHARS) -> tuple[str, str]:
+    """Return an excerpt of each value's JSON text, taken around the first difference."""
+    texts = [compact(first), compact(second)]
+    start = 0
+    if max(map(len, texts)) > limit:
+        unequal = (index for index, pair in enumerate(zip_longest(*texts)) if pair[0] != pair[1])
+        start = max(0, next(unequal, 0) - limit // 2)
+    return excerpt(texts[0], start, limit), excerpt(texts[1], start, limit)
+
+
+def excerpt(text: str, start: int = 0, limit: int = MAX_EXCERPT_CHARS) -> str:
+    before = "..." if start else ""
+    after = "..." if start + limit < len(text) else ""
+    return before + text[start : start + limit] + after

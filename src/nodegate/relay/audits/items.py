@@ -13,11 +13,10 @@ from msgspec.structs import replace
 
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.audits import Lookup, Rule, audits_of
-from nodegate.nodes.kinds.differences import differences_of, normal
+from nodegate.nodes.kinds.differences import Comparison, Level, compact, differences_of, key_of, normal
 from nodegate.nodes.kinds.fields import optional_quantity
-from nodegate.relay.audits.comparison import Comparison, key_of
 from nodegate.relay.audits.messages import AuditedPool
-from nodegate.relay.audits.samples import Claim, compact
+from nodegate.relay.audits.samples import Claim
 from nodegate.relay.cache.evidence import Query
 
 _IDENTIFIER = re.compile(r"\w{1,100}", re.ASCII)
@@ -62,7 +61,7 @@ class Items:
         example because it contains nothing but the requested id."""
         if any(dig(item, path) in values for path, values in self.rule.absent.items()):
             return None
-        known = self.comparison.comparable(item, self.rule.items or "")
+        known = self.comparison.normal_form(item, self.rule.items or "")
         if isinstance(known, dict) and known.keys() == {self.rule.subject}:
             return None
         return known
@@ -108,7 +107,7 @@ def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
                 # Normally a result that only repeats the requested id (the `subject` field) means "not found", and is
                 # not audited. For a submitted transaction it means "executed", so it must be audited.
                 rule=replace(rule, subject="") if claim.is_submission else rule,
-                comparison=Comparison(differences_of(pool.kind, pool.chain), fields),
+                comparison=Comparison(Level.PLAUSIBLE, differences_of(pool.kind, pool.chain), fields),
                 height=optional_quantity(match.groupdict().get("height")),
                 named_anchor=match.groupdict().get("anchor"),
             )

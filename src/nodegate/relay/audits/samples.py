@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
 from nodegate.nodes.kinds.audits import audits_of, names_of
+from nodegate.nodes.kinds.differences import compact
 from nodegate.relay.cache.evidence import Query
 
 UNREADABLE: Final = object()
@@ -71,10 +72,6 @@ class Claim:
         and JSON arguments."""
         query = self.query
         return query.target or f"{query.method} {compact(query.params)}"
-
-
-def compact(value: Any) -> str:
-    return json.dumps(value, sort_keys=True, separators=(",", ":"))
 
 
 def parse_sample(message: bytes, headers: Mapping[str, str]) -> Sample:

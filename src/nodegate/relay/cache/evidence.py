@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Set
-from itertools import repeat
+from collections.abc import Mapping, Set
 from typing import Any
 
 import msgspec
 from msgspec import Raw
 
-from nodegate.nodes.kinds.differences import Differences, normal
+from nodegate.nodes.kinds.differences import ESSENTIAL, Comparison, Differences, Level
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import Item
@@ -35,33 +34,6 @@ _EMPTY_TRIE = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b42
 
 _DOCUMENT_HEADERS = ("content-type", "eth-")
 """Name prefixes of the response headers that are stored with a REST body."""
-
-_RECORD_IDS = frozenset({"hash", "transactionHash", "digest"})
-"""The fields that mark an object as a block, checkpoint, transaction, receipt or log. Two nodes' copies of such an
-object are compared leniently, because node software may add fields of its own."""
-
-ESSENTIAL = frozenset(
-    {
-        "transactions",
-        "withdrawals",
-        "logs",
-        "status",
-        "address",
-        "topics",
-        "data",
-        "input",
-        "from",
-        "to",
-        "value",
-    }
-    | {"blockHash", "blockNumber", "contractAddress", "gasUsed", "result", "error", *_RECORD_IDS}
-)
-"""The fields of blocks, transactions, receipts and logs that no node software leaves out."""
-
-_Object = Mapping[str, Any]
-_Compared = Callable[[str, _Object, _Object], set[str]]
-"""A function that returns the names of the fields in which two JSON objects must be equal. Its arguments are the name
-of the field that holds the objects, and the two objects."""
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
@@ -102,43 +74,20 @@ def is_comparable(method: str) -> bool:
 
 
 def is_same(query: Query, first: Buffer, second: Buffer, known: Differences) -> bool:
-    """Whether two nodes' results for a query are interchangeable for clients. `known` lists the harmless ways in which
-    correct nodes of this chain differ, which are ignored."""
-
-    def compared(parent: str, one: _Object, other: _Object) -> set[str]:
-        names = {*one, *other}
-        if names & _RECORD_IDS:
-            common = _common_names(one, other)
-            names = common | (names & ESSENTIAL)
-            if all(any(each.get(name) for name in known.alternatives) for each in (one, other)):
-                names -= known.alternatives - common
-        return {name for name in names if not known.is_cosmetic(parent, name)}
-
-    return _is_equivalent(query, first, second, compared)
+    """Whether two nodes' results for a query are interchangeable for clients."""
+    return _agree(query, first, second, Comparison(Level.EQUIVALENT, known))
 
 
 def contradicts(
     query: Query, first: Buffer, second: Buffer, known: Differences, fields: Set[str] = ESSENTIAL
 ) -> bool:
-    """Whether two nodes' results for a query differ so that one must be wrong. A field that only one result has is
-    ignored. In blocks, transactions, receipts and logs, only the given `fields` are compared."""
-
-    def compared(parent: str, one: _Object, other: _Object) -> set[str]:
-        names = _common_names(one, other)
-        if not _RECORD_IDS.isdisjoint({*one, *other}):
-            names = {name for name in names & fields if normal(one[name]) != normal(other[name])}
-        return {name for name in names if not known.proves_nothing(parent, name)}
-
-    return not _is_equivalent(query, first, second, compared)
+    """Whether two nodes' results for a query differ so that one must be wrong. In blocks, transactions, receipts and
+    logs, only the given `fields` are compared."""
+    return not _agree(query, first, second, Comparison(Level.CONSISTENT, known, fields))
 
 
-def _common_names(one: _Object, other: _Object) -> set[str]:
-    return {name for name, value in one.items() if value is not None and other.get(name) is not None}
-
-
-def _is_equivalent(query: Query, first: Buffer, second: Buffer, compared: _Compared) -> bool:
-    """Whether two results are equal in the fields that `compared` selects. For a beacon node's REST responses, only the
-    body's `data` field is compared."""
+def _agree(query: Query, first: Buffer, second: Buffer, comparison: Comparison) -> bool:
+    """Compare two encoded results. Of a beacon node's REST responses, only the body's `data` field counts."""
     if query.target:
         first = unpack_document(first)[1]
         second = unpack_document(second)[1]
@@ -148,24 +97,9 @@ def _is_equivalent(query: Query, first: Buffer, second: Buffer, compared: _Compa
         values = [msgspec.json.decode(each) for each in (first, second)]
         if query.target:
             values = [each["data"] for each in values]
-        return _are_equal(values[0], values[1], "", compared)
+        return comparison.agree(*values)
     except (ValueError, RecursionError, KeyError, TypeError):
         return False
-
-
-def _are_equal(first: Any, second: Any, parent: str, compared: _Compared) -> bool:
-    if first == second:
-        return True
-    if isinstance(first, str) and isinstance(second, str):
-        return first.startswith("0x") and first.lower() == second.lower()
-    if isinstance(first, list) and isinstance(second, list):
-        return len(first) == len(second) and all(
-            map(_are_equal, first, second, repeat(parent), repeat(compared))
-        )
-    if not isinstance(first, dict) or not isinstance(second, dict):
-        return False
-    names = compared(parent, first, second)
-    return all(_are_equal(first.get(name), second.get(name), name, compared) for name in names)
 
 
 # Detection of silently truncated logs

@@ -6,9 +6,10 @@ import json
 from collections import OrderedDict, defaultdict
 from collections.abc import Mapping
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from nodegate.common.model.trust import Trust
+from nodegate.nodes.kinds.differences import Comparison, Level, compact, differences_of
 from nodegate.nodes.kinds.evm.proofs import HEADER_FIELDS
 
 MAX_REMEMBERED = 4096
@@ -31,8 +32,7 @@ class Ballot(NamedTuple):
     """The result as canonical JSON, with only the fields that all node software returns alike."""
 
 
-def canonical(value: object) -> str:
-    return json.dumps(value, sort_keys=True, separators=(",", ":"))
+canonical = compact
 
 
 def ballot_of(response: bytes, *, is_list: bool) -> Ballot | None:
@@ -46,21 +46,10 @@ def ballot_of(response: bytes, *, is_list: bool) -> Ballot | None:
             result = []
         if result is None or document.get("error") is not None:
             return None
-        return Ballot(canonical(result), canonical(_standard(result)))
+        standard = Comparison(Level.EQUIVALENT, differences_of("evm"), _STANDARD_FIELDS).normal_form(result)
+        return Ballot(compact(result), compact(standard))
     except (ValueError, RecursionError, LookupError, TypeError):
         return None
-
-
-def _standard(value: Any) -> Any:
-    if isinstance(value, list):
-        return [_standard(each) for each in value]
-    if isinstance(value, dict):
-        return {
-            name: _standard(value[name])
-            for name in value.keys() & _STANDARD_FIELDS
-            if value[name] is not None
-        }
-    return value.lower() if isinstance(value, str) else value
 
 
 def elect(trust: Trust, ballots: Mapping[str, Ballot]) -> str | None:

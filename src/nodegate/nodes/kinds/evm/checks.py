@@ -24,9 +24,10 @@ from nodegate.common.model import (
     SpotCheck,
 )
 from nodegate.common.model.blooms import bloom_of, entries_of, lacks_logs, parse_bloom
+from nodegate.core.views.formats import plural
 from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.checks.documents import dig
-from nodegate.nodes.kinds.differences import Differences, differences_of
+from nodegate.nodes.kinds.differences import Comparison, Differences, Level, differences_of
 from nodegate.nodes.kinds.evm.headers import block_call, header_call
 from nodegate.nodes.kinds.evm.proofs import header_matches
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity, parse_balance
@@ -34,6 +35,7 @@ from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_
 
 _ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{40}")
 _ZERO_ADDRESS: Final = "0x" + "0" * 40
+_NOTATION: Final = Comparison(Level.EQUIVALENT, Differences())
 
 
 def blocks(
@@ -219,13 +221,11 @@ def _receipt(result: Any, known: Differences) -> Evidence:
     status, gas = (optional_quantity(result.get(name)) for name in ("status", "cumulativeGasUsed"))
     logs = _entries(result.get("logs"))
     digest = _digest([status, gas, logs])
-    summary = f"a receipt with status {status} and {_count(logs)} (digest {digest})"
+    summary = f"a receipt with status {status} and {plural(len(logs), 'log')} (digest {digest})"
     values = {"status": status, "cumulativeGasUsed": gas, "logs": logs}
-    fields = {
-        name: _digest(value)
-        for name, value in values.items()
-        if result.get(name) is not None and not known.proves_nothing("", name)
-    }
+    ignored = Comparison(Level.CONSISTENT, known).ignored("")
+    present = (name for name in values if result.get(name) is not None)
+    fields = {name: _digest(values[name]) for name in present if name not in ignored}
     return Evidence(digest=digest, summary=summary, items=frozenset({digest}), fields=fields)
 
 
@@ -250,7 +250,7 @@ def _logs(result: Any, sample: BlockSample, receipt: Any, *, truncated: bool) ->
     digest = _digest(entries)
     return Evidence(
         digest=digest,
-        summary=f"{_count(entries)} (digest {digest})" if entries else "no logs",
+        summary=f"{plural(len(entries), 'log')} (digest {digest})" if entries else "no logs",
         plausibility=plausibility,
         items=frozenset(
             _digest([entry, repeat]) for entry, count in Counter(entries).items() for repeat in range(count)
@@ -260,23 +260,15 @@ def _logs(result: Any, sample: BlockSample, receipt: Any, *, truncated: bool) ->
 
 
 def _entries(logs: Any) -> list[tuple[str, ...]]:
-    """Each log as its address, topics and data, sorted: clients differ in order, indexes and further fields."""
-    if not isinstance(logs, list):
-        return []
-    found = []
-    for log in logs:
-        topics = dig(log, "topics")
-        if not isinstance(topics, list):
-            topics = []
-        fields = (dig(log, "address"), *topics, dig(log, "data"))
-        found.append(tuple(field.lower() if isinstance(field, str) else "" for field in fields))
-    return sorted(found)
+    """Sorted, because clients differ in the order."""
+    return sorted(map(log_content, logs)) if isinstance(logs, list) else []
 
 
-def _count(logs: Sequence[object]) -> str:
-    if len(logs) == 1:
-        return "1 log"
-    return f"{len(logs):,} logs"
+def log_content(log: Any) -> tuple[str, ...]:
+    """A log's address, topics and data in their normal form. Clients differ in indexes and further fields."""
+    topics = dig(log, "topics")
+    fields = (dig(log, "address"), *(topics if isinstance(topics, list) else ()), dig(log, "data"))
+    return tuple(_NOTATION.normal_form(field) if isinstance(field, str) else "" for field in fields)
 
 
 def _digest(value: object) -> str:

@@ -16,7 +16,7 @@ from nodegate.common.model.holdings import STATE_INDEX, nodes_that_have
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
-from nodegate.nodes.kinds.differences import differences_of
+from nodegate.nodes.kinds.differences import Differences, differences_of
 from nodegate.relay.announcements import announce_block, sessions_of
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.fan_out import fan_out
@@ -75,15 +75,14 @@ class _Round:
     needed: int
     """The number of equal votes that make a quorum."""
     members: Members
-    cosmetic: frozenset[str]
-    """The fields in which correct nodes may differ, and which votes therefore ignore."""
+    differences: Differences
     query: Query | None = None
-    doubtful: list[tuple[str, str, bytes, HttpResponse]] = field(default_factory=list)
+    doubtful: list[tuple[str, str, str, HttpResponse]] = field(default_factory=list)
     """The votes of nodes that may have pruned the requested data, as (node id, header that selects the node, vote,
     response). Each counts only once a node that keeps the data has voted the same."""
-    groups: dict[bytes, list[str]] = field(default_factory=dict)
+    groups: dict[str, list[str]] = field(default_factory=dict)
     """The ids of the nodes, by their vote."""
-    responses: dict[bytes, HttpResponse] = field(default_factory=dict)
+    responses: dict[str, HttpResponse] = field(default_factory=dict)
     """One response for each distinct vote."""
     picks: dict[str, str] = field(default_factory=dict)
     """For each node that has voted, by id, the request header's value that makes HAProxy send a call to that node."""
@@ -125,7 +124,7 @@ class _Round:
         groups = sorted(map(sorted, self.groups.values()), key=lambda nodes: (-len(nodes), nodes))
         return " against ".join(", ".join(nodes) for nodes in groups)
 
-    def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
+    def add(self, node: str, pick: str, vote: str, response: HttpResponse) -> None:
         # A node's second vote is ignored. It can get the call twice, because HAProxy redispatches a call whose chosen
         # node refuses the connection.
         if node in self.picks:
@@ -188,12 +187,12 @@ async def _decide(
     client then counts as having seen that block."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
     at_latest = is_evm and reads_latest(call)
-    cosmetic = differences_of("evm").cosmetic if is_evm else frozenset()
+    differences = differences_of("evm" if is_evm else "")
     floor = floor_of(sender.request)
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
     query = sender.results and sender.results.query(decision.call.method, call.params)
-    new_round = partial(_Round, needed, members, cosmetic, query)
+    new_round = partial(_Round, needed, members, differences, query)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
     # The nodes for a quorum read are chosen at random, so all may be pruned. If the call may need old data, add nodes
     # that are known to keep it.
@@ -334,7 +333,7 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
     if vote is None:
         with sender.reservation.budget.reserve(sender.reservation.client) as parsed:
             await parsed.grow(parsed_size(response.body))
-            vote = await asyncio.to_thread(vote_of, response.body, votes.cosmetic)
+            vote = await asyncio.to_thread(vote_of, response.body, votes.differences)
     if vote is None:
         return
     server = votes.members.servers.get(node) or pick.partition("=")[2]

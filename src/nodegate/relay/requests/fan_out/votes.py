@@ -2,41 +2,32 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
-from collections.abc import Iterable, Set
-from functools import partial
+from collections.abc import Iterable
 from typing import Any
 
 from nodegate.common.model import BlockRef
+from nodegate.nodes.kinds.differences import Comparison, Differences, Level, digest_of
+from nodegate.nodes.registry.records.strictjson import strict_json
 from nodegate.relay.block_ids import LATEST, PENDING, parse_block
 from nodegate.relay.jsonrpc import Call
 
 
-def vote_of(body: bytes | bytearray, cosmetic: Set[str] = frozenset()) -> bytes | None:
+def vote_of(body: bytes | bytearray, known: Differences) -> str | None:
     """A digest that is equal for responses with the same meaning; None unless `body` is a JSON-RPC response.
 
-    Formatting, the order of fields, and null or `cosmetic` fields do not matter. An error is compared by its `data`,
-    such as a revert reason, or by its message if it has no data."""
+    An error is compared by its `data`, such as a revert reason, or by its message if it has no data."""
     try:
-        response = json.loads(body, object_pairs_hook=partial(_comparable_fields, cosmetic))
+        # With duplicate keys, the client's parser could keep a value that the quorum has not checked.
+        response = Comparison(Level.EXACT, known).normal_form(strict_json(bytes(body)))
         if not isinstance(response, dict) or not response.keys() & {"jsonrpc", "id"}:
             return None
         # The version field is ignored, because JSON-RPC 1.0 has none.
         response.pop("jsonrpc", None)
         if isinstance(error := response.get("error"), dict):
             response["error"] = [error.get("data") or error.get("message")]
-        return hashlib.sha256(json.dumps(response, sort_keys=True).encode()).digest()
+        return digest_of(response)
     except (ValueError, RecursionError):
         return None
-
-
-def _comparable_fields(cosmetic: Set[str], pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    # A response with duplicate JSON keys gets no vote. Python keeps the last value, but the client's parser may keep
-    # the first, which the quorum would not have checked.
-    if len(fields := dict(pairs)) != len(pairs):
-        raise ValueError("duplicate field")
-    return {name: value for name, value in fields.items() if value is not None and name not in cosmetic}
 
 
 def reads_latest(call: Call) -> bool:

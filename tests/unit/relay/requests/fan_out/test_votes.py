@@ -10,18 +10,18 @@ from nodegate.nodes.kinds.differences import differences_of
 from nodegate.relay.jsonrpc import Call, parse_call
 from nodegate.relay.requests.fan_out.votes import at_block, reads_latest, vote_of
 
+EVM = differences_of("evm")
+
 
 def vote(**fields: object) -> bytes | None:
-    return vote_of(json.dumps({"jsonrpc": "2.0", "id": 1, **fields}).encode())
+    return vote_of(json.dumps({"jsonrpc": "2.0", "id": 1, **fields}).encode(), EVM)
 
 
 def test_responses_of_different_node_software_agree() -> None:
     other = (
         b'{ "result": {"hash": "0x1", "yParity": "0x0", "to": null, "logs": []},\n"id": 1, "jsonrpc": "2.0" }'
     )
-    assert (
-        vote(result={"logs": [], "hash": "0x1"}) == vote_of(other, differences_of("evm").cosmetic) is not None
-    )
+    assert vote(result={"logs": [], "hash": "0x1"}) == vote_of(other, EVM) is not None
 
 
 def test_responses_with_another_meaning_do_not() -> None:
@@ -44,21 +44,21 @@ def test_responses_with_another_meaning_do_not() -> None:
 
 
 def test_a_response_in_json_rpc_1_is_the_same_vote_as_in_version_2() -> None:
-    assert vote_of(b'{"result":60,"error":null,"id":1}') == vote(result=60) is not None
+    assert vote_of(b'{"result":60,"error":null,"id":1}', EVM) == vote(result=60) is not None
     failure = b'{"result":null,"error":{"code":-5,"message":"Block not found"},"id":1}'
-    assert vote_of(failure) == vote(error={"code": -5, "message": "Block not found"}) is not None
+    assert vote_of(failure, EVM) == vote(error={"code": -5, "message": "Block not found"}) is not None
 
 
 @pytest.mark.parametrize(
     "body", [b"", b"[]", b"{}", b"<html>", b"[" * 100_000, b'{"jsonrpc":"2.0","result":"0x1","result":"0x2"}']
 )
 def test_an_ambiguous_response_is_not_a_vote(body: bytes) -> None:
-    assert vote_of(body) is None
+    assert vote_of(body, EVM) is None
 
 
 @given(st.binary())
 def test_any_body_can_be_turned_into_a_vote(body: bytes) -> None:
-    assert vote_of(b'{"jsonrpc":"2.0","result":' + body) != vote_of(b'{"jsonrpc":"2.0","error":{}}')
+    assert vote_of(b'{"jsonrpc":"2.0","result":' + body, EVM) != vote_of(b'{"jsonrpc":"2.0","error":{}}', EVM)
 
 
 def test_only_the_tag_latest_is_pinned() -> None:
