@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 
 
 def strict_json(text: str | bytes) -> object:
@@ -11,8 +12,8 @@ def strict_json(text: str | bytes) -> object:
     def unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
         fields = dict(pairs)
         if len(fields) < len(pairs):
-            names = [name for name, _ in pairs]
-            duplicate = next(name for name in names if names.count(name) > 1)
+            counts = Counter(name for name, _ in pairs)
+            duplicate = next(name for name in counts if counts[name] > 1)
             raise ValueError(f"the key {duplicate!r} appears twice")
         return fields
 
