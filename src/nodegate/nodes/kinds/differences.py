@@ -51,6 +51,8 @@ class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """Lists that are really empty if this other field of their record is zero."""
     placeholders: dict[str, str] = {}
     """By field, a pattern for the strings that stand for missing data."""
+    verbatim: frozenset[str] = frozenset()
+    """Fields in which a contract chooses the names. A quorum read tolerates no known difference inside them."""
     pruned_state: str | None = None
     """A pattern for the results that may stand for pruned state."""
     more_pages: str | None = None
@@ -61,19 +63,20 @@ class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class _Entry(Differences, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Without `chains`, it applies to all chains of its kind."""
+    """It applies to all chains and methods of its kind, unless it lists some."""
 
     what: str
     sources: tuple[str, ...]
     chains: frozenset[str] = frozenset()
+    methods: frozenset[str] = frozenset()
 
 
 @lru_cache(maxsize=256)
-def differences_of(kind: str, chain: str = "") -> Differences:
-    """All entries for this chain, merged."""
+def differences_of(kind: str, chain: str = "", method: str = "") -> Differences:
+    """All entries for this chain and method, merged."""
     merged: dict[str, Any] = {}
     for entry in _entries().get(kind, ()):
-        if entry.chains and chain not in entry.chains:
+        if (entry.chains and chain not in entry.chains) or (entry.methods and method not in entry.methods):
             continue
         for key in Differences.__struct_fields__:
             if value := getattr(entry, key):
@@ -139,6 +142,8 @@ class Comparison:
 
     def normal_form(self, value: Any, name: str = "") -> Any:
         """Return a copy of a value without what this level ignores. `name` is the field that holds the value."""
+        if name in self.differences.verbatim and self.level is _EXACT:
+            return Comparison(_EXACT, Differences()).normal_form(value)
         form: Any
         # A comprehension would add a stack frame, and so halve the depth that a result may have.
         if isinstance(value, dict):
@@ -175,7 +180,8 @@ class Comparison:
     def ignored(self, parent: str) -> Set[str]:
         """The fields of an object in the field `parent` in which correct nodes may differ at this level."""
         known = self.differences
-        return _fields_in(parent, known.cosmetic, known.varying if self.level >= _CONSISTENT else ())
+        by_parent = _by_parent(known.cosmetic, known.varying if self.level >= _CONSISTENT else ())
+        return by_parent.get(parent, by_parent[""])
 
     def list_in(self, record: Any, name: str) -> list[Any] | None:
         """Return the list in a JSON object's field `name`, such as a block's transactions. Return None if the list is
@@ -280,10 +286,12 @@ def _in_one_notation(value: Any) -> Any:
     return value
 
 
-@lru_cache(maxsize=256)
-def _fields_in(parent: str, *tables: Iterable[str]) -> Set[str]:
-    entries = (entry.rpartition(".") for table in tables for entry in table)
-    return {name for holder, _, name in entries if holder in {"", parent}}
+@cache
+def _by_parent(*tables: Iterable[str]) -> dict[str, Set[str]]:
+    """Group entries such as `LIST.NAME` by their list. The key "" stands for any other."""
+    entries = [entry.rpartition(".") for table in tables for entry in table]
+    parents = {"", *(parent for parent, _, _ in entries)}
+    return {each: {name for parent, _, name in entries if parent in {"", each}} for each in parents}
 
 
 def compact(value: Any) -> str:

@@ -31,7 +31,7 @@ from nodegate.relay.requests.results.transactions import Fetch
 from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.sending.chosen_nodes import Lanes, OneCharge, named_pick
 from nodegate.relay.requests.sending.client_blocks import block_in_response, fetch_block, floor_of
-from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender, policy_of
 
 HEDGE_DELAY = 1.0
 """Seconds that a quorum read waits for slow nodes before it sends the call to one more node."""
@@ -83,7 +83,7 @@ class _Round:
     groups: dict[str, list[str]] = field(default_factory=dict)
     """The ids of the nodes, by their vote."""
     responses: dict[str, HttpResponse] = field(default_factory=dict)
-    """One response for each distinct vote."""
+    """One response for each distinct vote: a trusted node's if possible, as its cosmetic fields are unconfirmed."""
     picks: dict[str, str] = field(default_factory=dict)
     """For each node that has voted, by id, the request header's value that makes HAProxy send a call to that node."""
     refusal: HttpResponse | None = None
@@ -131,7 +131,8 @@ class _Round:
             return
         self.picks[node] = pick
         self.groups.setdefault(vote, []).append(node)
-        self.responses.setdefault(vote, response)
+        if vote not in self.responses or self.members.trust.is_trusted(node):
+            self.responses[vote] = response
 
 
 async def handle_quorum_read(
@@ -187,7 +188,9 @@ async def _decide(
     client then counts as having seen that block."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
     at_latest = is_evm and reads_latest(call)
-    differences = differences_of("evm" if is_evm else "")
+    # A policy's name begins with its kind. A kind file may offer EVM's methods too.
+    kind = "evm" if is_evm else policy_of(sender.request).partition(":")[0]
+    differences = differences_of(kind, method=decision.call.method)
     floor = floor_of(sender.request)
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
