@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Answer, BlockRef, BlockReport, Node, Question
+from nodegate.common.model import BlockRef, BlockReport, Node, Question
 from nodegate.nodes.kinds import protobuf
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig, document_of
@@ -52,27 +53,21 @@ def graphql_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[Bloc
 
 def grpc_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     del node
+    responses = yield tuple(map(grpc_digest_request, heights))
+    bodies = (each.body for each in responses)
+    messages = (each[GRPC_PREFIX_BYTES:][: int.from_bytes(each[1:GRPC_PREFIX_BYTES])] for each in bodies)
+    return _checkpoints_report(zip(heights, map(grpc_digest, messages), strict=True))
+
+
+def grpc_digest_request(height: int) -> Question:
     mask = protobuf.field(4, protobuf.field(1, b"checkpoint.summary.digest"))
-    messages = (protobuf.number(2, height) + mask for height in heights)
-    bodies = (len(message).to_bytes(GRPC_PREFIX_BYTES) + message for message in messages)
-    responses = yield tuple(
-        Question(path=_GET_CHECKPOINT, headers=_GRPC_HEADERS, body=body, http2=True, parallel=True)
-        for body in bodies
-    )
-    return _checkpoints_report(zip(heights, map(_grpc_digest, responses), strict=True))
+    body = protobuf.framed(protobuf.number(2, height) + mask)
+    return Question(path=_GET_CHECKPOINT, headers=_GRPC_HEADERS, body=body, http2=True, parallel=True)
 
 
-def _grpc_digest(response: Answer) -> str | None:
-    """The bytes at `checkpoint.summary.digest.digest` in the stream's first message."""
-    length = int.from_bytes(response.body[1:GRPC_PREFIX_BYTES])
-    value: int | bytes | None = response.body[GRPC_PREFIX_BYTES : GRPC_PREFIX_BYTES + length]
-    try:
-        for number in (1, 2, 1, 1):
-            if not isinstance(value, bytes):
-                return None
-            value = protobuf.fields(value).get(number)
-    except Malformed:
-        return None
-    if not isinstance(value, bytes):
-        return None
-    return f"0x{value.hex()}"
+def grpc_digest(message: bytes) -> str | None:
+    """The checkpoint's digest in the first message of a response to `grpc_digest_request`."""
+    with suppress(Malformed):
+        if digest := protobuf.wrapped(message, 1, 2, 1):
+            return f"0x{digest.hex()}"
+    return None

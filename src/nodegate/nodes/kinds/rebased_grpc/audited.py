@@ -9,6 +9,7 @@ from hashlib import sha256
 from typing import Any
 
 from nodegate.common.errors import Malformed
+from nodegate.nodes.kinds.checks.iota import grpc_digest, grpc_digest_request
 from nodegate.nodes.kinds.protobuf import (
     GRPC_PREFIX_BYTES,
     child,
@@ -73,12 +74,12 @@ def executions(response: bytes, digests: list[str]) -> list[dict[str, Any] | Non
 
 def request_of(method: str, params: list[Any]) -> tuple[str, bytes]:
     """The path and body of an audit's call, which looks up a transaction or a checkpoint."""
-    if method == LOOKUP:
-        digest = field(1, bytes.fromhex(params[0].removeprefix("0x")))
-        mask = b"".join(field(1, name) for name in (_MASK if params[1:] == [True] else _MASK_WITHOUT_OBJECTS))
-        message = field(1, field(1, field(1, digest))) + field(2, mask) + number(3, _MAX_MESSAGE_BYTES)
-    else:
-        message = number(2, int(params[0])) + field(4, field(1, b"checkpoint.summary.digest"))
+    if method != LOOKUP:
+        request = grpc_digest_request(int(params[0]))
+        return request.path, request.body
+    digest = field(1, bytes.fromhex(params[0].removeprefix("0x")))
+    mask = b"".join(field(1, name) for name in (_MASK if params[1:] == [True] else _MASK_WITHOUT_OBJECTS))
+    message = field(1, field(1, field(1, digest))) + field(2, mask) + number(3, _MAX_MESSAGE_BYTES)
     return _LEDGER + method, framed(message)
 
 
@@ -86,7 +87,7 @@ def result_of(method: str, params: list[Any], response: bytes) -> dict[str, Any]
     """The result of a call from `request_of`; None after any error."""
     try:
         if method != LOOKUP:
-            return _present(digest=_hex(wrapped(_message(response), 1, 2, 1))) or None
+            return _present(digest=grpc_digest(_message(response))) or None
         (result,) = executions(response, params[:1])
     except Malformed:
         return None
