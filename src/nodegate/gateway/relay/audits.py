@@ -90,7 +90,6 @@ def audited_pools(snapshot: Snapshot) -> dict[str, AuditedPool]:
             kind=kind,
             chain=views[pool].chain or "",
             method_key=adapter_of(kind).traffic.method_key,
-            is_grpc=adapter_of(kind).traffic.grpc,
             headers={name.lower(): text for name, text in conventions_of(kind).headers.items()},
             nodes={node.id: _coverage(node, views[pool].consensus, snapshot) for node in nodes},
             established=len(established.get(pool, ())),

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import cache
-from importlib import resources
+from importlib import import_module, resources
+from types import ModuleType
 from typing import Any
 
 import msgspec
@@ -110,6 +111,8 @@ class Submission(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class KindAudits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    codec: str = ""
+    """For an API without JSON, the module that translates its messages, as `rebased_grpc.audited` does."""
     rules: tuple[Rule, ...] = ()
     fields: dict[str, frozenset[str]] = {}
     block: Lookup | None = None
@@ -136,6 +139,11 @@ def names_of(kind: str) -> frozenset[str]:
 
 def audits_of(kind: str) -> KindAudits:
     return _by_kind().get(kind, KindAudits())
+
+
+def codec_of(kind: str) -> ModuleType | None:
+    name = audits_of(kind).codec
+    return import_module(f"{__package__}.{name}") if name else None
 
 
 @cache

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from random import Random, SystemRandom
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -20,8 +20,8 @@ from nodegate.common.model.suspensions import Tally
 from nodegate.common.offload import offload
 from nodegate.common.placeholders import dig
 from nodegate.haproxy.contract.limits import MAX_SAMPLE_BYTES
+from nodegate.nodes.kinds.audits import codec_of
 from nodegate.nodes.kinds.differences import CheckStatus, compact
-from nodegate.nodes.kinds.rebased_grpc import audited
 from nodegate.relay.audits import retries
 from nodegate.relay.audits.audit import Audit, Verdict
 from nodegate.relay.audits.backlog import Backlog
@@ -29,7 +29,7 @@ from nodegate.relay.audits.examination import Testimony, excerpt
 from nodegate.relay.audits.items import items_of
 from nodegate.relay.audits.messages import STATE_PATH, AuditedPool, Findings, Outcome
 from nodegate.relay.audits.samples import UNREADABLE, Claim, Sample, claims_of, decode, inflated, parse_sample
-from nodegate.relay.audits.submissions import as_lookup, grpc_lookups
+from nodegate.relay.audits.submissions import as_lookup, decoded_lookups
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
 from nodegate.relay.http.server import Request
@@ -314,15 +314,15 @@ class _OverMemoryLimit(Exception):
 
 
 def _claims_in(sample: Sample, pool: AuditedPool) -> list[Claim]:
-    if pool.is_grpc:
-        return grpc_lookups(sample)
+    if codec := codec_of(pool.kind):
+        return decoded_lookups(sample, codec)
     return [as_lookup(claim, pool.kind) for claim in claims_of(sample, pool.kind, pool.method_key)]
 
 
 def _request_of(query: Query, pool: AuditedPool) -> tuple[str, bytes]:
     """The target and the body."""
-    if pool.is_grpc:
-        return audited.request_of(query.method, query.params)
+    if codec := codec_of(pool.kind):
+        return cast(tuple[str, bytes], codec.request_of(query.method, query.params))
     body = ""
     if pool.method_key == "method":
         body = compact({"jsonrpc": "2.0", "id": 1, "method": query.method, "params": query.params})
@@ -332,8 +332,8 @@ def _request_of(query: Query, pool: AuditedPool) -> tuple[str, bytes]:
 
 
 def _result_of(body: bytes, pool: AuditedPool, query: Query) -> Any:
-    if pool.is_grpc:
-        return audited.result_of(query.method, query.params, body)
+    if codec := codec_of(pool.kind):
+        return codec.result_of(query.method, query.params, body)
     document = decode(body, pool.kind)
     if document is UNREADABLE:
         return None

@@ -69,7 +69,6 @@ class AuditedPool(Struct, frozen=True, kw_only=True):
     chain: str = ""
     method_key: str | None = "method"
     """The JSON field of a request that names its method; None for a REST API."""
-    is_grpc: bool = False
     headers: dict[str, str] = {}
     """The HTTP headers that requests to this kind of node need."""
     nodes: dict[str, Coverage] = {}

@@ -5,12 +5,12 @@ from __future__ import annotations
 import base64
 from collections.abc import Sequence
 from hashlib import blake2b
+from types import ModuleType
 from typing import Any
 
 from nodegate.common.base58 import base58
 from nodegate.common.errors import Malformed
 from nodegate.nodes.kinds.audits import Submission, audits_of
-from nodegate.nodes.kinds.rebased_grpc import audited
 from nodegate.relay.audits.items import query_of
 from nodegate.relay.audits.samples import UNREADABLE, Claim, Sample
 from nodegate.relay.cache.evidence import Query
@@ -34,19 +34,19 @@ def as_lookup(claim: Claim, kind: str) -> Claim:
     return Claim(query, result, is_submission=True)
 
 
-def grpc_lookups(sample: Sample) -> list[Claim]:
-    """The same for each transaction that a gRPC call has executed. A call that has failed as a whole has no body."""
+def decoded_lookups(sample: Sample, codec: ModuleType) -> list[Claim]:
+    """The same for each transaction that a call without JSON has executed. One that has failed as a whole has no body."""
     if not (sample.response or sample.is_truncated):
         return []
-    if not (digests := audited.executed_digests(sample.target.partition("?")[0], sample.request)):
+    if not (digests := codec.executed_digests(sample.target.partition("?")[0], sample.request)):
         return []
     results: Sequence[Any]
     try:
-        results = audited.executions(sample.response, digests)
+        results = codec.executions(sample.response, digests)
     except Malformed:
         results = [UNREADABLE] * len(digests)
     return [
-        Claim(Query(method=audited.LOOKUP, params=[digest, True]), result, is_submission=True)
+        Claim(Query(method=codec.LOOKUP, params=[digest, True]), result, is_submission=True)
         for digest, result in zip(digests, results, strict=True)
         if result is not None
     ]
