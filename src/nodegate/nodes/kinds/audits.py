@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import cache
+from hashlib import blake2b
 from importlib import import_module, resources
 from types import ModuleType
 from typing import Any
@@ -98,16 +99,18 @@ class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 class Submission(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A `method` that executes a transaction. It is never repeated: its result counts as one of the `lookup`, in which
-    `{digest}` is computed from the request."""
+    `{digest}` is computed from the request, in base58."""
 
     method: str
     names: tuple[str, ...]
     """Those of its first argument, which is the transaction in base64."""
     digest_prefix: str
-    """The digest is the BLAKE2b-256 hash of this text and the transaction, in base58."""
     lookup: Lookup
     unsettled: frozenset[str] = frozenset()
     """The fields of the result that its node cannot know yet."""
+
+    def digest_of(self, transaction: bytes) -> bytes:
+        return blake2b(self.digest_prefix.encode() + transaction, digest_size=32).digest()
 
 
 class KindAudits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

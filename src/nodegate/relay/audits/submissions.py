@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Sequence
-from hashlib import blake2b
 from types import ModuleType
 from typing import Any
 
@@ -64,4 +63,4 @@ def _digest_of(submission: Submission, params: Any) -> str | None:
         transaction = base64.b64decode(text, validate=True)
     except (TypeError, ValueError):
         return None
-    return base58(blake2b(submission.digest_prefix.encode() + transaction, digest_size=32).digest())
+    return base58(submission.digest_of(transaction))
