@@ -38,6 +38,7 @@ from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_hash, option
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 
 _VERSION = re.compile(r"v?(\d+\.\d.*)")
+_PLATFORM = re.compile(r"linux|darwin|osx|macos|windows|bsd", re.IGNORECASE)
 
 # The first call shows whether a node responds at all. The block comes last: it may be large, and the results before it
 # can still be parsed from a truncated response.
@@ -271,12 +272,19 @@ def _calls(node: Node) -> tuple[Call, ...]:
 
 
 def _parse_client_version(name: Any) -> tuple[str | None, str | None]:
-    """Parse software and version, if present, from a string like `Geth/name/v1.14.0-stable/linux/go1.22`."""
+    """Parse software and version, if present, from a string like `Geth/name/v1.14.0-stable/linux/go1.22`.
+
+    The operator's name for the node comes before the version. It can be any text, also one that looks like a version or
+    has slashes. The versions of runtimes and libraries come after the platform."""
     if not isinstance(name, str) or not name or len(name) > MAX_STRING_LENGTH or not name.isprintable():
         return None, None
     app, *parts = name.split("/")
-    versions = (match.group(1) for part in parts if (match := _VERSION.fullmatch(part)) is not None)
-    return app or None, next(versions, None)
+    versions = [(index, match) for index, part in enumerate(parts) if (match := _VERSION.fullmatch(part))]
+    platforms = {index for index, part in enumerate(parts) if _PLATFORM.search(part)}
+    before_platform = [match for index, match in versions if index + 1 in platforms]
+    prefixed = [match for _, match in versions if match[0].startswith("v")]
+    candidates = before_platform or prefixed or [match for _, match in versions[:1]]
+    return app or None, candidates[-1][1] if candidates else None
 
 
 _PIPELINE = frozenset({"stages", "warpChunksAmount"})

@@ -226,6 +226,10 @@ def test_a_node_that_names_a_newer_block_claims_it_as_the_tip() -> None:
         ("Nethermind/v1.25.4+20b10b35/linux-x64/dotnet8.0.2", "Nethermind", "1.25.4+20b10b35"),
         ("erigon/2.60.0/linux-amd64/go1.22.0", "erigon", "2.60.0"),
         ("anvil/v1.0.0", "anvil", "1.0.0"),
+        ("Geth/10.0.3.7/v1.17.10-stable", "Geth", "1.17.10-stable"),
+        ("Geth/v1.2/v1.17.10-stable", "Geth", "1.17.10-stable"),
+        ("HardhatNetwork/2.22.0/@ethereumjs/vm/5.9.3", "HardhatNetwork", "2.22.0"),
+        ("reth/v1.9.3-27a8c0f/x86_64-unknown-linux-gnu/base/v0.2.1", "reth", "1.9.3-27a8c0f"),
         ("wasp/evmproxy", "wasp", None),
         (NO_METHOD, None, None),
         (None, None, None),
@@ -236,6 +240,27 @@ def test_a_node_that_names_a_newer_block_claims_it_as_the_tip() -> None:
 def test_client_software_and_version(name: Any, app: str | None, version: str | None) -> None:
     reading = evm.read(a_node(), (batched(web3_clientVersion=name),))
     assert (reading.app, reading.version) == (app, version)
+
+
+@pytest.mark.parametrize(
+    "identity",
+    ["", "10.0.3.7/", "v2-node/", "v1.2/", "v9.9.9-stable/", "eu/1.5/b/", "v1.2/linux-box/", "1.5-linux/"],
+)
+@pytest.mark.parametrize(
+    ("template", "version"),
+    [
+        ("Geth/{}v1.17.10-stable/linux-amd64/go1.26.8", "1.17.10-stable"),
+        ("Geth/{}v1.14.0-stable-87246f3c/windows-amd64/go1.22.2", "1.14.0-stable-87246f3c"),
+        ("Nethermind/{}v1.25.4+20b10b35/linux-x64/dotnet8.0.2", "1.25.4+20b10b35"),
+        ("Nethermind/{}v1.10.73-0-b8ab96510-20210608/X64-Linux/5.0.5", "1.10.73-0-b8ab96510-20210608"),
+        ("besu/{}v24.1.2/osx-aarch_64/openjdk-java-17", "24.1.2"),
+        ("erigon/{}2.60.10/linux-amd64/go1.22.8", "2.60.10"),
+        ("reth/{}v1.1.0-1ba631b/x86_64-unknown-linux-gnu", "1.1.0-1ba631b"),
+    ],
+)
+def test_a_nodes_identity_is_not_taken_for_its_version(template: str, version: str, identity: str) -> None:
+    reading = evm.read(a_node(), (batched(web3_clientVersion=template.format(identity)),))
+    assert (reading.app, reading.version) == (template.partition("/")[0], version)
 
 
 def test_only_the_chain_id_and_the_newest_block_are_required() -> None:
