@@ -78,7 +78,7 @@ class RetryReason(StrEnum):
     INVALID = "invalid"
     BEHIND = "behind"  # the node did not have the item yet
     OLDER = "older"  # the node may have been behind what the client has seen, or lacked a range's newest logs
-    ELSEWHERE = "elsewhere"  # a status in the method's `retry_statuses`
+    ELSEWHERE = "elsewhere"  # a status in the method's `retry_statuses`, or a message in `Responses.unready`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

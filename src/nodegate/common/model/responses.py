@@ -26,6 +26,9 @@ class Responses:
     content_types: tuple[str, ...] = ("application/json",)
     headers: tuple[str, ...] = ()
     """The API's own. A name that ends in `*` is a prefix."""
+    unready: tuple[str, ...] = ()
+    """Error messages with status 400, in their exact case. They say that the node is not synchronised enough for the
+    call, which has had no effect. So another node gets it, even if it is not idempotent."""
 
     def has_success(self, status: int, content_type: str, body: bytes) -> bool:
         """Whether the API has such a successful response. JSON may have any content type, as in `screening.lua`."""

@@ -36,7 +36,7 @@ REASONS: Mapping[str, str] = {
     RetryReason.REFUSED: "refused the gateway's key, or its quota is exhausted",
     RetryReason.BEHIND: "did not have the item yet",
     RetryReason.OLDER: "may have been behind what the client has seen",
-    RetryReason.ELSEWHERE: "returned a status in the method's retry_statuses",
+    RetryReason.ELSEWHERE: "returned a status in the method's retry_statuses, or was not synchronised",
 }
 
 

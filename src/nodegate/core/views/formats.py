@@ -93,7 +93,7 @@ RETRY_CAUSES = {
     "refused": "a provider's refusal",
     "behind": "a node lagged",
     "older": "a possibly stale response",
-    "elsewhere": "a status in retry_statuses",
+    "elsewhere": "a status in retry_statuses or an unsynchronised node",
 }
 """For each reason to retry a call, a phrase that completes a message such as "4 retries after …"."""
 

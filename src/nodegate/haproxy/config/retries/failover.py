@@ -88,6 +88,9 @@ def lane_lines(
         # The check for node errors comes first, so that it counts an error before another rule overwrites the HTTP
         # status to trigger a retry.
         rules = [fault, *rules]
+    if (responses := gateway.traffic_of(pool).responses) and responses.unready:
+        is_unready = (*cond("status", 400), *cond("res.body", "-m", "sub", *responses.unready))
+        rules.insert(0, referrals.review("unready", *is_unready))
     # The rules in `slow` set their own `inspect-delay`, and HAProxy warns about a second one.
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
     if not is_grpc:

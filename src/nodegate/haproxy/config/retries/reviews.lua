@@ -106,6 +106,9 @@ do
 
   function checks.elsewhere(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "elsewhere" } end
 
+  -- The node has not carried the call out, so even one that is not idempotent may go to another.
+  function checks.unready() return { cause = "fault", fault = "elsewhere", is_repeatable = true } end
+
   -- A trusted node's rate limit or timeout must not reach a client that only the preference has sent there.
   function checks.declined(txn)
     if not txn:get_var(Var.DIVERTED) or not failover.is_repeatable(txn) or not is_trusted(txn, txn.f:srv_id()) then return end
@@ -218,8 +221,9 @@ do
     referral.status = f:status()
     referral.text = f:res_body()
     referral.is_whole = has_whole_body(txn)
-    referral.is_repeatable = failover.is_repeatable(txn) ~= nil
-    local has_request = is_inspecting and referral.is_repeatable and not txn:get_var(Var.UNBUFFERED)
+    local is_kept = failover.is_repeatable(txn) ~= nil
+    referral.is_repeatable = referral.is_repeatable or is_kept
+    local has_request = is_inspecting and is_kept and not txn:get_var(Var.UNBUFFERED)
     referral.can_retry = has_request and #attempts.of(txn) < lane.retries
     referral.is_hurried = is_inspecting and lane.hurried
   end

@@ -42,6 +42,7 @@ from nodegate.nodes.kinds.adapter import (
 )
 from nodegate.nodes.kinds.checks.documents import dig, document_of
 from nodegate.nodes.kinds.checks.iota import final_blocks
+from nodegate.nodes.kinds.responses import responses_of
 
 ATTACH = "attachToTangle"
 INTERRUPT = "interruptAttachingToTangle"
@@ -66,7 +67,12 @@ def _is_header(value: Scalar) -> bool:
 class Iri(KindAdapter):
     kind = "iri"
     # The policy does not mark getNeighbors as idempotent, because it denies it.
-    traffic = Traffic(affinity=True, method_key="command", idempotent=frozenset({"getNeighbors"}))
+    traffic = Traffic(
+        responses=responses_of("iri"),
+        affinity=True,
+        method_key="command",
+        idempotent=frozenset({"getNeighbors"}),
+    )
     # max_lag: IRI counts as synchronised up to one milestone behind, as it did for node_check. min_peers: without a
     # neighbour a node receives nothing new; node_check's registrations required one. max_latency: between
     # node_check's 1 s and 3 s for getNodeInfo.
