@@ -20,6 +20,7 @@ from nodegate.cli.common import output
 from nodegate.cli.common.options import DaemonOptions, JsonOptions
 from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.nodes.changing import warn_duplicate_addresses
+from nodegate.cli.nodes.included import LocalFiles
 from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Intent, Ownership, Source
@@ -240,13 +241,12 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
         from nodegate.cli.common.detection import with_kinds_in
 
         text = with_kinds_in(text, name)
-    found = read_list(text, name, form=form, kind=kind, pool=pool)
+    disk = None if file == "-" else LocalFiles(Path(os.path.expanduser(file)))
+    found = read_list(text, name, form=form, kind=kind, pool=pool, environ=os.environ, disk=disk)
     left = []
     if found.ignored:
         left = [f"ignored, because nodes have no such fields: {', '.join(found.ignored)}"]
-    if found.unusable:
-        left.append(f"ignored, because they are not complete http or https URLs: {', '.join(found.unusable)}")
-    return found.nodes, [*left, *map(str, found.notes)], found.document
+    return found.nodes, [*left, *found.reasons(), *map(str, found.notes)], found.document
 
 
 def _read_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_prefix: str) -> ParsedNodes:
@@ -285,7 +285,7 @@ def _with_line(fault: Fault, document: Document) -> Fault:
     found = re.match(r"nodes\[([0-9]+)\]\.?(\w*)", fault.key)
     if found is None:
         return fault
-    return replace(fault, file=document.file, line=document.line_of(("nodes", int(found[1]), found[2])))
+    return replace(document.fault(("nodes", int(found[1]), found[2]), fault.message), key=fault.key)
 
 
 def _all_new(nodes: Sequence[NodeDocument]) -> ImportDocument:

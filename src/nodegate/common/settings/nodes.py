@@ -7,7 +7,7 @@ is detected and extracted.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from decimal import Decimal
 from pathlib import PurePath
 from typing import Annotated, Any
@@ -76,7 +76,7 @@ def extract_key(fields: Any) -> Any:
     if at and ":" in login and not headers:
         url = urlunsplit(parts._replace(netloc=netloc))
         return {**fields, "url": url, "key": unquote(login), "headers": {"Authorization": f"Basic {KEY}"}}
-    url, key = _split_key(parts)
+    url, key = split_key(parts)
     if not key:
         return fields
     if isinstance(options := fields.get("options"), Mapping):
@@ -92,15 +92,15 @@ def options_without_key(options: Mapping[str, Scalar], key: str | None) -> Mappi
     return options
 
 
-def _split_key(url: SplitResult) -> tuple[str, str]:
+def split_key(url: SplitResult, is_secret: Callable[[str], bool] = looks_secret) -> tuple[str, str]:
     """The URL with `{key}` in place of its first secret, and that secret; "" if it has none."""
-    before, key, after = _secret_in(url.path)
+    before, key, after = _secret_in(url.path, is_secret)
     if key:
         return urlunsplit(url._replace(path=before + KEY + after)), key
     parameters = url.query.split("&")
     for number, parameter in enumerate(parameters):
         name, _, value = parameter.partition("=")
-        if value and KEY not in value and (_SENSITIVE_NAME.search(name) or looks_secret(value)):
+        if value and KEY not in value and (_SENSITIVE_NAME.search(name) or is_secret(value)):
             parameters[number] = f"{name}={KEY}"
             return urlunsplit(url._replace(query="&".join(parameters))), value
     return urlunsplit(url), ""
@@ -111,16 +111,16 @@ def checked_websocket_url(text: str) -> str:
     if not text.startswith(("ws://", "wss://")):
         raise ValueError("write a URL such as ws://192.0.2.1:8546 or wss://ws.example.org/{key}")
     url = checked_node_url("http" + text.removeprefix("ws"))
-    if KEY not in url and _split_key(urlsplit(url))[1]:
+    if KEY not in url and split_key(urlsplit(url))[1]:
         raise ValueError(f"write {KEY} in place of the secret, and say in `key` where that is")
     return url
 
 
-def _secret_in(path: str) -> tuple[str, str, str]:
-    """Split `path` around its first segment that looks secret; the middle part is empty if none does."""
+def _secret_in(path: str, is_secret: Callable[[str], bool]) -> tuple[str, str, str]:
+    """Split `path` around its first secret segment; the middle part is empty if it has none."""
     segments = path.split("/")
     for number, segment in enumerate(segments):
-        if looks_secret(segment) and segments[number - 1] not in _PUBLIC:
+        if is_secret(segment) and segments[number - 1] not in _PUBLIC:
             return "/".join([*segments[:number], ""]), segment, "/".join(["", *segments[number + 1 :]])
     return path, "", ""
 
@@ -172,7 +172,7 @@ def check_key_usage(url: str, headers: Mapping[str, str], key: str | None) -> No
     has_password = f"Basic {KEY}" in headers.values()
     parts = urlsplit(url)
     shown = parts._replace(path="") if KEY in url or has_password else parts
-    if key is not None and _split_key(shown)[1]:
+    if key is not None and split_key(shown)[1]:
         raise ValueError(
             "is not the only secret: a part of `url` looks like one, too, and lists would show it. A node has "
             "one key; get one from its provider that works alone"

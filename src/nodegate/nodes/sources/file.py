@@ -12,7 +12,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.redaction import without_login
 from nodegate.common.settings import SourceSettings
 from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.nodes.registry.records.lists.read import read_list
+from nodegate.nodes.registry.records.lists.read import NodeList, read_list
 from nodegate.nodes.registry.records.node import document_of
 
 log = logging.getLogger("nodegate.sources")
@@ -30,6 +30,7 @@ class FileSource:
             raise ValueError(f"write file:///PATH with an absolute path, not {without_login(settings.url)}")
         self._path = Path(slash + unquote(path))
         self._settings = settings
+        self._last: NodeList | None = None
 
     async def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
         """Yield the file's nodes. Raises Unavailable or BadDocument if it is unreadable or invalid."""
@@ -63,8 +64,16 @@ class FileSource:
             log.warning("%s: ignored, not a field of nodes: %s", self._path, ", ".join(found.ignored))
         for note in found.notes:
             log.warning("%s", note)
-        if found.unusable:
-            log.info(
-                "%s: ignored, not complete http or https URLs: %s", self._path, ", ".join(found.unusable)
-            )
+        for reason in found.reasons():
+            log.info("%s: %s", self._path, reason)
+        self._check_losses(found)
         return tuple(document_of(node.node()) for node in found.nodes)
+
+    def _check_losses(self, found: NodeList) -> None:
+        """Raise Unavailable if nodes seem to be gone only because their entries can no longer be used."""
+        last = self._last
+        if last is not None and len(found.left_out) > len(last.left_out):
+            lost = {node.node_id for node in last.nodes} - {node.node_id for node in found.nodes}
+            if lost:
+                raise Unavailable(f"would remove {', '.join(sorted(lost))}; {'; '.join(found.reasons())}")
+        self._last = found

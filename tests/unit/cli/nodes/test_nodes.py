@@ -506,6 +506,27 @@ def test_import_reads_the_output_of_export_from_stdin(
         assert daemon.registry.nodes["a"].weight == 3
 
 
+def test_import_resolves_the_includes_and_variables_of_another_gateway(
+    daemon: DaemonDouble, command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    file = tmp_path / "dshackle.yaml"
+    file.write_text("host: 0.0.0.0\nport: 2449\ncluster: {include: a.yaml}\n")
+    (tmp_path / "a.yaml").write_text(
+        "upstreams:\n- {id: a, connection: {ethereum: {rpc: {url: '${A_URL}'}}}}\n"
+    )
+    monkeypatch.setenv("A_URL", "https://rpc.example.org/correcthorsestable")
+    for options in (["--dry-run"], ["--json"]):
+        done = command("nodes", "import", str(file), *options)
+        assert done.code == 0
+        assert "https://rpc.example.org/{key}" in done.out
+        assert "horse" not in done.out + done.err
+    monkeypatch.delenv("A_URL")
+    done = command("nodes", "import", str(file), "--update")
+    assert done.code == 3
+    assert "A_URL" in done.err
+    assert [(node.id, node.key) for node in daemon.registry.nodes.values()] == [("a", "correcthorsestable")]
+
+
 def test_export_writes_json_to_standard_output(daemon: DaemonDouble, command: Command):
     daemon.add(an_iri("a"))
     assert json.loads(command("nodes", "export").out)["nodes"][0]["id"] == "a"

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from pydantic import ValidationError
 
 from nodegate.common.addresses import bracketed
+from nodegate.common.errors import Fault
 from nodegate.common.model import OWNER_LABEL, Intent, Ownership
 from nodegate.common.model.inventory import WEBSOCKET_URL
 from nodegate.common.redaction import shown_url
@@ -22,6 +23,9 @@ from nodegate.nodes.registry.records.node import NodeDocument
 
 BACKUP_TIER = 2
 """The tier for servers marked as a backup or fallback."""
+
+NOT_HTTP = "they are not complete http or https URLs"
+"""The usual reason of an `Unusable`."""
 
 _APIS = ("uri", "node", "node_url", "endpoint", "api", "api_url", "rpc", "rpc_url", "service")
 _ALIASES: Mapping[str, Sequence[str]] = {
@@ -257,18 +261,28 @@ def _is_true(value: object) -> bool:
 
 
 class Entry(NamedTuple):
-    """One node of a list: fields under the list's own names, or just a URL. `line` counts from 1."""
+    """One node of a list: fields under the list's own names, or just a URL. `line` counts from 1. `file` is
+    given if the list may span several."""
 
     value: Mapping[str, object] | str
     line: int
+    file: str = ""
+
+
+class Unusable(NamedTuple):
+    """A part of a list that is left out. `reason` completes "ignored, because". Neither has a secret."""
+
+    name: str
+    reason: str = NOT_HTTP
 
 
 class Listing(NamedTuple):
-    """The entries in order; `ignored` names what else the input contains, `unusable` the entries without an HTTP URL,
+    """The entries in order; `ignored` names what else the input contains, `unusable` what cannot become a node,
     and `kind` is the default that the format implies. `shared` are the values beside the list, which concern all entries."""
 
     entries: Sequence[Entry]
     ignored: Iterable[str] = ()
-    unusable: Iterable[str] = ()
+    unusable: Sequence[Unusable] = ()
     kind: str | None = None
     shared: Sequence[tuple[str, str]] = ()
+    notes: Sequence[Fault] = ()

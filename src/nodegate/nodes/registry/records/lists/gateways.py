@@ -1,101 +1,106 @@
-"""Reads the upstreams from the configuration files of eRPC, proxyd, dshackle, nodecore and dugtrio."""
+"""Finds the upstreams in the configuration files of eRPC, proxyd, dshackle, nodecore and dugtrio. Pure."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import PurePath
+from re import Pattern
 from typing import Any
-from urllib.parse import quote
 
 from nodegate.common.documents import KeyPath
-from nodegate.common.redaction import ENV_KEY_PREFIX
-from nodegate.common.settings.nodes import KEY, is_secret_header
-from nodegate.nodes.registry.records.lists.fields import BACKUP_TIER, Entry, Listing
+from nodegate.nodes.registry.records.lists.endpoints import Endpoint
+from nodegate.nodes.registry.records.lists.variables import ANYWHERE, DSHACKLE, PROXYD, TEMPLATE
 
-_VARIABLE = re.compile(r"\$\{(\w+)\}|\$(\w+)")
 _ERPC_FALLBACK_TAG = "tier:fallback"
+
+_GATEWAYS = frozenset({"erpc", "proxyd", "dshackle", "nodecore", "dugtrio"})
+
+_SECTIONS = frozenset(
+    {"projects", "upstreams", "upstream-config", "cluster", "backends", "backend_groups", "endpoints", "server", "proxy",
+     "tls", "auth", "cache", "database", "rateLimiters", "metrics", "monitoring", "health", "logging", "access-log"}
+)  # fmt: skip
+"""Top-level tables and lists of the gateways' files. A single node has none of them."""
+
+_DSHACKLE_PORT = 2449
+
+_NO_RPC = "they have no EVM JSON-RPC over HTTP"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Upstream:
-    """An upstream at `path` in its file. `fields` has a node's fields, and `rest` the keys that have no equivalent."""
+class Upstream:
+    """An upstream at `path` in its file. `fields` has a node's further fields, and `rest` the keys that have no
+    equivalent. `refusal` says why it cannot become a node, if that is known without its endpoint."""
 
     path: KeyPath
+    endpoint: Endpoint
     fields: Mapping[str, Any]
-    rest: Mapping[str, Any]
+    rest: Mapping[str, Any] = field(default_factory=dict)
     chain: object = None
     backup: bool = False
+    refusal: str = ""
 
 
-def read_upstreams(data: Mapping[str, Any], line_of: Callable[[KeyPath], int | None]) -> Listing | None:
-    """The upstreams in `data`, with one pool per chain if there are several; None if no known gateway wrote it."""
-    kind, upstreams = next(
-        ((kind, found) for kind, read in _READERS if (found := list(read(data)))), (None, [])
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GatewayFile:
+    """Another gateway's file. `kind` is the default for its nodes, and `syntax` that of its variables."""
+
+    name: str
+    line_of: Callable[[KeyPath], int | None]
+    kind: str = "evm"
+    syntax: Pattern[str] = DSHACKLE
+    upstreams: Sequence[Upstream] = ()
+    includes: Sequence[str] = ()
+
+
+def gateway_file(
+    data: Mapping[str, Any], name: str, line_of: Callable[[KeyPath], int | None]
+) -> GatewayFile | None:
+    """What the file `name` with this `data` lists; None if it is no known gateway's."""
+    includes = _includes(_table(data, "cluster")) + _includes(data)
+    for kind, syntax, read in _READERS:
+        if found := list(read(data)):
+            return GatewayFile(
+                name=name, line_of=line_of, kind=kind, syntax=syntax, upstreams=found, includes=includes
+            )
+    if includes or _is_settings(data, name):
+        return GatewayFile(name=name, line_of=line_of, includes=includes)
+    return None
+
+
+def _is_settings(data: Mapping[str, Any], name: str) -> bool:
+    """Whether a file without upstreams is a gateway's. Its `host` and `port` would otherwise pass for a node."""
+    if data.keys() & {"kind", "id", "name"} or any(
+        isinstance(value, str) and "://" in value for value in data.values()
+    ):
+        return False
+    return (
+        any(isinstance(data.get(section), Mapping | list) for section in _SECTIONS)
+        or PurePath(name).name.lower().partition(".")[0] in _GATEWAYS
+        or data.get("port") == _DSHACKLE_PORT
+        or (data.get("version") == "v1" and "port" in data)
     )
-    if kind is None:
-        return None
-    has_pools = len({str(upstream.chain) for upstream in upstreams if upstream.chain}) > 1
-    entries: list[Entry] = []
-    unusable = []
-    for upstream in upstreams:
-        line = line_of(upstream.path) or 1
-        fields = _with_key(
-            {name: value for name, value in upstream.fields.items() if value not in (None, {})}
-        )
-        if not re.match(r"https?://[^/$]+(?:/[^$]*)?$", str(fields.get("url"))):
-            # Not by its URL: alchemy://… and the like are keys.
-            unusable.append(f"{fields.get('name', 'the upstream')} in line {line}")
-            continue
-        if "$" in str(fields.get("ws_url")):
-            unusable.append(f"the WebSocket URL in line {line}")
-            del fields["ws_url"]
-        if "ownership" in upstream.rest:
-            fields["ownership"] = upstream.rest["ownership"]
-        if upstream.backup:
-            fields["tier"] = BACKUP_TIER
-        if has_pools and upstream.chain:
-            fields["pool"] = f"chain-{upstream.chain}" if str(upstream.chain).isdigit() else upstream.chain
-        if all(entry.value != fields for entry in entries):  # projects of eRPC repeat their upstreams
-            entries.append(Entry(fields, line))
-    ignored = dict.fromkeys(
-        str(name) for upstream in upstreams for name in upstream.rest if name != "ownership"
+
+
+def _includes(data: Mapping[str, Any]) -> list[str]:
+    names = _list(data, "include") or [data.get("include")]
+    return [name for name in names if isinstance(name, str) and name]
+
+
+def _endpoint(
+    url: object, *, ws_url: object = None, headers: object = None, login: Mapping[str, Any] | None = None
+) -> Endpoint:
+    user, password = (_text(_table(login).get(name)) for name in ("username", "password"))
+    return Endpoint(
+        url=_text(url),
+        ws_url=_text(ws_url),
+        headers={str(name): str(value) for name, value in _table(headers).items()},
+        login=(user, password) if user else (),
     )
-    return Listing(entries, ignored, unusable=unusable, kind=kind)
 
 
-def _with_key(fields: dict[str, Any]) -> dict[str, Any]:
-    """Move the first secret, an environment variable or a credential in a header, to the node's `key`."""
-    url = str(fields.get("url", ""))
-    headers = {str(n): str(v) for n, v in _table(fields, "headers").items()}
-    variable = _VARIABLE.search(" ".join([*url.split("/", 3)[3:], *headers.values()]))
-    secret = next(
-        (value.split()[-1] for name, value in headers.items() if is_secret_header(name, value)), None
-    )
-    if variable is not None:
-        secret = variable[0]
-        key = ENV_KEY_PREFIX + (variable[1] or variable[2])
-    elif secret is not None:
-        key = secret
-    else:
-        return fields
-    headers = {name: value.replace(secret, KEY) for name, value in headers.items()}
-    urls = {
-        name: str(fields[name]).replace(secret, KEY)
-        for name in ("url", "ws_url")
-        if variable and name in fields
-    }
-    moved = fields | urls | {"key": key}
-    if headers:
-        moved["headers"] = headers
-    return moved
-
-
-def _with_login(url: object, login: Mapping[str, Any]) -> object:
-    if not isinstance(url, str) or not login.get("username"):
-        return url
-    user, password = (quote(str(login.get(name, "")), safe="$") for name in ("username", "password"))
-    return url.replace("://", f"://{user}:{password}@", 1)
+def _text(value: object) -> str:
+    return "" if value is None else str(value).strip()
 
 
 def _table(data: object, *path: str) -> dict[str, Any]:
@@ -121,43 +126,50 @@ def _tables(data: Mapping[str, Any], *path: str) -> Iterator[tuple[KeyPath, dict
             yield (*path, number), dict(item)
 
 
-def _erpc(data: Mapping[str, Any]) -> Iterator[_Upstream]:
+def _erpc(data: Mapping[str, Any]) -> Iterator[Upstream]:
     for project_path, project in _tables(data, "projects"):
         for path, rest in _tables(project, "upstreams"):
             evm = _table(rest.pop("evm", None))
             rpc = _table(rest.pop("jsonRpc", None))
-            rest.pop("type", None)
+            architecture = rest.pop("type", None)
             tags = _list(rest, "tags")
             if tags == [_ERPC_FALLBACK_TAG]:  # it is imported, so it must not be reported as ignored
                 del rest["tags"]
-            yield _Upstream(
+            yield Upstream(
                 path=(*project_path, *path),
-                fields={
-                    "name": rest.pop("id", None),
-                    "url": rest.pop("endpoint", None),
-                    "headers": rpc.pop("headers", None),
-                    "max_batch": rpc.pop("batchMaxSize", None),
-                },
+                endpoint=_endpoint(rest.pop("endpoint", None), headers=rpc.pop("headers", None)),
+                fields={"name": rest.pop("id", None), "max_batch": rpc.pop("batchMaxSize", None)},
                 chain=evm.pop("chainId", None),
                 backup=rest.pop("group", None) == "fallback" or _ERPC_FALLBACK_TAG in tags,
                 rest=rest | evm | rpc,
+                refusal="Solana's nodes are not supported" if architecture == "svm" else "",
+            )
+        for path, provider in _tables(project, "providers"):
+            yield Upstream(
+                path=(*project_path, *path),
+                endpoint=_endpoint(None),
+                fields={"name": provider.get("id") or provider.get("vendor")},
+                refusal="`providers` need to be replaced with upstreams that have http or https URLs",
             )
 
 
-def _proxyd(data: Mapping[str, Any]) -> Iterator[_Upstream]:
+def _proxyd(data: Mapping[str, Any]) -> Iterator[Upstream]:
     groups = [_table(group) for group in _table(data, "backend_groups").values()]
     for name, backend in _table(data, "backends").items():
         if "rpc_url" not in (rest := _table(backend)):
             continue
         login = {part: rest.pop(part, "") for part in ("username", "password")}
         weighted = any(group.get("weighted_routing") and name in _list(group, "backends") for group in groups)
-        yield _Upstream(
+        yield Upstream(
             path=("backends", name),
+            endpoint=_endpoint(
+                rest.pop("rpc_url"),
+                ws_url=rest.pop("ws_url", None),
+                headers=rest.pop("headers", None),
+                login=login,
+            ),
             fields={
                 "name": name,
-                "url": _with_login(rest.pop("rpc_url"), login),
-                "ws_url": rest.pop("ws_url", None),
-                "headers": rest.pop("headers", None),
                 "requests_per_second": rest.pop("max_rps", None) or None,  # 0 means unlimited
                 "weight": rest.pop("weight", None) if weighted else None,
             },
@@ -166,7 +178,7 @@ def _proxyd(data: Mapping[str, Any]) -> Iterator[_Upstream]:
         )
 
 
-def _dshackle(data: Mapping[str, Any]) -> Iterator[_Upstream]:
+def _dshackle(data: Mapping[str, Any]) -> Iterator[Upstream]:
     for path, rest in (*_tables(data, "cluster", "upstreams"), *_tables(data, "upstreams")):
         if not (connection := _table(rest.pop("connection", None))):
             continue
@@ -175,12 +187,15 @@ def _dshackle(data: Mapping[str, Any]) -> Iterator[_Upstream]:
             or _table(connection, "ethereum-pos", "execution")
             or _table(connection, "generic")
         )
-        yield _Upstream(
+        rpc = _table(node, "rpc")
+        yield Upstream(
             path=path,
+            endpoint=_endpoint(
+                rpc.get("url"), ws_url=_table(node, "ws").get("url"), login=_table(rpc, "basic-auth")
+            ),
+            refusal="" if rpc else _NO_RPC,
             fields={
                 "name": rest.pop("id", None),
-                "url": _with_login(_table(node, "rpc").get("url"), _table(node, "rpc", "basic-auth")),
-                "ws_url": _table(node, "ws").get("url"),
                 "labels": rest.pop("labels", None),
                 "enabled": rest.pop("enabled", None),
             },
@@ -190,38 +205,39 @@ def _dshackle(data: Mapping[str, Any]) -> Iterator[_Upstream]:
         )
 
 
-def _nodecore(data: Mapping[str, Any]) -> Iterator[_Upstream]:
+def _nodecore(data: Mapping[str, Any]) -> Iterator[Upstream]:
     for path, rest in _tables(data, "upstream-config", "upstreams"):
         connectors = {str(connector.get("type")): connector for _, connector in _tables(rest, "connectors")}
         rest.pop("connectors", None)
-        yield _Upstream(
+        rpc = _table(connectors, "json-rpc")
+        yield Upstream(
             path=path,
-            fields={
-                "name": rest.pop("id", None),
-                "url": _table(connectors, "json-rpc").get("url"),
-                "ws_url": _table(connectors, "websocket").get("url"),
-                "headers": _table(connectors, "json-rpc", "headers"),
-            },
+            endpoint=_endpoint(
+                rpc.get("url"), ws_url=_table(connectors, "websocket").get("url"), headers=rpc.get("headers")
+            ),
+            refusal="" if rpc else _NO_RPC,
+            fields={"name": rest.pop("id", None)},
             chain=rest.pop("chain", None),
             rest=rest,
         )
 
 
-def _dugtrio(data: Mapping[str, Any]) -> Iterator[_Upstream]:
+def _dugtrio(data: Mapping[str, Any]) -> Iterator[Upstream]:
     for path, rest in _tables(data, "endpoints"):
         if "url" in rest:
-            yield _Upstream(
+            yield Upstream(
                 path=path,
-                fields={name: rest.pop(name, None) for name in ("name", "url", "headers")},
+                endpoint=_endpoint(rest.pop("url"), headers=rest.pop("headers", None)),
+                fields={"name": rest.pop("name", None)},
                 rest=rest,
             )
 
 
-_READERS: tuple[tuple[str, Callable[[Mapping[str, Any]], Iterator[_Upstream]]], ...] = (
-    ("evm", _erpc),
-    ("evm", _proxyd),
-    ("evm", _dshackle),
-    ("evm", _nodecore),
-    ("beacon", _dugtrio),
+_READERS: tuple[tuple[str, Pattern[str], Callable[[Mapping[str, Any]], Iterator[Upstream]]], ...] = (
+    ("evm", ANYWHERE, _erpc),
+    ("evm", PROXYD, _proxyd),
+    ("evm", DSHACKLE, _dshackle),
+    ("evm", TEMPLATE, _nodecore),
+    ("beacon", TEMPLATE, _dugtrio),
 )
-"""Each gateway's reader, with the default kind of its nodes."""
+"""Each gateway's reader, with the default kind of its nodes and the syntax of its variables."""

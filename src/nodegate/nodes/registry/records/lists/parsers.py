@@ -8,6 +8,7 @@ import json
 import re
 import shlex
 from collections.abc import Callable, Hashable, Iterable, Iterator
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -26,7 +27,7 @@ from nodegate.nodes.registry.records.lists.fields import (
     repeated_trust_name,
     url_of,
 )
-from nodegate.nodes.registry.records.lists.gateways import read_upstreams
+from nodegate.nodes.registry.records.lists.gateways import GatewayFile, gateway_file
 from nodegate.nodes.registry.records.strictjson import strict_json
 
 try:
@@ -41,7 +42,16 @@ MAX_ALIAS_VALUES = 1_000_000
 """Limits what YAML aliases may add: a few lines of them can expand beyond the available memory."""
 
 
-def read_json(text: str, file: str) -> Listing:
+# eRPC expands variables before it parses its file, so they also stand where YAML allows no braces: `{chainId: ${ID}}`.
+# Two characters for private use replace those braces while the text is parsed.
+_BRACED_VARIABLE = re.compile(r"\$\{(\w+)\}")
+_HIDDEN_BRACES = "$\ue000\\1\ue001"
+_HIDDEN_VARIABLE = re.compile("\\$\ue000(\\w+)\ue001")
+
+_TEMPLATE_LINE = re.compile(r"^[ \t]*\{[{%]", re.MULTILINE)
+
+
+def read_json(text: str, file: str) -> Listing | GatewayFile:
     """Raises BadDocument."""
     try:
         data = strict_json(text)
@@ -58,36 +68,62 @@ def read_json(text: str, file: str) -> Listing:
             begin = field_spans(text, begin)[name][0]
         return [text.count("\n", 0, start) + 1 for start, _ in spans(text, begin)]
 
-    return _listing(data, file, lines)
+    def line_of(path: KeyPath) -> int:
+        begin = skip_separators(text, 0)
+        for step in path:
+            begin, _ = spans(text, begin)[step] if isinstance(step, int) else field_spans(text, begin)[step]
+        return text.count("\n", 0, begin) + 1
+
+    return _gateway_file(data, file, line_of) or _listing(data, file, lines)
 
 
-def read_yaml(text: str, file: str) -> Listing:
+def read_yaml(text: str, file: str) -> Listing | GatewayFile:
     """Raises BadDocument."""
-    try:
-        loader = _Loader(text)
-        root = loader.get_single_node()
-        if root is None:
-            return Listing(())
-        if _count_values(root, {}) > MAX_ALIAS_VALUES + len(text):
-            raise ValueError("its aliases expand to too many values")
-        data = loader.construct_document(root)
-    except yaml.MarkedYAMLError as error:
-        line = None if error.problem_mark is None else error.problem_mark.line + 1
-        raise BadDocument.at(file, f"not valid YAML: {error.problem}", line=line) from error
-    except (yaml.YAMLError, RecursionError, ValueError) as error:
-        raise BadDocument.at(
-            file, f"not valid YAML: {' '.join(str(error).split()) or 'nested too deeply'}"
-        ) from error
+    root, data = _parse_yaml(text, file)
+    if root is None:
+        return Listing(())
 
     def lines(name: str | None) -> list[int]:
         path = () if name is None else (name,)
         return [item.start_mark.line + 1 for item in _node_at(root, path).value]
 
-    if isinstance(data, dict) and not any(name in data for name in _LIST_KEYS):
-        upstreams = read_upstreams(data, lambda path: _node_at(root, path).start_mark.line + 1)
-        if upstreams is not None:
-            return upstreams
-    return _listing(data, file, lines)
+    return _gateway_file(data, file, partial(_line_of, root)) or _listing(data, file, lines)
+
+
+def read_included(text: str, file: str) -> GatewayFile | None:
+    """Parse a YAML file that a gateway's file includes; None if it has nothing of a gateway. Raises BadDocument."""
+    root, data = _parse_yaml(text, file)
+    return None if root is None else _gateway_file(data, file, partial(_line_of, root))
+
+
+def _parse_yaml(text: str, file: str) -> tuple[yaml.Node | None, object]:
+    """The root node, which knows the lines, and the data. Raises BadDocument."""
+    try:
+        loader = _Loader(_BRACED_VARIABLE.sub(_HIDDEN_BRACES, text))
+        root = loader.get_single_node()
+        if root is None:
+            return None, None
+        if _count_values(root, {}) > MAX_ALIAS_VALUES + len(text):
+            raise ValueError("its aliases expand to too many values")
+        return root, loader.construct_document(root)
+    except yaml.MarkedYAMLError as error:
+        line = None if error.problem_mark is None else error.problem_mark.line + 1
+        hint = "; it seems to be a template, so render it first" if _TEMPLATE_LINE.search(text) else ""
+        raise BadDocument.at(file, f"not valid YAML: {error.problem}{hint}", line=line) from error
+    except (yaml.YAMLError, RecursionError, ValueError) as error:
+        raise BadDocument.at(
+            file, f"not valid YAML: {' '.join(str(error).split()) or 'nested too deeply'}"
+        ) from error
+
+
+def _line_of(root: yaml.Node, path: KeyPath) -> int:
+    return _node_at(root, path).start_mark.line + 1
+
+
+def _gateway_file(data: object, file: str, line_of: Callable[[KeyPath], int]) -> GatewayFile | None:
+    if not isinstance(data, dict) or any(name in data for name in ("url", *_LIST_KEYS)):
+        return None
+    return gateway_file(data, file, line_of)
 
 
 def _node_at(node: yaml.Node, path: KeyPath) -> yaml.Node:
@@ -141,6 +177,9 @@ def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) 
 
 class _Loader(_Fastest):
     """Resolves scalars as YAML 1.2 does (in 1.1, `no` is false and 1:30 a number), and rejects duplicate keys."""
+
+    def construct_scalar(self, node: yaml.ScalarNode | yaml.MappingNode) -> str:
+        return _HIDDEN_VARIABLE.sub(r"${\1}", str(super().construct_scalar(node)))
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:
         """Reject duplicate keys, of which PyYAML would keep the last."""
@@ -247,7 +286,7 @@ def has_servers(text: str) -> bool:
 def read_servers(text: str, file: str) -> Listing:
     """Parse all `server` lines; parameters without a node field go into `ignored`. Raises BadDocument."""
     listing = _nginx(text) if _NGINX.search(text) else _haproxy(text, file)
-    servers = [(fields, line) for fields, line in listing.entries if not isinstance(fields, str)]
+    servers = [(fields, line) for fields, line, _ in listing.entries if not isinstance(fields, str)]
     if not any("weight" in fields for fields, _ in servers):
         return listing
     # The default weight is 1 in both programs, but 100 here, which would invert the ratios.

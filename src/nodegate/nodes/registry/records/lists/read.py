@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple, get_args
 from urllib.parse import unquote
 
@@ -22,13 +22,15 @@ from nodegate.nodes.registry.records.lists.cells import parse_cells
 from nodegate.nodes.registry.records.lists.fields import (
     Entry,
     Listing,
+    Unusable,
     fields_of,
     repeated_trust_name,
     split_by_url,
     trust_labels,
     url_of,
 )
-from nodegate.nodes.registry.records.lists.gateways import read_upstreams
+from nodegate.nodes.registry.records.lists.gateways import GatewayFile, gateway_file
+from nodegate.nodes.registry.records.lists.includes import Files, with_includes
 from nodegate.nodes.registry.records.lists.parsers import (
     has_header,
     has_servers,
@@ -37,6 +39,8 @@ from nodegate.nodes.registry.records.lists.parsers import (
     read_table,
     read_yaml,
 )
+from nodegate.nodes.registry.records.lists.upstreams import listing_of
+from nodegate.nodes.registry.records.lists.variables import Variables
 from nodegate.nodes.registry.records.node import NodeDocument, TextNodeDocument, kind_faults
 
 Form = Literal["json", "toml", "yaml", "csv", "servers", "plain"]
@@ -56,12 +60,15 @@ def form_of(text: str, name: str) -> Form:
     if known is not None:
         return known
     candidates: tuple[tuple[Form, bool], ...] = (
-        ("toml", re.search(r"^\s*\[(?:\[\s*nodes\s*\]\]|backends[.\]])", text, re.MULTILINE) is not None),
+        (
+            "toml",
+            re.search(r"^\s*\[(?:\[\s*nodes\s*\]\]|backends[.\]]|server\])", text, re.MULTILINE) is not None,
+        ),
         ("json", text.lstrip().startswith(("[", "{"))),
         (
             "yaml",
             re.search(
-                r"^(?:(?:nodes|projects|cluster|upstreams|upstream-config|endpoints)\s*:|- )",
+                r"^(?:(?:nodes|projects|cluster|upstreams|upstream-config|endpoints|server|proxy|include)\s*:|- )",
                 text,
                 re.MULTILINE,
             )
@@ -101,7 +108,7 @@ def _read_plain(text: str, file: str) -> Listing:
     return Listing(entries)
 
 
-READERS: Mapping[Form, Callable[[str, str], Listing]] = {
+READERS: Mapping[Form, Callable[[str, str], Listing | GatewayFile]] = {
     "json": read_json,
     "yaml": read_yaml,
     "csv": read_table,
@@ -114,13 +121,36 @@ READERS: Mapping[Form, Callable[[str, str], Listing]] = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeList:
     """The nodes of a list. `document` has their line numbers; `ignored` names input that no node field can hold,
-    and `unusable` the addresses that are not HTTP URLs. `notes` name the entries that may be third parties', and are loaded as such."""
+    and `left_out` what cannot become a node. `notes` are about nodes that are loaded, such as possible third parties'."""
 
     nodes: tuple[NodeDocument, ...]
     document: Document
     ignored: tuple[str, ...] = ()
-    unusable: tuple[str, ...] = ()
+    left_out: tuple[Unusable, ...] = ()
     notes: tuple[Fault, ...] = ()
+
+    @property
+    def unusable(self) -> tuple[str, ...]:
+        """The names of what is left out."""
+        return tuple(each.name for each in self.left_out)
+
+    def reasons(self) -> list[str]:
+        """A sentence for each reason why something is left out."""
+        names: dict[str, list[str]] = {}
+        for name, reason in self.left_out:
+            names.setdefault(reason, []).append(name)
+        return [f"ignored, because {reason}: {', '.join(each)}" for reason, each in names.items()]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _SpreadDocument(Document):
+    """A list whose nodes may come from included `files`, by their number."""
+
+    files: Mapping[str | int, str] = field(default_factory=dict)
+
+    def fault(self, key: Sequence[str | int], message: str) -> Fault:
+        file = self.files.get(key[1]) if len(key) > 1 else None
+        return replace(Document.fault(self, key, message), file=file or self.file)
 
 
 class _Doubt(NamedTuple):
@@ -151,15 +181,24 @@ def read_list(
     form: Form | None = None,
     kind: str | None = None,
     pool: str | None = None,
+    environ: Mapping[str, str] | None = None,
+    disk: Files | None = None,
 ) -> NodeList:
     """Parse the nodes in `text`, in order. `file` is used in messages and to detect the format; `kind` and `pool` are
-    defaults. Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, duplicate ids."""
+    defaults. Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, duplicate ids,
+    and entries of which none can be used.
+
+    For another gateway's file, variables are expanded from `environ`, and includes are read from `disk`. Give these
+    only for a file that the operator has named in a command, because its author could otherwise obtain local secrets."""
     form = form or form_of(text, file)
     defaults = {name: value for name, value in (("kind", kind), ("pool", pool)) if value is not None}
-    if form == "toml":
-        found = _read_toml(text, file, defaults)
-    else:
-        found = _validated(READERS[form](text, file), file, defaults)
+    parsed = _read_toml(text, file, defaults) if form == "toml" else READERS[form](text, file)
+    if isinstance(parsed, GatewayFile):
+        parsed = _read_upstreams(parsed, environ, disk)
+    found = parsed if isinstance(parsed, NodeList) else _validated(parsed, file, defaults)
+    if found.left_out and not found.nodes:
+        messages = ("nothing in it can be used as a node", *found.reasons())
+        raise BadDocument(Fault(file=file, line=None, key="", message=message) for message in messages)
     nodes = [node.node() for node in found.nodes]
     faults = _duplicates(nodes, found.document)
     for number, node in enumerate(nodes):
@@ -173,6 +212,16 @@ def read_list(
     return _with_doubts(found, doubts)
 
 
+def _read_upstreams(main: GatewayFile, environ: Mapping[str, str] | None, disk: Files | None) -> Listing:
+    """Raises BadDocument."""
+    variables = Variables(main.syntax, environ)
+    files, unread = with_includes(main, disk, variables)
+    if not unread and not any(file.upstreams for file in files):
+        raise BadDocument.at(main.name, "lists no upstreams, and a gateway's own settings are no node")
+    listing = listing_of(files, variables)
+    return listing._replace(unusable=[*listing.unusable, *unread])
+
+
 def _with_doubts(found: NodeList, doubts: Iterable[_Doubt]) -> NodeList:
     nodes = list(found.nodes)
     notes = list(found.notes)
@@ -183,12 +232,12 @@ def _with_doubts(found: NodeList, doubts: Iterable[_Doubt]) -> NodeList:
     return replace(found, nodes=tuple(nodes), notes=tuple(notes))
 
 
-def _read_toml(text: str, file: str, defaults: Mapping[str, str]) -> NodeList:
+def _read_toml(text: str, file: str, defaults: Mapping[str, str]) -> NodeList | GatewayFile:
     """Parse `[[nodes]]` as in nodegate.toml: an omitted field counts as explicitly set to its default."""
     document = parse(text, file=file)
     entries = document.data.get("nodes")
-    if entries is None and (upstreams := read_upstreams(document.data, document.line_of)) is not None:
-        return _validated(upstreams, file, defaults)
+    if entries is None and (other := gateway_file(document.data, file, document.line_of)):
+        return other
     if isinstance(entries, list):
         given = [{**defaults, **entry} if isinstance(entry, dict) else entry for entry in entries]
         document = replace(document, data={**document.data, "nodes": given})
@@ -207,13 +256,14 @@ def _validated(listing: Listing, file: str, defaults: Mapping[str, str]) -> Node
     faults: list[Fault] = []
     entries: list[dict[str, Any]] = []
     lines: dict[KeyPath, int] = {}
+    files: dict[str | int, str] = {}
     ignored = dict.fromkeys(listing.ignored)
     unusable = list(listing.unusable)
     doubts: list[_Doubt] = []
     shared = [pair for pair in listing.shared if marks_third_party([pair])]
     for entry in listing.entries:
         nodes, others = split_by_url(entry.value)
-        unusable += others
+        unusable += map(Unusable, others)
         for node in nodes:
             cells, errors = (node, {}) if isinstance(node, str) else parse_cells(node)
             value, more = fields_of(cells, adapters(), defaults.get("kind"))
@@ -228,15 +278,21 @@ def _validated(listing: Listing, file: str, defaults: Mapping[str, str]) -> Node
                     _Doubt(len(entries), key, "may mean a third party: state the node's `ownership`", labels)
                 )
             faults += [
-                Fault(file=file, line=entry.line, key=f"nodes[{len(entries)}].{name}", message=message)
+                Fault(
+                    file=entry.file or file,
+                    line=entry.line,
+                    key=f"nodes[{len(entries)}].{name}",
+                    message=message,
+                )
                 for name, message in errors.items()
             ]
             ignored |= dict.fromkeys(more)
             lines["nodes", len(entries)] = entry.line
+            files[len(entries)] = entry.file
             entries.append({**defaults, **value})
     if faults:
         raise BadDocument(faults)
-    document = Document(file=file, data={"nodes": entries}, lines=lines)
+    document = _SpreadDocument(file=file, data={"nodes": entries}, lines=lines, files=files)
     if len(entries) > 1 and not any("kind" in entry for entry in entries):
         message = "no node in the list has a kind: set it for all, such as --kind iri"
         raise BadDocument([document.fault(("nodes", 0, "kind"), message)])
@@ -244,7 +300,8 @@ def _validated(listing: Listing, file: str, defaults: Mapping[str, str]) -> Node
         nodes=tuple(validate(_LenientList, document).nodes),
         document=document,
         ignored=tuple(ignored),
-        unusable=tuple(unusable),
+        left_out=tuple(unusable),
+        notes=tuple(listing.notes),
     )
     return _with_doubts(found, doubts)
 
@@ -256,10 +313,8 @@ def _duplicates(nodes: Sequence[Node], document: Document) -> list[Fault]:
     for number, node in enumerate(nodes):
         other = first.setdefault(node.id, number)
         if other != number:
-            line = document.line_of(("nodes", other))
-            faults.append(
-                document.fault(
-                    ("nodes", number, "id"), f"the id {node.id!r} is taken by the node in line {line}"
-                )
-            )
+            taken = document.fault(("nodes", other), "")
+            fault = document.fault(("nodes", number, "id"), "")
+            place = f"line {taken.line}" if taken.file == fault.file else f"{taken.file}:{taken.line}"
+            faults.append(replace(fault, message=f"the id {node.id!r} is taken by the node in {place}"))
     return faults

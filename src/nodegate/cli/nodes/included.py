@@ -1,0 +1,25 @@
+"""Reads the files that an imported file includes."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path, PurePath
+
+from nodegate.common.systemfile.text import UnusableFile, read_text
+
+
+@dataclass(frozen=True, slots=True)
+class LocalFiles:
+    """`includes.Files` on this machine."""
+
+    main: PurePath
+
+    def identify(self, path: PurePath) -> str | None:
+        return os.path.realpath(path) if os.path.isfile(path) else None
+
+    def read(self, path: PurePath) -> str:
+        try:
+            return read_text(Path(path).absolute())  # a bare `-` would be standard input
+        except UnusableFile as error:
+            raise error.of(str(path)) from error

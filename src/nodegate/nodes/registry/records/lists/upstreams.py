@@ -1,0 +1,91 @@
+"""Turns the upstreams of another gateway's files into the entries of a node list. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from nodegate.common.errors import Fault
+from nodegate.common.settings import default_id
+from nodegate.common.settings.checks import checked_node_url
+from nodegate.nodes.registry.records.lists.endpoints import resolve, websocket_url
+from nodegate.nodes.registry.records.lists.fields import BACKUP_TIER, Entry, Listing, Unusable, fields_of
+from nodegate.nodes.registry.records.lists.gateways import GatewayFile, Upstream
+from nodegate.nodes.registry.records.lists.variables import UnusableUpstream, Variables
+
+
+def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:
+    """The upstreams of a main file and those that it includes, with one pool per chain if there are several."""
+    upstreams = [(file, upstream) for file in files for upstream in file.upstreams]
+    has_pools = len({str(variables.shown(each.chain)) for _, each in upstreams if each.chain}) > 1
+    entries: dict[int, Entry] = {}
+    unusable = []
+    notes: list[Fault] = []
+    for position, (file, upstream) in enumerate(upstreams, start=1):
+        line = file.line_of(upstream.path) or 1
+        place = f"in line {line}" if file is files[0] else f"in {file.name}:{line}"
+        try:
+            if upstream.refusal:
+                raise UnusableUpstream(upstream.refusal)
+            access = resolve(upstream.endpoint, variables)
+        except UnusableUpstream as error:
+            unusable.append(Unusable(f"{upstream.fields.get('name') or 'the upstream'} {place}", str(error)))
+            continue
+        fields = _fields(upstream, variables, has_pools=has_pools) | access.fields()
+        if upstream.endpoint.ws_url:
+            try:
+                fields["ws_url"] = websocket_url(upstream.endpoint.ws_url, access, variables)
+            except UnusableUpstream as error:
+                unusable.append(Unusable(f"the WebSocket URL {place}", str(error)))
+        if all(
+            entry.value != fields for entry in entries.values()
+        ):  # projects of eRPC repeat their upstreams
+            entries[position] = Entry(fields, line, file.name)
+        if access.reference and variables.environ is not None and not variables.value_of(access.reference):
+            message = (
+                f"the variable {access.reference} is not set here; the gateway needs it in its environment"
+            )
+            if all(note.message != message for note in notes):
+                notes.append(Fault(file=file.name, line=line, key="", message=message))
+    ignored = dict.fromkeys(str(name) for _, each in upstreams for name in each.rest if name != "ownership")
+    return Listing(_with_distinct_ids(entries), ignored, unusable=unusable, kind=files[0].kind, notes=notes)
+
+
+def _fields(upstream: Upstream, variables: Variables, *, has_pools: bool) -> dict[str, Any]:
+    """The fields that say nothing about how the node is reached."""
+    fields = {
+        name: variables.shown(value) for name, value in upstream.fields.items() if value not in (None, {})
+    }
+    if "ownership" in upstream.rest:
+        fields["ownership"] = upstream.rest["ownership"]
+    if upstream.backup:
+        fields["tier"] = BACKUP_TIER
+    if has_pools and (chain := variables.shown(upstream.chain)):
+        fields["pool"] = f"chain-{chain}" if str(chain).isdigit() else chain
+    return fields
+
+
+def _with_distinct_ids(entries: Mapping[int, Entry]) -> list[Entry]:
+    """Number the unnamed upstreams that share a host, such as a provider's for several chains.
+
+    The number is the upstream's position among all, so that none takes the id of another that is left out."""
+    ids = {position: _default_id(entry) for position, entry in entries.items()}
+    counts = Counter(ids.values())
+    distinct = []
+    for position, entry in entries.items():
+        name = ids[position]
+        if name and counts[name] > 1 and isinstance(entry.value, Mapping):
+            distinct.append(entry._replace(value={**entry.value, "id": f"{name[:56]}-{position}"}))
+        else:
+            distinct.append(entry)
+    return distinct
+
+
+def _default_id(entry: Entry) -> str:
+    """The id that the entry gets from its URL. Empty if it has a name, or an invalid URL, which its validation reports."""
+    fields, _ = fields_of(entry.value)
+    try:
+        return "" if "id" in fields else default_id(checked_node_url(str(fields["url"])))
+    except ValueError:
+        return ""

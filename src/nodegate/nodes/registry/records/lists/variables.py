@@ -1,0 +1,93 @@
+"""Expands the environment variables in other gateways' files. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from re import Match, Pattern
+
+from nodegate.common.redaction import looks_secret
+from nodegate.common.settings.nodes import KEY
+
+_BRACED = r"\$\{(\w+)\}"
+_BARE = r"\$([A-Za-z_]\w*)"
+
+ANYWHERE = re.compile(rf"{_BRACED}|{_BARE}")
+"""eRPC's syntax: it expands `${NAME}` and `$NAME` in the whole file."""
+
+TEMPLATE = re.compile(rf"{_BRACED}|(?<![^/= ]){_BARE}")
+"""For files that `envsubst` prepares: `$NAME` must begin a word, so that a password can contain the sign."""
+
+PROXYD = re.compile(rf"{TEMPLATE.pattern}|^\\")
+"""proxyd takes `$NAME` as a whole value, unless a backslash escapes it."""
+
+DSHACKLE = re.compile(rf"{_BRACED}|(?<=[/=]){_BARE}")
+"""dshackle expands only `${NAME}`, so its passwords may also begin with the sign."""
+
+_SECRET_NAME = re.compile(
+    r"(?:key|token|secret|auth|pass(?:w(?:or)?d)?)(?![a-z])(?!.*(?:host|port|path|url))", re.IGNORECASE
+)
+
+
+class UnusableUpstream(ValueError):
+    """An upstream cannot become a node. The message completes "ignored, because", and quotes no variable's value."""
+
+
+@dataclass(frozen=True, slots=True)
+class Variables:
+    """The variables of one file. `environ` is None if they must not be resolved."""
+
+    syntax: Pattern[str]
+    environ: Mapping[str, str] | None
+
+    def found_in(self, text: str) -> list[tuple[str, int]]:
+        """The name and the position of each variable."""
+        return [(name, match.start()) for match in self.syntax.finditer(text) if (name := _name(match))]
+
+    def names_in(self, *values: str) -> list[str]:
+        return list(dict.fromkeys(name for value in values for name, _ in self.found_in(value)))
+
+    def value_of(self, name: str) -> str:
+        """Empty if the variable is not set."""
+        return (self.environ or {}).get(name, "").strip()
+
+    def has_secret_name(self, name: str) -> bool:
+        return _SECRET_NAME.search(name) is not None
+
+    def is_secret(self, name: str) -> bool:
+        return self.has_secret_name(name) or looks_secret(self.value_of(name))
+
+    def require(self, names: list[str]) -> None:
+        """Raises UnusableUpstream, which names all those that have no value."""
+        unset = [name for name in names if not self.value_of(name)]
+        if unset and self.environ is None:
+            raise UnusableUpstream(f"only `nodegate nodes import` resolves {' and '.join(unset)}")
+        if len(unset) == 1:
+            raise UnusableUpstream(f"the variable {unset[0]} is not set")
+        if unset:
+            raise UnusableUpstream(f"the variables {' and '.join(unset)} are not set")
+
+    def expanded(self, text: str, reference: str = "") -> str:
+        """The text with `{key}` for the variable `reference`, and the values of the others. Unset ones stay."""
+
+        def value(match: Match[str]) -> str:
+            if not (name := _name(match)):  # an escape
+                return ""
+            return KEY if name == reference else self.value_of(name) or match[0]
+
+        return self.syntax.sub(value, text)
+
+    def shown(self, value: object) -> object:
+        """Expand a value that lists will show, such as a name or a table of labels. One with a secret stays as it is."""
+        if isinstance(value, Mapping):
+            return {name: self.shown(each) if isinstance(each, str) else each for name, each in value.items()}
+        if not isinstance(value, str):
+            return value
+        if any(self.is_secret(name) or "/" in self.value_of(name) for name in self.names_in(value)):
+            return value
+        return self.expanded(value)
+
+
+def _name(match: Match[str]) -> str:
+    return match[1] or match[2] or ""
