@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import math
 import random
+import zlib
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -170,8 +171,6 @@ class RoutingContext:
         self.invited = ""
         """A server that is exempt from the rule that requests are not diverted to third parties, for example because
         only it keeps the requested old data; "" for none."""
-        self.turn = random.randrange(1000)
-        """A random offset that spreads requests over equally suitable nodes."""
         self.own = None
         if referral.own_node:
             number, height, server = referral.own_node.split(" ")
@@ -183,6 +182,14 @@ class RoutingContext:
     @cached_property
     def decision(self) -> Decision:
         return Decision.parse(self.referral.decision)
+
+    @cached_property
+    def turn(self) -> int:
+        """An offset that spreads requests over equally suitable nodes. A client's writes share theirs, so that one node
+        gets all of its nonces."""
+        if self.is_write:
+            return zlib.crc32(self.referral.affinity.encode(errors="surrogateescape"))
+        return random.randrange(1000)
 
     @cached_property
     def rules(self) -> ResultRules:
@@ -239,6 +246,10 @@ class RoutingContext:
         """The last block of the requested range; None if the request requires no particular block."""
         newest = self.decision.allowed.newest_block if self.decision.allowed else 0
         return newest - REQUIRED_BLOCK if newest >= REQUIRED_BLOCK else None
+
+    @property
+    def is_write(self) -> bool:
+        return self.decision.call.class_ == "write"
 
     @property
     def responder(self) -> Node:

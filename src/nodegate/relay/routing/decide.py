@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Action, Cause, Flag, Instruction
@@ -149,6 +150,8 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
     # node, and no retry is needed.
     if not referral.is_rechecked and await floors.close_reads(ctx, referral.server):
         return Instruction(action=Action.RECHECK)
+    if ctx.is_write:
+        return await _after_rejected_write(ctx)
     if not faults.may_retry(ctx, RetryReason.OLDER):
         return steps.refuse(floors.no_floor(ctx))
     if not ctx.responder.is_trusted and not faults.has_discarded_response(ctx.attempts):
@@ -171,6 +174,19 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
     is_search = bool(ctx.discarded_as(RetryReason.BEHIND)) and node.server != referral.server
     reason = RetryReason.BEHIND if is_search else RetryReason.OLDER
     return await steps.take(ctx, Step(reason, Advice(node.server), floors.no_floor(ctx)))
+
+
+async def _after_rejected_write(ctx: RoutingContext) -> Instruction:
+    """Handle a write's error from a node that may lack a block which the client has seen: send the write to a node with
+    that block. If there is none in time, the client gets the error."""
+    referral = ctx.referral
+    is_known = ctx.gateway.classify(referral.pool, referral.status, ctx.text).error_class is ErrorClass.KNOWN
+    if is_known or not faults.may_retry(ctx, RetryReason.OLDER):
+        return Instruction()
+    node = await floors.await_floor(ctx)
+    if node is None or ctx.has_failed(node.server):
+        return Instruction()
+    return await steps.take(ctx, Step(RetryReason.OLDER, Advice(node.server)))
 
 
 async def _after_resent_transaction(ctx: RoutingContext) -> Instruction | None:

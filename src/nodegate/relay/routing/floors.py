@@ -3,7 +3,7 @@
 For example, a wallet has seen block 100 in a notification, and asks for its balance. The guard last saw nodes A and B
 at block 99, so it cannot choose. The relay asks the wallet's sticky node A for block 100, then B too. Neither has it
 yet. At the next poll B has it, and gets the call. If no node gets the block within five seconds, the wallet gets an
-error instead of an old balance.
+error instead of an old balance. A transaction waits in the same way, but is then sent anyway.
 
 - The *floor* is the newest block that the client has seen: here, block 100.
 - An *open read* is a response that named no block, such as that balance. B may have had block 101 by then. So before

@@ -232,7 +232,7 @@ class _LaneRules:
             yield transactions.review_rule(self.referrals)
         yield from range_rules(self.gateway, self.name, self.referrals)
         if self.is_monotonic and (self.traffic.grpc or not self.streams):
-            yield monotonic.review_rule(self.referrals)
+            yield monotonic.review_rule(self.referrals, has_transactions=self.resends)
 
     def _connections(self) -> Iterator[Words]:
         yield words("option", "allbackups")  # by default HAProxy uses only the first node of a backup tier

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from nodegate.haproxy.config.backend.affinity import GRPC_UNAVAILABLE, routes_by_height
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
+from nodegate.haproxy.config.language.conditions import any_of, cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.relay import subscriptions
 from nodegate.haproxy.config.retries.referrals import IS_REJECTED, Referrals, has_referrals
+from nodegate.haproxy.config.retries.transactions import IS_TRANSACTION
 from nodegate.haproxy.contract.variables import Var
 
 MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
@@ -30,6 +31,12 @@ IS_UNDECIDED = cond(f"var({Var.FLOOR})", "-m", "beg", "ask")
 
 _HAS_RESULT = (*if_found(Var.FLOOR), *cond("status", 200))
 _IS_OLDER = (*_HAS_RESULT, *cond(MAY_BE_OLDER, "-m", "found"))
+_IS_OLDER_REJECTION = (
+    *if_found(Var.FLOOR),
+    *IS_TRANSACTION,
+    *cond("status", 500),
+    *cond(MAY_BE_OLDER, "-m", "found"),
+)
 
 
 def applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
@@ -58,11 +65,15 @@ def request_lines() -> tuple[Words, ...]:
     )
 
 
-def review_rule(referrals: Referrals) -> Words:
+def review_rule(referrals: Referrals, *, has_transactions: bool) -> Words:
     """The rule that asks the relay about a response that may be older than what the client has seen. If the response
     passes, the guard notes that the client has seen its block. So this check must come last, and skips responses that
-    are already rejected."""
-    return referrals.review("older", "!", *IS_REJECTED, *_IS_OLDER)
+    are already rejected.
+
+    - `has_transactions`: the lane resends transactions. JSON-RPC 1.0 nodes, such as Bitcoin's, reject one with the
+      status 500."""
+    causes = (_IS_OLDER, _IS_OLDER_REJECTION) if has_transactions else (_IS_OLDER,)
+    return referrals.review("older", *any_of(("!", *IS_REJECTED, *cause) for cause in causes))
 
 
 def stream_lines() -> tuple[Words, ...]:

@@ -143,7 +143,9 @@ do
   end
 
   function checks.older(txn, is_older_already)
-    if not txn:get_var(Var.FLOOR) or txn.f:status() ~= 200 or not (is_older_already or is_older(txn)) then return end
+    local status = txn.f:status()
+    local has_outcome = status == 200 or (status == 500 and txn:get_var(Var.TRANSACTION))
+    if not txn:get_var(Var.FLOOR) or not has_outcome or not (is_older_already or is_older(txn)) then return end
     return txn:get_var(Var.LOOKUPS) and read_lookups(txn) or {}
   end
 
@@ -210,7 +212,9 @@ do
     -- Refuse a "not found" that should have been retried at another node, but arrived so late that HAProxy no longer
     -- has the request.
     local is_unconfirmed_miss = is_miss and untried and #attempts.of(txn) < lane.retries
-    local may_be_wrong = cause == "older" or cause == "range" or is_unconfirmed_miss or (cause == "lookup" and referral.lacks_old_item)
+    -- A write's error reaches its client even from a node that lags.
+    local is_stale = cause == "older" and not txn:get_var(Var.TRANSACTION)
+    local may_be_wrong = is_stale or cause == "range" or is_unconfirmed_miss or (cause == "lookup" and referral.lacks_old_item)
     if not may_be_wrong then return { action = "proceed" } end
     return { action = "repeat", refusal = referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE }
   end
@@ -356,7 +360,7 @@ do
   -- record that the client has read from the failing node, so the retry's node would first have to reach the failing
   -- node's height.
   local function may_reach_client(txn, instruction)
-    if instruction.is_fault and is_only_error(txn) then return true end
+    if (instruction.is_fault or txn:get_var(Var.TRANSACTION)) and is_only_error(txn) then return true end
     return not (checks.range(txn) or checks.older(txn))
   end
 

@@ -26,14 +26,20 @@ pub fn isWriter(pool: []const u8, session: []const u8, now: i64) bool {
 
 /// Record that the server with this id has taken a transaction. `affinity` is the sending client's key for sticky
 /// sessions.
-pub fn setServer(affinity: []const u8, server: u64, now: i64) void {
-    put(std.hash.Wyhash.hash(0, affinity), .{ .at = now, .server = server });
+pub fn setServer(affinity: []const u8, pool: []const u8, server: u64, now: i64) void {
+    put(keyOf(affinity, pool), .{ .at = now, .server = server });
 }
 
 /// The id of the server that has just taken a transaction from this client.
-pub fn serverOf(affinity: []const u8, now: i64) ?u64 {
-    const write = get(std.hash.Wyhash.hash(0, affinity)) orelse return null;
+pub fn serverOf(affinity: []const u8, pool: []const u8, now: i64) ?u64 {
+    const write = get(keyOf(affinity, pool)) orelse return null;
     return if (now -| write.at <= server_ttl_ms) write.server else null;
+}
+
+fn keyOf(affinity: []const u8, pool: []const u8) u64 {
+    var hash: std.hash.Wyhash = .init(0);
+    for ([_][]const u8{ affinity, "|", pool }) |part| hash.update(part);
+    return hash.final();
 }
 
 fn put(key: u64, write: Write) void {

@@ -183,16 +183,17 @@ fn hasTimers(_: []const u8) []const u8 {
 fn recordWrite(input: []const u8) []const u8 {
     var fields = std.mem.splitScalar(u8, input, '|');
     const server = std.fmt.parseInt(u64, fields.first(), 10) catch return "";
-    writes.setServer(fields.rest(), server, clock.monotonic());
+    const client = fields.next() orelse return "";
+    writes.setServer(client, fields.rest(), server, clock.monotonic());
     return "";
 }
 
 /// The id of the trusted server that has just taken a client's transaction, or empty. `input` is `CLIENT|POOL`.
 fn lastWrite(input: []const u8) []const u8 {
-    const server = writes.serverOf(input, clock.monotonic()) orelse return "";
+    const client, const pool = std.mem.cutScalar(u8, input, '|') orelse return "";
+    const server = writes.serverOf(client, pool, clock.monotonic()) orelse return "";
     // A client is not pinned to a third party that took its transaction, or that node could keep a frequent sender for
     // ever.
-    _, const pool = std.mem.cutScalar(u8, input, '|') orelse return "";
     if (!node_heights.isTrusted(pool, server)) return "";
     return std.fmt.bufPrint(&digits, "{d}", .{server}) catch "";
 }

@@ -1,5 +1,6 @@
 //! Monotonic reads: routes a request to a node that has the client's *floor*, the newest block that the client has
-//! seen. Then checks that the response is not older, and records its block as seen.
+//! seen. Then checks that the response is not older, and records its block as seen. A write is routed in the same way,
+//! because it may depend on that block, as a payment does on the block that has funded its account.
 //!
 //! `chain/floors.zig` has the invariant, and config/retries/monotonic.py the HAProxy rules. Requests that must wait for
 //! a node are handled in relay/routing/floors.py.
@@ -48,6 +49,9 @@ const max_leave_interval_ms = 10_000;
 /// Milliseconds after a write during which the client's reads wait for its node rather than go to another. After this
 /// long, the write is in a block.
 const write_hold_ms = 10_000;
+/// Like `write_hold_ms`, for a write that changes no state until it is in a block. After this long, gossip has brought it
+/// to the other nodes, so they see no gap before the client's next nonce.
+const gossip_ms = 2000;
 /// Milliseconds for which a client counts as having no sticky session, after one of its requests was balanced at
 /// random. The guard must remember this for the head cache, which treats such clients differently but runs before load
 /// balancing.
@@ -142,6 +146,16 @@ const Ticket = struct {
 
     fn options(self: *const Ticket) Options {
         return @bitCast(@as(OptionBits, @truncate(self.flags)));
+    }
+
+    fn steerTo(self: *Ticket, node: *const node_heights.Node) void {
+        self.route = .use;
+        self.server = node.name();
+    }
+
+    /// True if the request should wait for the client's usual node, because other nodes may not know its last write.
+    fn followsWrite(self: *const Ticket, client: *const floors.Client, now: i64) bool {
+        return now < client.writing_until and !self.options().ignores_writes;
     }
 
     fn openReads(self: *const Ticket) []const OpenRead {
@@ -281,7 +295,7 @@ const Options = packed struct(OptionBits) {
     /// range will do.
     needs_branch_only: bool = false,
     /// The request is a write whose effects can be read on the receiving node at once, before they are in a block.
-    is_write: bool = false,
+    is_readable_write: bool = false,
     /// The request looks up one item, such as a transaction receipt. If an up-to-date node returns null and a retry
     /// finds the item, the second node is taken to be ahead, and so new enough for the client.
     is_lookup: bool = false,
@@ -303,7 +317,13 @@ const Options = packed struct(OptionBits) {
     /// node's older response is accepted, since the third party may have invented the block. See
     /// relay/routing/preference.py.
     leaves_third_party: bool = false,
-    unused: u13 = 0,
+    /// The request is a write. Only its error is discarded if its node is behind the client, and it is never refused for
+    /// lack of a node that has caught up.
+    is_write: bool = false,
+    /// The request does not wait for the node that took the client's last write. That is so for EVM's reads: they see a
+    /// transaction only once it is in a block, or else stay with its node anyway.
+    ignores_writes: bool = false,
+    unused: u11 = 0,
 
     /// True if the guard must know whether the response is null or an error, to decide if it is new enough for the
     /// client.
@@ -320,6 +340,20 @@ threadlocal var open_reads_buffer: [floors.max_open_reads]OpenRead = undefined;
 threadlocal var input_copy: [max_ticket_bytes]u8 = undefined;
 
 // ---- The request
+
+/// Decide how monotonic reads treat a write that the relay has not pinned to a node.
+fn optionsOfWrite(policy: *const policies.Policy, method: *const policies.Method, decision: []const u8) Options {
+    const is_single = decisions.numberPart(decision, .batch_size) == 1;
+    return .{
+        .is_routed = true,
+        .is_write = true,
+        .is_readable_write = policy.monotonic != null and isAboutChain(policy, method),
+        // A retry or a change of weights may take the write to a node that lags, whose rejection then proves nothing.
+        .is_checked = is_single and method.resend,
+        .is_batch = !is_single,
+        .in_partial_lane = isPartialLane(policy, decisions.extract(decision, .lane)),
+    };
+}
 
 /// Decide how monotonic reads treat a request; null if its result does not depend on the recent chain.
 fn optionsOf(
@@ -348,10 +382,9 @@ fn optionsOf(
         .is_lookup = is_single and newest == decisions.any_block,
     };
     const lane = decisions.extract(decision, .lane);
-    const in_history_lane = isHistoryLane(policy, lane);
-    const is_old = newest == 0 and method.range == null and in_history_lane;
+    const is_old = newest == 0 and method.range == null and isHistoryLane(policy, lane);
     if (is_old and is_single) return null;
-    options.in_partial_lane = in_history_lane or std.mem.findScalar(u8, lane, '.') != null;
+    options.in_partial_lane = isPartialLane(policy, lane);
     // A request counts as a read if the guard has marked it as idempotent. Calls that the relay has pinned to a node,
     // as for a quorum read, count too: they lack that mark only so that HAProxy does not retry them.
     const is_read = is_pinned or decisions.extract(decision, .idempotent).len > 0;
@@ -390,8 +423,7 @@ fn optionsByTable(
     now: i64,
 ) ?Options {
     const is_rest = policy.form == .rest;
-    if (is_rest and method.height == null and method.block == null and !method.lookup) return null;
-    if (eql(u8, method.class, "write")) return .{ .is_routed = true, .is_write = true };
+    if (!isAboutChain(policy, method)) return null;
     if (policy.describes_blocks and !is_rest) {
         var options = optionsOf(policy, method, pool, decision, false, now) orelse return null;
         options.may_be_pruned = !options.is_batch;
@@ -411,6 +443,16 @@ fn optionsByTable(
         .names_head = shown_block.evidenceOf(method, at_latest) == .head,
         .is_lookup = method.lookup and method.block == null,
     };
+}
+
+/// False for a REST method that neither names a block nor looks anything up, such as one for the node's version.
+fn isAboutChain(policy: *const policies.Policy, method: *const policies.Method) bool {
+    return policy.form != .rest or method.height != null or method.block != null or method.lookup;
+}
+
+/// True if the named lane may lack some of the pool's nodes.
+fn isPartialLane(policy: *const policies.Policy, name: []const u8) bool {
+    return isHistoryLane(policy, name) or std.mem.findScalar(u8, name, '.') != null;
 }
 
 /// True if the named lane is for old state, blocks or receipts. That includes lanes such as `heavy.debug.archive`.
@@ -446,19 +488,28 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     if (is_pinned and policy.monotonic != null) return;
     // Monotonic reads need a way to ask a node for its head.
     if (policy.monotonic == null and policy.block_call == null) return;
-    const found = if (policy.monotonic != null)
+    const found = if (!is_pinned and eql(u8, method.class, "write"))
+        optionsOfWrite(policy, method, decision)
+    else if (policy.monotonic != null)
         optionsByTable(policy, method, request.pool, decision, request.target, now)
     else
         optionsOf(policy, method, request.pool, decision, is_pinned, now);
     var options = found orelse return;
     const is_spread = isRandomNumber(request.affinity);
     options.is_sticky = !is_spread and !is_pinned;
+    options.ignores_writes = policy.monotonic == null and !options.is_write;
     // Methods such as `eth_blockNumber` have the height directly in `result`. No height is read that way from a batch's
     // response, where a `result` may belong to another method, and be a balance, say.
     const is_single = decisions.numberPart(decision, .batch_size) == 1;
     const fields = method.height orelse method.bare_hash orelse "";
     const has_fields = is_single or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
     const newest = decisions.newestOf(decision);
+    const is_sticky_write = options.is_write and options.is_sticky;
+    const written_to = if (is_sticky_write) writes.serverOf(request.affinity, request.pool, now) else null;
+    // The writes of a burst follow the first one to its node, without waiting for its response. The deferred call runs
+    // after the lock is released.
+    var diverted_to: ?u64 = null;
+    defer if (diverted_to) |id| writes.setServer(request.affinity, request.pool, id, now);
 
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return;
@@ -484,7 +535,9 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     if (options.is_routed) {
         const client = node_heights.client(pool, ticket.client, now);
         if (!is_pinned) client.spread_until = if (is_spread) now +| spread_ms else 0;
+        if (written_to) |id| client.homeIn(options.in_partial_lane).* = id;
         chooseRoute(&ticket, pool, client, request.pinned, now);
+        if (is_sticky_write and ticket.route == .use) diverted_to = pool.find(ticket.server).?.id;
     } else if (options.is_checked) {
         ticket.copyFrom(node_heights.client(pool, ticket.client, now));
     }
@@ -527,7 +580,13 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     const is_home_known = home != null and home.?.listed;
     if (is_home_known and now < home.?.avoided_until and leaveBackends(ticket, pool, client, home.?, now)) return;
     if (is_home_known and ticket.allowsNode(pool, home_id, now)) {
-        if (ticket.isOpenElsewhere(home_id)) ticket.route = .ask;
+        if (ticket.isOpenElsewhere(home_id)) {
+            ticket.route = .ask;
+        } else if (ticket.options().is_write and !allHaveFloor(ticket, pool, now)) {
+            // Load balancing may have moved the client since its last request, and not every write can be repeated.
+            const detour: Detour = .{ .ticket = ticket, .pool = pool, .now = now };
+            if (detour.accepts(home.?)) ticket.steerTo(home.?);
+        }
         return;
     }
     // A call for a newer block than the client has seen need not be diverted for monotonic reads: routing by height
@@ -541,11 +600,12 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     // Two kinds of client wait for their usual node to catch up instead of being diverted. One has just sent a write,
     // which other nodes may not know yet. The other is served by a third party: requests are diverted only to trusted
     // nodes, and these few would end up with all the clients.
-    const needs_home = now < client.writing_until or (ticket.options().is_sticky and !pool.trust.includes(home_id));
-    const must_ask = all_have_it or needs_home or now -| pool.asked_at >= ask_interval_ms;
+    const needs_home = ticket.followsWrite(client, now) or (ticket.options().is_sticky and !pool.trust.includes(home_id));
+    // A write does not wait for the relay's probes if a node is known to suit it.
+    const is_probe_due = !ticket.options().is_write and now -| pool.asked_at >= ask_interval_ms;
+    const must_ask = all_have_it or needs_home or is_probe_due;
     if (if (must_ask) null else Detour.choose(.{ .ticket = ticket, .pool = pool, .now = now })) |node| {
-        ticket.route = .use;
-        ticket.server = node.name();
+        ticket.steerTo(node);
     } else {
         pool.asked_at = now;
         ticket.route = .ask;
@@ -562,7 +622,7 @@ fn leaveBackends(
     home: *node_heights.Node,
     now: i64,
 ) bool {
-    if (now < client.writing_until) return false;
+    if (ticket.followsWrite(client, now)) return false;
     var needs_head = false;
     var last: ?*const node_heights.Node = null;
     for (ticket.openReads()) |*open| {
@@ -580,8 +640,7 @@ fn leaveBackends(
         const interval = @divFloor(home.avoidedFor(now), 2);
         home.next_ask_at = now +| std.math.clamp(interval, ask_interval_ms, max_leave_interval_ms);
     }
-    ticket.route = .use;
-    ticket.server = node.name();
+    ticket.steerTo(node);
     return true;
 }
 
@@ -702,12 +761,13 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const is_short = response.body.len <= max_null_bytes;
     // The body is decompressed only if the guard must find a block height, a null or an error in it. Nodes such as geth
     // compress even the shortest response, so doing it always would slow every request.
-    const needs_text = ticket.fields.len > 0 or (is_short and options.dependsOnNull());
+    const may_be_rejected = options.is_write and options.is_checked;
+    const needs_text = ticket.fields.len > 0 or (is_short and options.dependsOnNull()) or may_be_rejected;
     const whole = if (needs_text) classify.decompressed(response.body, .start) else response.body;
     // The opening bracket of a batch with one call is skipped, so that it is read like a single call's response.
     const text = if (options.is_batch) whole else std.mem.trimStart(u8, whole, "[ \t\r\n");
-    const may_be_null = is_short and std.mem.startsWith(u8, text, "{");
-    const envelope: classify.Envelope = if (may_be_null) classify.readSingle(text) else .{};
+    const has_envelope = (is_short or may_be_rejected) and std.mem.startsWith(u8, text, "{");
+    const envelope: classify.Envelope = if (has_envelope) classify.readSingle(text) else .{};
     const is_null = envelope.is_null;
     const is_error = envelope.failure != null;
     var bare_hash: u64 = 0;
@@ -747,10 +807,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         pool.recordIfUncompared(node, found.hashed[0], now);
     }
     const client = node_heights.client(pool, ticket.client, now);
-    // The responding node becomes the client's usual node if load balancing chose it. So does a node that took a write,
-    // because HAProxy sends the client there afterwards (config/backend/writers.py).
-    if ((response.is_home or options.is_write) and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
-    if (options.is_write) client.writing_until = now +| write_hold_ms;
+    // The responding node becomes the client's usual node if load balancing chose it.
+    if (response.is_home and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
     const is_same_everywhere = options.checks_null_only and !is_null;
@@ -769,7 +827,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const has_found_hash = options.is_lookup and shown != null and shown.?.block.hash == 0;
     const is_history = options.may_be_pruned and ((response.attempts.has_pruned and !is_error) or has_found_hash);
     const is_waived = ticket.route == .old or (options.leaves_third_party and pool.trust.includes(id));
-    const is_checked = options.is_checked and !is_waived;
+    const is_checked = options.is_checked and !is_waived and (is_error or !options.is_write);
     if (is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan and !is_history) {
         const floor = ticket.floorFor(id, pool, now) orelse return false;
         if (node.has_backends) {
@@ -794,6 +852,14 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         // requested item may exist only on the new branch.
         const is_on_newer_branch = response.attempts.has_miss and floor.isPassedBy(pool, routed);
         if (!is_found_beyond and !is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
+    }
+    if (options.is_write) {
+        // HAProxy sends the client to the node that took its write (config/backend/writers.py).
+        if (options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
+        const held_ms: i64 = if (options.is_readable_write) write_hold_ms else gossip_ms;
+        client.writing_until = now +| held_ms;
+        // A transaction that is only pending shows its client nothing of the chain.
+        if (!options.is_readable_write and shown == null) return true;
     }
     if (is_null) return true;
     if (ticket.named > client.floor.block.height and node.height(now) >= ticket.named) {
@@ -995,7 +1061,7 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     const is_held = ticket.at > history.stampAt(now -| held_ms);
     const is_fresh = ticket.at > history.stampAt(now -| fresh_ms);
     const hold: u2 = if (is_fresh) 2 else @intFromBool(is_held);
-    const is_writing = now < client.writing_until;
+    const is_writing = ticket.followsWrite(client, now);
     try out.print("\n{d} {d} {d}\n", .{ ticket.height, hold, @intFromBool(is_writing) });
     const is_sticky = ticket.options().is_sticky;
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;

@@ -51,7 +51,7 @@ class RestBroadcasts:
             # It may still find a node, because the relay's list of nodes can be a second old.
             return None
 
-        async def send_copy(pick: str) -> HttpResponse:
+        async def send_copy(pick: str | None) -> HttpResponse:
             try:
                 return await lane.send(pick, request.method, request.raw_path, body, headers)
             # If memory is short, only the request to this node fails. The broadcast to the other nodes continues.
@@ -67,7 +67,7 @@ class RestBroadcasts:
 
 
 async def _send_copies(
-    send: Callable[[str], Coroutine[Any, Any, HttpResponse]],
+    send: Callable[[str | None], Coroutine[Any, Any, HttpResponse]],
     picks: Sequence[str],
     nodes: int,
     accepted: asyncio.Future[HttpResponse],
@@ -76,7 +76,10 @@ async def _send_copies(
     lowest status.
 
     `accepted` receives the first response with status 200, so that the client need not wait for the others. As long as
-    there is none, each node that fails may be retried once."""
+    there is none, each node that fails may be retried once.
+
+    The chosen nodes may all lack a block that the client has seen, such as the one for which it attests. So after a
+    rejection, a last copy is routed like any write."""
     responses: list[HttpResponse] = []
     async with fan_out(
         send,
@@ -88,6 +91,8 @@ async def _send_copies(
             responses.append(response)
             if response.status == HTTPStatus.OK and not accepted.done():
                 accepted.set_result(response)
+    if not accepted.done() and not all(map(_has_failed, responses)):
+        responses.append(await send(None))
     return min(responses, key=lambda response: response.status)
 
 

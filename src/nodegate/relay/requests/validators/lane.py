@@ -70,7 +70,7 @@ class Lane:
 
     async def send(
         self,
-        pick: str,
+        pick: str | None,
         method: str,
         target: str,
         body: bytes = b"",
@@ -81,13 +81,15 @@ class Lane:
         """Send a request to the node that `pick` selects, and read the whole response. Raises OverBudget.
 
         If that node refuses the connection, another one may respond; a response header names it. If the selected node
-        has left the lane, the status is 503.
+        has left the lane, the status is 503. Without a `pick`, the request is routed like any other.
 
         - `headers`: are added to the client's, and must be in lower case.
         - `free`: never charge the client for this request."""
 
+        fields = {**({PICK: pick} if pick else {}), **(headers or {})}
+
         def call(decision: Decision) -> Awaitable[HttpResponse]:
-            return self._sender.fetch_at(method, target, body, decision, {PICK: pick, **(headers or {})})
+            return self._sender.fetch_at(method, target, body, decision, fields)
 
         try:
             response = await (call(self._charge.free) if free else self._charge.send(call))
