@@ -18,12 +18,13 @@ from nodegate.common.model.lanes import BLOCKS_LANE, HISTORY_LANE, RECEIPTS_LANE
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
+from nodegate.haproxy.contract.limits import INSPECTED_BYTES
 from nodegate.relay.announcements import announce_block
 from nodegate.tools.lab.iri.transaction import GENESIS, with_fields
 from support import until
 from support.dataplane.dataplane_support import Node, Request, http, resting, server
 from support.dataplane.policy_rig import PolicyRig
-from support.dataplane.rpc_nodes import ADDRESS, NONCE, RpcPool, encoded, gzipped, responding, rpc, rpc_pool
+from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, RpcPool, encoded, gzipped, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
 
@@ -386,6 +387,32 @@ async def test_after_a_rewind_a_batch_with_lookups_goes_to_the_node_that_is_ahea
         # The failover cannot see a null that follows such a long result.
         _, lookup = await pool.call([rpc("eth_getCode", ADDRESS, "latest"), receipt(1, call_id=2)])
         assert lookup["result"] == {"status": "0x1"}
+
+
+@pytest.mark.parametrize("has_relay", [True, False])
+async def test_a_batch_with_lookups_does_not_follow_its_clients_last_read_to_a_node_that_is_behind(
+    has_relay: bool,
+) -> None:
+    def node_at(height: int) -> Callable[[Request], bytes]:
+        results = {
+            "eth_getBlockByNumber": {"hash": hash_of(height), "number": hex(height)},
+            "eth_getTransactionReceipt": {"status": "0x1"} if height > HEAD else None,
+            "eth_getCode": "0x" + "00" * INSPECTED_BYTES,
+        }
+        return responding(lambda call: {"result": results.get(call["method"], "0x1")})
+
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        other_client = await client_of(pool, 0, encoded(rpc("net_peerCount")))
+        pool.reset(responding(MISSING), node_at(HEAD), node_at(HEAD))
+        await pool.call(NONCE)  # it fails over
+        behind = reached(pool).index(1, 1)
+        pool.reset(*(node_at(HEAD + (index != behind)) for index in range(3)))
+        await pool.call(LATEST, by=other_client)
+        if not has_relay:
+            await pool.rig.stop_relay()
+        _, found = await pool.call([rpc("eth_getCode", ADDRESS, "latest"), receipt(1, call_id=2)])
+        assert found.get("result") == {"status": "0x1"} or (not has_relay and "error" in found), found
 
 
 async def test_a_reload_keeps_which_node_has_returned_an_item() -> None:

@@ -173,13 +173,15 @@ do
   end
 
   -- Choose the server for a retry after a node has not found an item, such as a transaction. Return the first trusted,
-  -- untried server among those that the guard thinks may have the item, or nil.
+  -- untried server among those that the guard thinks may have the item, or nil. A server counts as untried if its
+  -- response was only discarded as possibly stale, because that may well have had the item.
   local function alternative_for(txn, referral)
     local _, tried = attempts.of(txn)
     local balanced = servers.balanced(txn.f:be_name())
     for id in string.gmatch(referral.alternatives or "", "%d+") do
       for _, server in ipairs(balanced) do
-        local is_new = server.id == tonumber(id) and server.name ~= referral.server and not tried[server.name]
+        local is_untried = (tried[server.name] or "older") == "older"
+        local is_new = server.id == tonumber(id) and server.name ~= referral.server and is_untried
         if is_new and is_trusted(txn, server.id) and can_serve(txn, server.name) then return server end
       end
     end

@@ -579,6 +579,11 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     const home = if (ticket.options().is_sticky) pool.byId(home_id) else null;
     const is_home_known = home != null and home.?.listed;
     if (is_home_known and now < home.?.avoided_until and leaveBackends(ticket, pool, client, home.?, now)) return;
+    // A batch with lookups keeps the node that routing by height has chosen. A node that only suits the client may lack
+    // another client's block, and without the relay nobody would notice a null deep in the response.
+    if (ticket.options().has_batched_lookups and ticket.heightForBatch(pool, now) > @max(ticket.height, pool.level)) {
+        return;
+    }
     if (is_home_known and ticket.allowsNode(pool, home_id, now)) {
         if (ticket.isOpenElsewhere(home_id)) {
             ticket.route = .ask;
@@ -592,9 +597,6 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     // A call for a newer block than the client has seen need not be diverted for monotonic reads: routing by height
     // (`block_routing.zig`) already sends it to a node with that block.
     if (ticket.options().reads_named_only and ticket.named > ticket.height and open_reads == 0) return;
-    if (ticket.options().has_batched_lookups and ticket.heightForBatch(pool, now) > @max(ticket.height, pool.level)) {
-        return;
-    }
     const all_have_it = !is_home_known and allHaveFloor(ticket, pool, now);
     if (all_have_it and open_reads == 0) return;
     // Two kinds of client wait for their usual node to catch up instead of being diverted. One has just sent a write,
