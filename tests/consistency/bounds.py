@@ -33,6 +33,9 @@ THREE_GATEWAYS: Bounds = {
 }
 """For as many. A killed gateway takes its requests in flight and its filters with it."""
 
+DISTANT_NODES: Bounds = {**ONE_GATEWAY}
+"""For about 22,000 calls."""
+
 
 def exceeded(results: Sequence[Result], bounds: Bounds) -> list[str]:
     """The rows of the checker's table that are above their bounds."""

@@ -45,6 +45,9 @@ RETURN_SECONDS = 5.0
 TAKEOVER_SECONDS = 5.0
 """How long after a gateway's death the others may each serve its clients by themselves: three checks, on a busy machine."""
 
+WRITE_WAIT_SECONDS = 2.0
+"""How long a write waits at least for a node with its client's block, before it is sent to one that lags."""
+
 MAX_NAMED_NODES = 5
 
 _OUTDATED = "result lacks what a seen block has"
@@ -89,6 +92,26 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
             continue
         elif operation.names_block and (operation.block is not None or operation.height is not None):
             heapq.heappush(in_flight, (operation.completed, index, _version(operation, own.version, truth)))
+
+
+def record_unfunded(operation: Operation, block: str, truth: Truth) -> None:
+    """Record that a node has rejected a write for lack of a block which its client has seen. That is a result like null.
+
+    It stays an error only if the write had to be sent anyway: it has waited in vain because no node in service had the
+    block, or the relay was not there to make it wait."""
+    has_waited = operation.completed - operation.invoked >= WRITE_WAIT_SECONDS
+    holders = {
+        node
+        for node, version in truth.node_versions(operation.invoked).items()
+        if truth.is_canonical(block, version, version)
+    }
+    lacks_holder = has_waited and holders <= _absent_nodes(operation, truth)
+    lacks_relay = any(
+        operation.invoked - RETURN_SECONDS <= at <= operation.completed for at in truth.relay_deaths
+    )
+    if not (lacks_holder or lacks_relay):
+        operation.error = None
+        operation.missing = block
 
 
 def count_exempt(check: Callable[[Truth], Iterable[Violation]], truth: Truth) -> Counter[Exemption]:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from consistency.bounds import ONE_GATEWAY, THREE_GATEWAYS, Bounds, exceeded, format_bounds
+from consistency.bounds import DISTANT_NODES, ONE_GATEWAY, THREE_GATEWAYS, Bounds, exceeded, format_bounds
 from consistency.checks import Limits
 from consistency.cluster import Cluster, RollingUpgrade
 from consistency.evm.workload import EvmWorkload
@@ -27,6 +27,7 @@ from consistency.report import (
 from consistency.runner import Options, Result, run_seeds
 from consistency.targets import Nodegate
 from consistency.workload import Workload
+from support import links
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200)]
 
@@ -38,6 +39,7 @@ EVM_SEEDS = (1, 2, 5, 7, 6, 9, 18, 24)
 
 CLUSTER_SEEDS = range(1, 11)
 UPGRADE_SEEDS = (1, 2)
+DISTANT_SEEDS = range(1, 11)
 
 SEEDS_BY_WORKLOAD = {
     RebasedWorkload: 108,
@@ -98,6 +100,18 @@ def test_three_gateways_are_within_the_bounds(capsys: pytest.CaptureFixture[str]
     options = Options(workload=EvmWorkload, target=Cluster, operations=4000, limits=LIMITS)
     results = list(run_seeds([(seed, options) for seed in CLUSTER_SEEDS], jobs=1))
     check_bounds(results, THREE_GATEWAYS, capsys)
+    check_error_shares(results)
+
+
+@pytest.mark.parametrize("workload", [EvmWorkload, RebasedWorkload])
+def test_distant_nodes_are_within_the_bounds(
+    workload: type[Workload], capsys: pytest.CaptureFixture[str]
+) -> None:
+    if why := links.missing():
+        pytest.skip(why)
+    options = Options(workload=workload, target=Nodegate, operations=2000, is_distant=True, limits=LIMITS)
+    results = list(run_seeds([(seed, options) for seed in DISTANT_SEEDS], JOBS))
+    check_bounds(results, DISTANT_NODES, capsys)
     check_error_shares(results)
 
 

@@ -266,6 +266,8 @@ class Chain:
         self.by_number: dict[int, list[Block]] = defaultdict(list)
         self.inclusions: dict[str, list[Block]] = defaultdict(list)
         """The blocks that contain a transaction, by its hash."""
+        self.funding: dict[str, str] = {}
+        """The hash of the block that funds a transaction, by the transaction's hash. Most need no recent block."""
         self.views: list[View] = []
         """The network's view, by version."""
         self._by_state_prefix: dict[str, Block] = {}

@@ -322,6 +322,8 @@ class BlockPoller(Poller):
 class Sender(Client):
     """Sends a transaction, looks it up at once, and polls for its receipt."""
 
+    funding: dict[str, str] | None = None
+    """`Chain.funding`, if the transactions are to depend on a block that the client has just seen."""
     _nonce = 0
     _unconfirmed: Transaction | None = None
 
@@ -336,13 +338,25 @@ class Sender(Client):
 
     async def _send(self) -> None:
         transaction = Transaction(ACCOUNTS[self._number], self._nonce)
+        funded_by = await self._await_funds(transaction)
         (sent,) = await self._transport.send([("eth_sendRawTransaction", transaction.raw)])
+        sent.funded_by = funded_by
         # After any other error it is sent again, because a gap in the nonces would block all later ones.
         if sent.error is None or "already known" in sent.error:
             self._nonce += 1
             self._unconfirmed = transaction
             await self._call("eth_getTransactionByHash", transaction.hash)
             await self._call("eth_getTransactionCount", transaction.sender, "pending")
+
+    async def _await_funds(self, transaction: Transaction) -> str | None:
+        """Look up the newest block that any client has seen. If it is found, make the transaction depend on it, and
+        return its hash."""
+        if self.funding is None or not self._sightings:
+            return None
+        self.funding.pop(transaction.hash, None)
+        if block := await self._call("eth_getBlockByNumber", self._sightings[-1]["number"], False):
+            self.funding[transaction.hash] = block["hash"]
+        return self.funding.get(transaction.hash)
 
 
 def all_clients(run: Run) -> list[Client]:

@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
+from consistency.checks import record_unfunded
 from consistency.evm.chain import Block, Chain, Json, View, matches, provisional_hash, state_key
 from consistency.evm.clients import QUORUM
-from consistency.evm.node import STATE_METHODS
+from consistency.evm.node import STATE_METHODS, UNFUNDED
 from consistency.evm.streams import logs_in
 from consistency.evm.transactions import Transaction
 from consistency.evm.transport import Exchange
@@ -50,7 +51,9 @@ class Interpreter:
                 session_since=exchange.session_since,
                 needed_nodes=QUORUM if (exchange.error or "").startswith("no quorum") else 1,
             )
-            if exchange.error is None:
+            if exchange.error == UNFUNDED and exchange.funded_by is not None:
+                record_unfunded(operation, exchange.funded_by, self.truth)
+            elif exchange.error is None:
                 self._interpret(exchange, operation)
                 if written is not None and operation.defect is None and _lacks(exchange, written):
                     operation.missing_write = written.hash

@@ -37,6 +37,8 @@ STATE_METHODS = {"eth_getBalance": 1, "eth_call": 1, "eth_getCode": 1, "eth_getS
 REVERTING = "0xdeadbeef"
 """The data of an `eth_call` that always reverts."""
 
+UNFUNDED = "insufficient funds for gas * price + value"
+
 MARKER = "0x" + "f" * 24
 """The start of the accounts by whose balance a client's node is found. No cache has them, and no proxy changes them."""
 
@@ -61,6 +63,8 @@ class Behaviour:
     """Meanwhile, it has the first half of them."""
     first_block: int = 0
     """Older blocks are pruned, and so is old state. Calls for them fail."""
+    first_indexed: int = 0
+    """The transactions of older blocks are not found by their hashes, as on geth with its default settings."""
     finalized: int | None = None
     """The finalized height, if it does not follow the head."""
     preconfirms: bool = False
@@ -261,8 +265,9 @@ class Node:
             self._record_wrong([number])
 
     def _inclusion(self, transaction: str) -> tuple[Block, int] | None:
+        oldest = max(self.behaviour.first_block, self.behaviour.first_indexed)
         for block in self._chain.inclusions.get(transaction, ()):
-            if self.view.contains(block) and block.number >= self.behaviour.first_block:
+            if self.view.contains(block) and block.number >= oldest:
                 return self._served(block), block.transactions.index(transaction)
         self._record_lacking(self._chain.inclusions.get(transaction, ()))
         return None
@@ -351,6 +356,10 @@ class Node:
         transaction = Transaction.parse(raw)
         if transaction.hash in self._mempool:
             raise RpcError("already known")
+        funding = self._chain.by_hash.get(self._chain.funding.get(transaction.hash, ""))
+        if funding is not None and not self.view.contains(funding):
+            self._record_lacking([funding])
+            raise RpcError(UNFUNDED)
         self.receive(transaction)
         self._broadcast(self, transaction)
         return transaction.hash

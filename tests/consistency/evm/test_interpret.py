@@ -12,10 +12,11 @@ from consistency.checks import Limits, check_reads
 from consistency.evm.chain import Block, Chain, Json, View, provisional_hash
 from consistency.evm.heads import check_heads
 from consistency.evm.interpret import Interpreter
+from consistency.evm.node import UNFUNDED
 from consistency.evm.streams import Stream, check_stream
 from consistency.evm.transactions import ACCOUNTS, Transaction
 from consistency.evm.transport import Exchange
-from consistency.history import Guarantee, Operation, Read
+from consistency.history import Guarantee, Harm, Operation, Read
 from consistency.truth import Truth
 
 BALANCE = ("eth_getBalance", ACCOUNTS[0])
@@ -69,6 +70,22 @@ def exchange(method: str, params: Any, result: Any) -> Exchange:
 
 def logs_of(*blocks: Block) -> list[Json]:
     return [log for block in blocks for log in block.logs]
+
+
+@pytest.mark.parametrize(
+    ("seen", "relay_death", "expected"),
+    [(2, None, [Guarantee.MONOTONIC]), (1, None, []), (2, 8.5, [Harm.AVOIDABLE_ERROR])],
+)
+def test_a_transaction_must_not_be_rejected_for_lack_of_a_block_that_its_client_has_seen(
+    world: World, seen: int, relay_death: float | None, expected: list[Guarantee | Harm]
+) -> None:
+    world.truth.relay_deaths += filter(None, [relay_death])
+    block = world.blocks[seen]
+    shown = exchange("eth_getBlockByHash", (block.hash, False), block.document())
+    sent = exchange("eth_sendRawTransaction", (Transaction(ACCOUNTS[5], 0).raw,), None)
+    rejected = replace(sent, invoked=9, completed=9, error=UNFUNDED, funded_by=world.blocks[2].hash)
+    history = Interpreter(world.chain, world.truth).operations([shown, rejected])
+    assert [each.guarantee for each in check_reads(history, world.truth, Limits())] == expected
 
 
 @pytest.fixture

@@ -41,6 +41,8 @@ class Exchange:
     """See `Operation.able_nodes`."""
     session_since: float | None = None
     """See `Operation.session_since`."""
+    funded_by: str | None = None
+    """The hash of the block on which a transaction depends."""
 
 
 class Transport:

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from consistency.checks import Limits
-from consistency.evm.clients import QUORUM_POLICY, all_clients
+from consistency.evm.clients import QUORUM_POLICY, Sender, all_clients
 from consistency.evm.faults import all_faults
 from consistency.evm.interpret import Interpreter
 from consistency.evm.network import NODES, Network
@@ -44,6 +44,8 @@ class EvmWorkload(Workload):
         for client in self._clients:
             client.marks_its_node = True
             client.on_failure = self._record_able_nodes
+            if isinstance(client, Sender):
+                client.funding = self.network.chain.funding
         return [client.work(url) for client in self._clients]
 
     def _record_able_nodes(self, exchange: Exchange) -> None:

@@ -8,19 +8,23 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import cast
+from unittest.mock import patch
 
+from consistency.checks import record_unfunded
 from consistency.history import Read
 from consistency.lab.client import CallError, Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload, Write
-from consistency.workload import Run
+from consistency.workload import Pool, Run
 from nodegate.common.model import Instant
-from nodegate.tools.lab.rebased.calls import State
+from nodegate.tools.lab.outcomes import rpc_rejection
+from nodegate.tools.lab.rebased.calls import Params, State
 from nodegate.tools.lab.rebased.ledger import GAS_PRICE, Coin, Executed, Ledger, execute, validate_inputs
+from nodegate.tools.lab.rebased.node import METHODS
 from nodegate.tools.lab.rebased.transaction import decode, from_base58, length_prefixed
 from nodegate.tools.lab.server import NodeServer
 
@@ -35,6 +39,10 @@ NOT_FOUND = (
 
 KEPT_CHECKPOINTS = 60
 """On a pruned node, which keeps objects for half of them."""
+
+EXECUTE = "iota_executeTransactionBlock"
+UNFUNDED = -32002
+"""The error code for a transaction whose inputs are unknown."""
 
 PAGE_SIZE = 8
 CHANGES = {"showEffects": True, "showBalanceChanges": True}
@@ -74,8 +82,25 @@ class RebasedWorkload(LabWorkload):
         self._clock_transactions: dict[int, str] = {}  # digests by checkpoint
         self._checkpoints_by_balance: dict[int, int] = {}
         self._cursors: dict[str, int] = {}  # by client: the checkpoint of its last page's last transaction
+        self._funding: dict[
+            str, int
+        ] = {}  # by transaction, in base64: the checkpoint that a node needs to accept it
         self._archives: frozenset[str] | None = None  # None while all nodes are alike
         self._indexed: frozenset[str] | None = None
+
+    @asynccontextmanager
+    async def nodes(self) -> AsyncIterator[Pool]:
+        method = METHODS[EXECUTE]
+
+        def execute_if_funded(state: State, params: Params) -> object:
+            """A node that checks a transaction's inputs itself finds only those of its own checkpoints."""
+            if state.height < self._funding.get(params[0], 0):
+                raise rpc_rejection(UNFUNDED, state.release.execution_refused.format(reason="Could not find the referenced object"))
+            return method.run(state, params)
+
+        with patch.dict(METHODS, {EXECUTE: method._replace(run=execute_if_funded)}):
+            async with super().nodes() as pool:
+                yield pool
 
     async def start_nodes(self) -> Sequence[NodeServer]:
         nodes = await super().start_nodes()
@@ -307,8 +332,14 @@ class RebasedWorkload(LabWorkload):
         owner = "0x" + hashlib.sha256(client.name.encode()).hexdigest()
         coin = self._coins(owner)[0]
         encoded = base64.b64encode(_transfer_to_self(coin)).decode()
-        options = {"showEffects": True}
-        response = await self._call(client, "iota_executeTransactionBlock", encoded, ["AAAA"], options)
+        await self._recent_checkpoint(client)
+        self._funding[encoded] = client.height
+        try:
+            response = await self._call(client, EXECUTE, encoded, ["AAAA"], {"showEffects": True})
+        except CallError as error:
+            if str(error) == f"error {UNFUNDED}":
+                record_unfunded(client.operations[-1], block_id(client.height), self.run.truth)
+            raise
         digest = response.document["digest"]
         write = self.acknowledge(client, response, digest, self.ledger.executed[digest].node)
         for _ in range(client.random.randint(1, 4)):

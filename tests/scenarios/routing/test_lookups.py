@@ -24,7 +24,17 @@ from nodegate.tools.lab.iri.transaction import GENESIS, with_fields
 from support import until
 from support.dataplane.dataplane_support import Node, Request, http, resting, server
 from support.dataplane.policy_rig import PolicyRig
-from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, RpcPool, encoded, gzipped, responding, rpc, rpc_pool
+from support.dataplane.rpc_nodes import (
+    ADDRESS,
+    MISSING,
+    NONCE,
+    RpcPool,
+    encoded,
+    gzipped,
+    responding,
+    rpc,
+    rpc_pool,
+)
 
 pytestmark = pytest.mark.scenario
 
