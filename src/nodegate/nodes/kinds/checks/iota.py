@@ -15,10 +15,9 @@ from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig, document_of
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import HEADERS, Call, parse_single, single
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
+from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, GRPC_PREFIX_BYTES
 
 _GET_CHECKPOINT: Final = "/iota.grpc.v1.ledger_service.LedgerService/GetCheckpoint"
-_GRPC_HEADERS: Final = {"content-type": "application/grpc", "te": "trailers"}
 
 
 def final_blocks(found: Iterable[tuple[Any, Any]]) -> BlockReport:
@@ -62,7 +61,7 @@ def grpc_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockRe
 def grpc_digest_request(height: int) -> Question:
     mask = protobuf.field(4, protobuf.field(1, b"checkpoint.summary.digest"))
     body = protobuf.framed(protobuf.number(2, height) + mask)
-    return Question(path=_GET_CHECKPOINT, headers=_GRPC_HEADERS, body=body, http2=True, parallel=True)
+    return Question(path=_GET_CHECKPOINT, headers=GRPC_HEADERS, body=body, http2=True, parallel=True)
 
 
 def grpc_digest(message: bytes) -> str | None:

@@ -20,11 +20,10 @@ from nodegate.nodes.kinds.protobuf import (
     number,
     wrapped,
 )
-from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, subjects_of
+from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, LEDGER, subjects_of
 
 LOOKUP = "GetTransactions"
 
-_LEDGER = "/iota.grpc.v1.ledger_service.LedgerService/"
 _MASK = (
     b"transaction",
     b"effects",
@@ -80,7 +79,7 @@ def request_of(method: str, params: list[Any]) -> tuple[str, bytes]:
     digest = field(1, bytes.fromhex(params[0].removeprefix("0x")))
     mask = b"".join(field(1, name) for name in (_MASK if params[1:] == [True] else _MASK_WITHOUT_OBJECTS))
     message = field(1, field(1, field(1, digest))) + field(2, mask) + number(3, _MAX_MESSAGE_BYTES)
-    return _LEDGER + method, framed(message)
+    return f"{LEDGER}/{method}", framed(message)
 
 
 def result_of(method: str, params: list[Any], response: bytes) -> dict[str, Any] | None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from hashlib import blake2b
+from typing import cast
 
 from nodegate.common.errors import Malformed
+from nodegate.nodes.kinds.audits import Submission, audits_of
 from nodegate.nodes.kinds.protobuf import child, children, fields, wrapped
 
 LEDGER = "/iota.grpc.v1.ledger_service.LedgerService"
@@ -21,7 +22,7 @@ _VERSION_FIELD = 2
 """In a reference to an object. Without it, the call reads the current version, which every node has."""
 
 _BCS_FIELD = 2
-_DIGEST_PREFIX = b"TransactionData::"
+_SUBMISSION = cast(Submission, audits_of("rebased").submission)
 
 
 def may_read_before(path: str, message: bytes, checkpoint: int) -> bool:
@@ -50,7 +51,7 @@ def subjects_of(path: str, message: bytes, at_most: int | None = None) -> list[b
             return []
         if path == EXECUTE:
             transactions = (wrapped(each, 1, _BCS_FIELD) for each in items)
-            return [blake2b(_DIGEST_PREFIX + each, digest_size=32).digest() for each in transactions]
+            return [_SUBMISSION.digest_of(each) for each in transactions]
         return [wrapped(each, *_ID_FIELDS[method]) for each in items]
     except Malformed:
         return []
