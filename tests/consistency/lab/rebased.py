@@ -95,7 +95,10 @@ class RebasedWorkload(LabWorkload):
         def execute_if_funded(state: State, params: Params) -> object:
             """A node that checks a transaction's inputs itself finds only those of its own checkpoints."""
             if state.height < self._funding.get(params[0], 0):
-                raise rpc_rejection(UNFUNDED, state.release.execution_refused.format(reason="Could not find the referenced object"))
+                raise rpc_rejection(
+                    UNFUNDED,
+                    state.release.execution_refused.format(reason="Could not find the referenced object"),
+                )
             return method.run(state, params)
 
         with patch.dict(METHODS, {EXECUTE: method._replace(run=execute_if_funded)}):

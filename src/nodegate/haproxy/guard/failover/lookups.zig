@@ -324,11 +324,8 @@ fn omitsItem(context: Context, request: *const Request, body: []const u8) bool {
     const method = context.method() orelse return false;
     if (!method.omits_unknown or classify.endOfObject(body) == null) return false;
     var named: std.StaticBitSet(max_items) = .empty;
-    var at: usize = 0;
-    while (find(body, at, '"')) |start| {
-        at = classify.endOfString(body, start) orelse return false;
-        const text = body[start + 1 .. at - 1];
-        if (text.len < min_named_bytes or text.len > max_id_bytes) continue;
+    var ids: Ids = .{ .body = body, .min_bytes = min_named_bytes };
+    while (ids.next()) |text| {
         const key = context.keyOfId(text);
         for (request.all(), 0..) |item, index| if (item.key == key) named.set(index);
     }
@@ -410,10 +407,22 @@ pub fn readCreated(context: Context, status: i64, body: []const u8, request: *Re
         request.count = 0;
         return;
     }
-    var at: usize = 0;
-    while (find(body, at, '"')) |start| {
-        at = classify.endOfString(body, start) orelse return;
-        const text = body[start + 1 .. at - 1];
-        if (text.len >= min_id_bytes and text.len <= max_id_bytes) request.add(.{ .key = context.keyOf("", text) });
-    }
+    var ids: Ids = .{ .body = body, .min_bytes = min_id_bytes };
+    while (ids.next()) |text| request.add(.{ .key = context.keyOf("", text) });
 }
+
+/// An iterator over the complete strings in a response that have the length of an id.
+const Ids = struct {
+    body: []const u8,
+    min_bytes: usize,
+    at: usize = 0,
+
+    fn next(self: *Ids) ?[]const u8 {
+        while (find(self.body, self.at, '"')) |start| {
+            self.at = classify.endOfString(self.body, start) orelse return null;
+            const text = self.body[start + 1 .. self.at - 1];
+            if (text.len >= self.min_bytes and text.len <= max_id_bytes) return text;
+        }
+        return null;
+    }
+};
