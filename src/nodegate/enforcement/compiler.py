@@ -67,6 +67,7 @@ def compile_policy(
         monotonic=policy.monotonic is not None,
         logs_method=policy.chain.logs_method,
         hash_lookups=policy.hash_lookups,
+        outage_lookups=policy.outage_lookups,
         has_writing_queries=any(method.preferring_words for method in policy.methods.values()),
     )
 
@@ -93,7 +94,7 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
         readers = {name: method for name, method in policy.methods.items() if lane in method.history_lanes}
         if any(lane in method.history_lanes for method in all_methods):
             lane_configs[lane] = replace(heavy, feature=feature, retry_statuses=_retry_statuses(readers))
-    if policy.hash_lookups:
+    if policy.hash_lookups or policy.outage_lookups:
         lane_configs.setdefault(HEAVY_LANE, heavy)
     for lane, each in methods.items():
         lane_configs |= _old_lanes(policy, each, lane_configs[lane])
@@ -106,8 +107,11 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
 
 
 def _old_lanes(policy: Policy, methods: Mapping[str, Method], own: LaneConfig) -> dict[str, LaneConfig]:
+    finds_transactions = any(method.state and method.receipts for method in methods.values())
     return {
-        old_lane: replace(own, history=HISTORY_FEATURES[method.history_lanes[0]])
+        old_lane: replace(
+            own, history=HISTORY_FEATURES[method.history_lanes[0]], finds_transactions=finds_transactions
+        )
         for name, method in methods.items()
         if (old_lane := policy.old_lane(name, method))
     }
@@ -129,6 +133,7 @@ def _history_lane(policy: Policy, others: Mapping[str, LaneConfig]) -> LaneConfi
         oldest_first=(),
         methods=(),
         retry_statuses=(),
+        blob_lists=(),
         transactions=(),
     )
 
@@ -151,6 +156,7 @@ def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
         once=not any(method.idempotent for method in methods.values()),
         feature=first.feature,
         retry_statuses=_retry_statuses(methods),
+        blob_lists=tuple(name for name, method in methods.items() if method.blobs),
         feature_only=first.feature_only,
         methods=() if UNLISTED in methods else tuple(methods),
         historic=tuple(name for name, method in methods.items() if method.history or method.state_index),

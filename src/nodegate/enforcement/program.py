@@ -330,6 +330,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         or method.nonce
         or method.history
         or method.state_index
+        or method.blobs
     ):
         part["result_rules"] = msgspec.json.encode(result_rules(policy, method)).hex()  # for the relay
     if method.subscription:
@@ -361,6 +362,7 @@ def result_rules(policy: Policy, method: Method) -> ResultRules:
         history=method.history,
         live=method.live,
         state_index=method.state_index,
+        blobs_segment=int(method.blobs) if method.blobs and method.blobs.isdecimal() else None,
         since=tuple(map(argument, method.since)),
         transaction_lookup=method.transaction_lookup or "",
         transaction_height=policy.method(method.transaction_lookup or "").height or "",

@@ -243,6 +243,8 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         else:
             facts["pruned up to"] = number(node.pruned)
         facts["blocks since"] = number(node.first_block or None)
+        facts["state since"] = number(node.first_state or None)
+        facts["blobs since"] = number(node.first_blob or None)
         facts["objects since"] = number(node.first_object or None)
         facts["indexes since"] = number(node.first_indexed or None)
         if node.has_state_index is not None:

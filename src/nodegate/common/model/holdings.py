@@ -18,6 +18,8 @@ class Data(StrEnum):
     BLOCKS = auto()  # old blocks, with their transactions and events
     OBJECTS = auto()  # old versions of objects
     STATE = auto()  # old entries in the indexes of current state, such as an owner's untouched coins
+    OLD_STATE = auto()  # the state of old blocks
+    BLOBS = auto()
 
 
 class Claim(StrEnum):
@@ -58,6 +60,8 @@ class Holdings:
     blocks: int = LAST_RANK
     objects: int = LAST_RANK
     state: int = LAST_RANK
+    old_state: int = LAST_RANK
+    blobs: int = LAST_RANK
     claim: Claim = Claim.TRUSTED
     features: frozenset[str] = frozenset()
     """Those of the node's features that say nothing about its history."""

@@ -69,6 +69,8 @@ class LaneConfig:
     feature: str | None = None
     feature_only: bool = False
     history: str | None = None
+    finds_transactions: bool = False
+    """Among the nodes with most old state, only those with the longest index of transactions are members."""
     historic: tuple[str, ...] = ()
     partial: tuple[str, ...] = ()
     """Those of them whose results may have gaps that only the relay sees."""
@@ -83,6 +85,8 @@ class LaneConfig:
     methods: tuple[str, ...] = ()
     retry_statuses: tuple[tuple[str, tuple[int, ...]], ...] = ()
     """Methods, each with the HTTP statuses after which it is retried on the other nodes."""
+    blob_lists: tuple[str, ...] = ()
+    """Methods whose empty result may mean that the node lacks a block's blobs."""
     streams: bool = False
     """Responses may be open-ended streams, such as server-sent events."""
     transactions: tuple[str, ...] = ()

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from nodegate.common.model.node_errors import CodedError
+from nodegate.common.model.reach import Reach, newer_reach
 from nodegate.common.model.responses import Responses
 from nodegate.common.model.times import Instant, Seconds
 
@@ -143,6 +144,11 @@ class Reading:
     has_state_index: bool | None = None
     """Whether the node's indexes of current state (IOTA: balances, coins, owned objects, stakes and dynamic fields)
     include objects that have not changed for a long time. None if that is unknown."""
+    state: Reach | None = None
+    """How far back the node has state, in kinds that take samples of it. It takes precedence over `pruned`."""
+    transactions: Reach | None = None
+    """How far back the node finds transactions by their hashes."""
+    blobs: Reach | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -183,6 +189,13 @@ class Observation:
             return replace(self, earlier_reading=known)
         if reading.has_state_index is None and known.has_state_index is not None:
             reading = replace(reading, has_state_index=known.has_state_index)
+        if known.state or known.transactions or known.blobs:
+            reading = replace(
+                reading,
+                state=newer_reach(reading.state, known.state),
+                transactions=newer_reach(reading.transactions, known.transactions),
+                blobs=newer_reach(reading.blobs, known.blobs),
+            )
         if not reading.history_failed:
             return self if reading is self.outcome else replace(self, outcome=reading)
         completed = replace(

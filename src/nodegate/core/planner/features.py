@@ -50,6 +50,7 @@ from nodegate.core.planner.holdings import (
     with_unequal_starts,
 )
 from nodegate.core.planner.methods import nodes_for_lane
+from nodegate.core.planner.reaches import reach_of, short_nodes
 from nodegate.core.planner.third_parties import within_share
 from nodegate.core.planner.validators import validator_nodes
 
@@ -79,15 +80,16 @@ def nodes_with_history(
     present = {name for backend, name in facts.running.servers if backend == lane}
     serving = [node for node in nodes if _keeps_history(node, facts)]
     able = _honouring_block(serving, facts) if feature == OLD_STATE else serving
+    absent = absent_archives(feature, able, facts)
+    short = _short_nodes(feature, able, facts)
+    able = [node for node in able if node.id not in short]
     responding = {node.id: node for node in able if facts.reading_of(node.id)}
     known = _confirmed(
         {name: _pruned_height(feature, node, facts) for name, node in responding.items()}, able, facts
     )
     lost = {node.id for node in able if node.id not in responding and node.id in present}
-    lost |= absent_archives(feature, able, facts)
-    intact = _without_gaps(_least_pruned(known), _with_gaps(feature, able, facts), facts)
-    unindexed = {name: _unindexed_height(feature, responding[name], facts) for name in intact}
-    best = _least_pruned(_confirmed(unindexed, able, facts))
+    lost |= absent
+    best = _without_gaps(_least_pruned(known), _with_gaps(feature, able, facts), facts)
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
     nodes_differ = len(best) < len(known) or len(able) < len(serving)
@@ -105,14 +107,23 @@ def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) 
     """
     if not facts.stored_readings:
         return set()
-    archives = [
-        node for node in nodes if facts.last_reading_of(node.id) and not _pruned_height(feature, node, facts)
-    ]
-    if not any(_pruned_height(feature, node, facts) for node in nodes):
+    pruned = {node.id for node in nodes if _pruned_height(feature, node, facts)}
+    pruned |= _short_nodes(feature, nodes, facts)
+    archives = [node for node in nodes if facts.last_reading_of(node.id) and node.id not in pruned]
+    if not pruned:
         return set()
     if any((backend_name(node.pool), node.id) in facts.running.servers for node in archives):
         return set()
     return {node.id for node in archives if node.id in facts.stored_readings and not node.is_third_party}
+
+
+def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
+    """Return the ids of the least-pruned nodes whose state or index of transactions reaches less far than another's."""
+    if not any(reach_of(feature, node, facts).lost for node in nodes):
+        return set()
+    pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in nodes}, nodes, facts)
+    least_pruned = _least_pruned(pruned)
+    return short_nodes(feature, [node for node in nodes if node.id in least_pruned], facts)
 
 
 def _confirmed(lacking: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
@@ -197,6 +208,8 @@ def _retention(
     does."""
     feature = HISTORY_FEATURES[lane]
     pool = nodes[0].pool
+    if feature == OLD_STATE and any(_has_state_reach(node, facts) for node in nodes):
+        return _sampled_state(nodes, head, facts)
     able = _honouring_block(nodes, facts) if feature == OLD_STATE else nodes
     pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in able}, able, facts)
     unindexed = [_unindexed_height(feature, node, facts) for node in able]
@@ -219,6 +232,10 @@ def _retention(
         _block_parameter(node, facts) is BlockParameter.IGNORED for node in nodes if node.id not in pruned
     ):
         return Retention(old=ALL_BLOCKS, first=first)
+    # A short index of transactions hides nothing from calls that name their block. So only calls by hash, which count
+    # as older than any block, need the lane.
+    if _short_nodes(feature, able, facts):
+        in_all = max(in_all, first + 1)
     if feature == OLD_STATE and in_all:
         in_all += _extra_lead(pool, facts)
     if any(
@@ -229,6 +246,22 @@ def _retention(
         finalized = facts.consensus_of(pool).finalized
         in_all = max(in_all, finalized.height + 1 if finalized else head)
     return Retention(old=in_all, first=first)
+
+
+def _has_state_reach(node: Node, facts: ReconcileFacts) -> bool:
+    reading = facts.last_reading_of(node.id)
+    return reading is not None and reading.state is not None
+
+
+def _sampled_state(nodes: Sequence[Node], head: int, facts: ReconcileFacts) -> Retention:
+    """Return how far back a pool keeps state, if its probes take samples of it.
+
+    Only the blocks whose state all other nodes lack need the least-pruned ones at once. A call for a newer block gets
+    there if its own node has pruned it. No call is refused, because nodes may keep the state of single old blocks."""
+    short = _short_nodes(OLD_STATE, nodes, facts)
+    depths = (reach_of(OLD_STATE, node, facts).lost for node in nodes if node.id in short)
+    depth = max(filter(None, depths), default=None)
+    return Retention() if depth is None else Retention(old=max(0, head - depth + 1))
 
 
 def _extra_lead(pool: str, facts: ReconcileFacts) -> int:
@@ -265,7 +298,7 @@ def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int:
     if (reading := facts.last_reading_of(node.id)) is None:
         return 0
     if feature == OLD_STATE:
-        return reading.pruned or 0
+        return (reading.pruned or 0) if reading.state is None else 0
     first = reading.first_block or 0
     if feature != OLD_BLOCKS:
         first = max(first, reading.first_receipt or 0, _first_log(node, facts))
@@ -332,8 +365,17 @@ def _feature_lane(
         found = [node for node in found if config.feature in node.declared_features]
     if not found and not config.feature_only:
         found = list(nodes)
+    if config.finds_transactions:
+        short = _short_nodes(OLD_RECEIPTS, _with_most_state(found, facts), facts)
+        found = [node for node in found if node.id not in short]
     least_pruned = config.history and nodes_with_history(config.history, found, lane, facts)
     return least_pruned or frozenset(node.id for node in found)
+
+
+def _with_most_state(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
+    serving = [node for node in nodes if _keeps_history(node, facts)]
+    best = _least_pruned({node.id: _pruned_height(OLD_STATE, node, facts) for node in serving})
+    return [node for node in serving if node.id in best]
 
 
 def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) -> frozenset[str]:

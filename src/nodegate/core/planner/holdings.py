@@ -18,8 +18,9 @@ from nodegate.common.model.holdings import (
     Need,
     nodes_that_have,
 )
-from nodegate.common.model.lanes import HISTORY_LANE, Lanes, backend_name
+from nodegate.common.model.lanes import ARCHIVE_LANE, HISTORY_LANE, LaneConfig, Lanes, backend_name
 from nodegate.common.model.probing import HISTORY_FEATURE, INDEXES_FEATURE
+from nodegate.common.model.reach import Reach, starts_of
 from nodegate.common.model.runtime_maps import HAS_HISTORY, HAS_STATE, HOLDINGS, SERVED, UNSERVED
 from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
@@ -60,7 +61,7 @@ def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> 
     """
     pools: dict[str, dict[str, Reading]] = {}
     for pool, own in lanes.items():
-        if HISTORY_LANE not in own or own[HISTORY_LANE].feature is None:
+        if not has_history_lane(own) and not _has_reaches(facts, pool, own):
             continue
         pools[pool] = {}
         for node in facts.index.pools.get(pool, ()):
@@ -70,6 +71,18 @@ def readings_of_pools(facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> 
             if reading := _reading_of(node, facts, is_serving=is_up(routing, pool, node.id)):
                 pools[pool][node.id] = reading
     return pools
+
+
+def has_history_lane(lanes: Mapping[str, LaneConfig]) -> bool:
+    return HISTORY_LANE in lanes and lanes[HISTORY_LANE].feature is not None
+
+
+def _has_reaches(facts: ReconcileFacts, pool: str, lanes: Mapping[str, LaneConfig]) -> bool:
+    """Whether the pool serves old state or blobs, and its probes take samples of them."""
+    if ARCHIVE_LANE not in lanes and not any(lane.blob_lists for lane in lanes.values()):
+        return False
+    readings = (facts.last_reading_of(node.id) for node in facts.index.pools.get(pool, ()))
+    return any(reading and (reading.state or reading.blobs) for reading in readings)
 
 
 def is_meant_to_serve(node: Node) -> bool:
@@ -134,7 +147,8 @@ def is_declared_archive(node: Node) -> bool:
 
 
 def holdings_of_pools(facts: ReconcileFacts, by_pool: PoolReadings, routing: Routing) -> PoolHoldings:
-    """Rank each pool's nodes by how much history they keep. Pools whose nodes are all equal are left out."""
+    """Rank each pool's nodes by how much history they keep. Pools whose nodes are all equal are left out, unless they
+    have blobs: any node can lack those of a recent block, so the relay must know of the nodes that are down."""
     pools = {}
     for pool, readings in by_pool.items():
         trust = facts.trust_of(pool)
@@ -145,7 +159,8 @@ def holdings_of_pools(facts: ReconcileFacts, by_pool: PoolReadings, routing: Rou
             declared={node.id for node in third_parties if is_declared_archive(node)},
             down={name for name in readings if not is_up(routing, pool, name)},
         )
-        if len({(own.ranks, own.state, own.features) for own in holdings.values()}) > 1:
+        distinct = {(own.ranks, own.state, own.old_state, own.features) for own in holdings.values()}
+        if len(distinct) > 1 or any(reading.blobs for reading in readings.values()):
             pools[pool] = holdings
     return pools
 
@@ -170,6 +185,13 @@ def compare(
         )
         for start in (first_indexed, first_block, first_object, _first_state_entry)
     )
+    old_state, blobs = (
+        _ranks(confirmed(starts_of(reaches, head), trust, declared), trust, head)
+        for reaches in (
+            {node: each.state or Reach() for node, each in readings.items()},
+            {node: each.blobs or Reach() for node, each in readings.items()},
+        )
+    )
 
     def claim_of(node: str) -> Claim:
         if node not in trust.owners:
@@ -183,6 +205,8 @@ def compare(
             blocks=blocks[node],
             objects=objects[node],
             state=state[node],
+            old_state=old_state.get(node, LAST_RANK),
+            blobs=blobs.get(node, LAST_RANK),
             claim=claim_of(node),
             features=frozenset(reading.features or ()) - {HISTORY_FEATURE},
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 
 from nodegate.common.model import Heights, Reading, Routing
 from nodegate.common.model.holdings import Claim, Data, Holdings, Need, Shortfall, nodes_with_more
@@ -16,6 +17,7 @@ from nodegate.core.planner.holdings import (
     first_block,
     first_indexed,
     first_object,
+    has_history_lane,
     is_meant_to_serve,
     is_up,
 )
@@ -31,12 +33,43 @@ def shortfalls_of_pools(
 ) -> dict[str, Shortfall]:
     """Return which data each pool cannot serve, because no node has it or the nodes that have it are down. Pools
     without a known height are left out."""
-    return {
-        pool: _by_holdings(pool, lanes[pool], readings[pool], holdings.get(pool, {}), routing, own.head or 0)
-        if pool in readings
-        else _by_lanes(pool, lanes.get(pool, ()), own, facts, routing)
-        for pool, own in heights.items()
+    shortfalls = {}
+    for pool, own in heights.items():
+        ranks = holdings.get(pool, {})
+        head = own.head or 0
+        if pool in readings and has_history_lane(lanes[pool]):
+            found = _by_holdings(pool, lanes[pool], readings[pool], ranks, routing, head)
+        else:
+            found = _by_lanes(pool, lanes.get(pool, ()), own, facts, routing)
+        shortfalls[pool] = _with_reaches(found, pool, readings.get(pool, {}), ranks, routing, head)
+    return shortfalls
+
+
+def _with_reaches(
+    found: Shortfall,
+    pool: str,
+    readings: Mapping[str, Reading],
+    holdings: Mapping[str, Holdings],
+    routing: Routing,
+    head: int,
+) -> Shortfall:
+    """Add the old state and the blobs that a pool cannot serve, if its probes take samples of them."""
+    counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
+    up = [node for node in counted if is_up(routing, pool, node)]
+    down = nodes_with_more(Need((Data.OLD_STATE, Data.BLOBS)), up, counted) if up else ()
+    reaches = {
+        "state": [each.state for each in _best(Data.OLD_STATE, readings, counted)],
+        "blobs": [each.blobs for each in _best(Data.BLOBS, readings, counted)],
     }
+    starts = {
+        data: min(((reach and reach.first(head)) or 0 for reach in best), default=0)
+        for data, best in reaches.items()
+    }
+    return replace(
+        found,
+        down=tuple(sorted({*found.down, *down})),
+        lacks=(*found.lacks, *_describe_missing(starts, head)),
+    )
 
 
 def _by_holdings(

@@ -306,6 +306,8 @@ def _routing(policy: Policy) -> Iterable[RawFinding]:
             yield _warning(("methods", name, "not_found"), "has no effect without lookup")
         if method.registrations and policy.kind != "beacon":
             yield _error(("methods", name, "registrations"), "only beacon nodes have validator registrations")
+        if method.blobs is not None and (policy.kind != "beacon" or not method.blobs.isdecimal()):
+            yield _error(("methods", name, "blobs"), "must be the number of a path segment of the beacon API")
         key = ("methods", name, "feature_only")
         if method.feature_only and method.feature is None:
             yield _error(key, "needs a feature")

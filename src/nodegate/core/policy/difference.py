@@ -338,6 +338,7 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("needs a node token", lambda method: _format_value(method.token), None),
     ("lookup", lambda method: ", ".join(method.lookup_ids) or _format_value(method.is_lookup), None),
     ("texts for not found", lambda method: ", ".join(method.not_found) or "none", None),
+    ("reads the blobs of the block named by", lambda method: method.blobs or "nothing", None),
     ("retried on the least-pruned nodes", lambda method: _format_value(method.history), None),
     ("data begins at argument", lambda method: ", ".join(method.since) or "none", None),
     ("reads current objects", lambda method: _format_value(method.live), None),

@@ -399,6 +399,9 @@ class Method(Section):
     receipts: ArgPath | None = None
     """Argument that names the transaction or block whose receipts, logs or transactions are read. Calls for old or very
     new blocks go to nodes that have this data, as with `blocks`."""
+    blobs: ArgPath | None = None
+    """Number of the path segment that names the block whose blobs are read. If that block has blobs, an empty list is
+    [retried on other nodes](concepts/missing-data.md#blobs), first on those that keep most. Beacon API only."""
     search_height: Text | None = None
     """For a method that searches by an event query, the query's name for the block height, such as `tx.height`. The
     call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have. `blocks` or
@@ -948,6 +951,19 @@ class Policy(Section):
             name
             for name, method in self.methods.items()
             if method.is_lookup and (method.blocks or method.receipts) and not (method.deny or method.feature)
+        )
+
+    @property
+    def outage_lookups(self) -> tuple[str, ...]:
+        """The methods of `evm` that return one transaction or its receipt. A pruned node returns that whole or not at
+        all, so they count as `hash_lookups` while the least-pruned nodes are down."""
+        if self.describes_blocks:
+            return ()
+        return tuple(
+            name
+            for name, method in self.methods.items()
+            if name in self.chain.subject_fields and method.is_lookup and method.receipts
+            if not (method.deny or method.feature)
         )
 
     def method(self, name: str) -> Method:

@@ -115,6 +115,12 @@ class NodeRow(View):
         description="IOTA Rebased: the earliest checkpoint whose versions of objects the node has; 0: all",
     )
     first_indexed: int | None = Field(None, description="the earliest block in the node's indexes, if known")
+    first_state: int | None = Field(
+        None, description="kind files: the earliest block whose state the node is known to have; 0: all"
+    )
+    first_blob: int | None = Field(
+        None, description="beacon: the earliest slot whose blobs the node is known to have; 0: all"
+    )
     has_state_index: bool | None = Field(
         None,
         description="IOTA Rebased: whether its indexes of owners, coins and dynamic fields are complete, if known",

@@ -27,6 +27,7 @@ from nodegate.common.model import (
     Status,
     provider_of,
 )
+from nodegate.common.model.reach import Reach
 from nodegate.common.model.suspensions import Suspension
 from nodegate.common.model.trust import is_on_probation, owner_of
 from nodegate.common.node_alias import alias
@@ -249,7 +250,9 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "first_block": reading.first_block,
         "first_receipt": reading.first_receipt,
         "first_object": reading.first_object,
-        "first_indexed": reading.first_indexed,
+        "first_indexed": _first(reading.transactions, reading) or reading.first_indexed,
+        "first_state": _first(reading.state, reading),
+        "first_blob": _first(reading.blobs, reading),
         "has_state_index": consensus.has_state_index(node.id, reading.has_state_index),
         "first_log": consensus.first_logs.get(node.id),
         "block_parameter": consensus.block_parameter.get(node.id),
@@ -323,6 +326,10 @@ def _reading(observation: Observation | None) -> Reading:
     if observation is not None and observation.reading is not None:
         return observation.reading
     return _EMPTY_READING
+
+
+def _first(reach: Reach | None, reading: Reading) -> int | None:
+    return None if reach is None else reach.first(reading.height or 0)
 
 
 def _without_archive(reading: Reading) -> Reading:

@@ -17,6 +17,7 @@ import msgspec
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Node, Reading, Routing
 from nodegate.common.model.lanes import HISTORY_FEATURES, HISTORY_LANE, Lanes, backend_name
+from nodegate.common.model.reach import Reach
 from nodegate.common.model.runtime_maps import HOLDINGS
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.core.facts import ReconcileFacts
@@ -44,12 +45,17 @@ class _History(msgspec.Struct, frozen=True, omit_defaults=True):
     first_object: int | None = None
     has_state_index: bool | None = None
     may_have_more: bool = False
+    state: Reach | None = None
+    transactions: Reach | None = None
+    blobs: Reach | None = None
 
     @property
     def outline(self) -> tuple[object, ...]:
         """What ordinary pruning does not change."""
         starts = (self.pruned, self.first_block, self.first_receipt, self.first_indexed, self.first_object)
-        return (*map(bool, starts), self.has_state_index, self.may_have_more)
+        reaches = (self.state, self.transactions, self.blobs)
+        searches = (each and (each.is_known, each.lost is None, each.is_final) for each in reaches)
+        return (*map(bool, starts), *searches, self.has_state_index, self.may_have_more)
 
 
 class _Record(msgspec.Struct, frozen=True):
@@ -60,6 +66,10 @@ class _Record(msgspec.Struct, frozen=True):
 class _Document(msgspec.Struct):
     version: Literal[1]
     nodes: dict[str, _Record]
+
+
+def _lacks_blobs(reading: Reading | None) -> bool:
+    return reading is not None and reading.blobs is not None and reading.blobs.lost is not None
 
 
 class HistoryMemory:
@@ -133,6 +143,7 @@ class HistoryMemory:
                 (backend, node.id) in routing.servers for backend in backends for node in nodes
             )
             if backends:
+                is_unequal = is_unequal or any(_lacks_blobs(facts.reading_of(node.id)) for node in nodes)
                 yield from (node for node in nodes if is_unequal or node.id in self._records)
 
     async def _write(self, records: dict[str, _Record]) -> None:

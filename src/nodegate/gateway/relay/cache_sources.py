@@ -158,6 +158,8 @@ def _source(node: Node, policy: Policy, consensus: Consensus, facts: ReconcileFa
     first_state = None
     if consensus.block_parameter.get(node.id) is BlockParameter.HONOURED:
         first_state = reading.pruned or 0
+    if reading.state is not None:
+        first_state = reading.state.first(health.height) or 0
     server = facts.running.servers.get((backend_name(node.pool), node.id))
     return Source(
         label=label_of(node),

@@ -32,6 +32,8 @@ class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     history: bool = False
     live: bool = False
     state_index: bool = False
+    blobs_segment: int | None = None
+    """The number of the path segment that names the block whose blobs are read."""
     since: tuple[Argument, ...] = ()
     transaction_lookup: str = ""
     transaction_height: str = ""

@@ -19,6 +19,7 @@ from nodegate.relay.routing import (
     floors,
     heads,
     history,
+    keepers,
     logs,
     lookups,
     nonces,
@@ -78,6 +79,10 @@ async def _find_own_node(ctx: RoutingContext) -> Instruction:
 
 async def _after_fault(ctx: RoutingContext) -> Instruction | None:
     fault = RetryReason(ctx.referral.fault)
+    if ctx.rules.blobs_segment is not None and fault in {RetryReason.ELSEWHERE, RetryReason.PRUNED}:
+        return await keepers.find_blobs(ctx, fault)
+    if keepers.may_lack_state(ctx):
+        return await keepers.find_state(ctx)
     if node := faults.node_after(ctx, fault):
         return await steps.take(ctx, Step(fault, Advice(node.server)))
     if faults.is_worth_waiting(ctx, fault):

@@ -122,7 +122,7 @@ def node_after(ctx: RoutingContext, fault: RetryReason) -> Node | None:
         return None
     nodes = candidates(ctx)
     if fault is RetryReason.PRUNED:
-        nodes.sort(key=lambda node: not node.has(Flag.LEAST_PRUNED))
+        nodes.sort(key=lambda node: (ctx.holdings_of(node.server).old_state, not node.has(Flag.LEAST_PRUNED)))
     elif fault is RetryReason.UNSUPPORTED:
         lacking = [ctx.referral.server, *ctx.discarded_as(fault)]
         useless = frozenset().union(*(ctx.holdings_of(server).features for server in lacking))

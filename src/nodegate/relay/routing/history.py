@@ -98,7 +98,7 @@ async def _fetch_more(ctx: RoutingContext, own: Gaps, *, is_optional: bool) -> I
     - `is_optional`: keep the first response if no node with the data responds, instead of raising Unavailable."""
     asked = [ctx.referral.server]
     ctx.discard(RetryReason.BEHIND)
-    servers = await _candidates(ctx, own.need, asked, only_trusted=is_optional)
+    servers = await nodes_keeping_more(ctx, own.need, asked, only_trusted=is_optional)
     useful = (each for each in servers if each in nodes_with_more(own.need, asked, ctx.holdings))
     for server in islice(useful, floors.MAX_ASKS):
         if (response := await _fetch_from(ctx, server)) is None or not steps.is_result(response):
@@ -151,7 +151,7 @@ async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
     node = partial(_read, ctx, referral.server)
 
     async def archive(call: bytes) -> bytes:
-        servers = await _candidates(
+        servers = await nodes_keeping_more(
             ctx, gaps.need, [referral.server], only_trusted=bool(ctx.decision.call.trust)
         )
         having = [server for server in servers if ctx.query.has(gaps.need, server)]
@@ -299,7 +299,7 @@ def _is_just_sent(ctx: RoutingContext) -> bool:
     return ctx.referral.is_just_sent and not ctx.rules.cursor and not ctx.query.reaches_head
 
 
-async def _candidates(
+async def nodes_keeping_more(
     ctx: RoutingContext, need: Need, asked: Collection[str], *, only_trusted: bool
 ) -> list[str]:
     """List the servers that are up and keep more of the needed data than those already `asked`. Trusted ones come
@@ -330,7 +330,7 @@ async def _candidates(
 async def _choose(ctx: RoutingContext, need: Need, asked: Collection[str]) -> bool:
     """Set `ctx.next_server` to a server that keeps more of the needed data than those already `asked`. Return False if
     none is up. Raises Unavailable."""
-    servers = (await _candidates(ctx, need, asked, only_trusted=_is_just_sent(ctx)))[: floors.MAX_ASKS]
+    servers = (await nodes_keeping_more(ctx, need, asked, only_trusted=_is_just_sent(ctx)))[: floors.MAX_ASKS]
     # After more than two attempts, probe the candidates and drop those that do not respond. If the chosen node has just
     # died, HAProxy silently sends the request elsewhere, so the relay could keep choosing the dead node.
     if len(ctx.attempts) > 2:

@@ -71,7 +71,13 @@ class FaultName(StrEnum):
     FALSE_FINALITY = "false-finality", "calls its latest block finalized (EVM, beacon)"
     LATE = "late", "gets each block late without knowing it, and cuts log ranges off at its head", "seconds"
     ABSURD = "absurd", "returns receipts with an absurd block number (EVM)"
-    PRUNED_STATE = "pruned-state", "has only recent state (EVM) or objects (IOTA Rebased)", "milestones"
+    PRUNED_STATE = (
+        "pruned-state",
+        "has only recent state (EVM, CometBFT) or objects (IOTA Rebased)",
+        "milestones",
+    )
+    PRUNED_INDEX = "pruned-index", "finds only recent transactions by their hashes (EVM)", "milestones"
+    PRUNED_BLOBS = "pruned-blobs", "returns an empty list for all but recent blobs (beacon)", "milestones"
     WRITE_ONLY = "write-only", "serves nothing but transactions, like a sequencer (EVM)"
     NO_BLOBS = "no-blobs", "stores too few data columns to serve blobs (beacon)"
     NO_BUILDER = "no-builder", "rejects builder registrations (beacon)"

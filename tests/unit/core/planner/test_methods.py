@@ -8,6 +8,7 @@ import pytest
 
 from nodegate.common.model import Instant, Node, Observation, Provider, Reading, Seconds
 from nodegate.common.model.lanes import OLD_RECEIPTS, OLD_STATE, LaneConfig
+from nodegate.common.model.reach import Reach
 from nodegate.core.planner.features import eligible_nodes
 from support.daemon.planning import facts_of
 
@@ -77,3 +78,28 @@ def test_a_longer_index_decides_only_among_the_nodes_with_most_receipts() -> Non
         "c": Reading(first_receipt=100),
     }
     assert members(lane, *nodes, **readings) == {"b"}
+
+
+COMPLETE = Reading(height=10_000, transactions=Reach(kept=9_999))
+SHORT = Reading(height=10_000, transactions=Reach(kept=1_000, lost=1_010))
+UNKNOWN = Reading(height=10_000, transactions=Reach())
+REPORTED = Reading(height=10_000, transactions=Reach.since(9_000, 10_000))
+
+
+@pytest.mark.parametrize(
+    ("readings", "expected"),
+    [
+        ((COMPLETE, SHORT, UNKNOWN), "a"),
+        ((SHORT, UNKNOWN, SHORT), ""),
+        ((SHORT, replace(SHORT, height=5_000), REPORTED), ""),
+        ((REPORTED, UNKNOWN, UNKNOWN), "bc"),
+    ],
+)
+def test_lookups_by_hash_avoid_a_node_only_if_another_has_a_longer_index(
+    readings: tuple[Reading, ...], expected: str
+) -> None:
+    nodes = [node(name) for name in "abc"]
+    by_node = dict(zip("abc", readings, strict=True))
+    assert members(replace(LANE, feature=OLD_RECEIPTS), *nodes, **by_node) == set(expected)
+    traces = replace(LANE, feature="trace", history=OLD_STATE, finds_transactions=True)
+    assert members(traces, *nodes, **by_node) == set(expected or "abc")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +21,9 @@ from nodegate.common.model import Answer, BlockRef, Node, Question, Reading, Res
 from nodegate.common.ports import BlockReader
 from nodegate.common.settings import load_settings, relative_files
 from nodegate.core.policy.check import require_valid
-from nodegate.nodes.kinds import BrokenKind, adapters
+from nodegate.nodes.kinds import BrokenKind, adapter_of, adapters
 from nodegate.nodes.kinds.adapter import Conversation, Result
+from nodegate.nodes.kinds.files import keeps
 from nodegate.nodes.kinds.files.adapter import FileKind, file_kind
 from nodegate.nodes.kinds.files.schema import HealthTable, NodeTable, ProbeTable, Read
 from nodegate.nodes.kinds.policies import idempotent_methods, load_policy
@@ -325,3 +327,51 @@ def test_a_file_states_the_responses_of_its_api_and_keeps_the_other_defaults() -
 def test_a_file_cannot_allow_a_redirect_or_every_header(line: str) -> None:
     with pytest.raises(BadDocument, match="responses"):
         kind(f"{MINIMAL}[responses]\n{line}\n")
+
+
+KEEPS = """
+[probe.keeps.blocks]
+call = "block"
+params = ["{height}"]
+pruned = ["is pruned"]
+[probe.keeps.transactions]
+call = "block"
+params = ["{height}"]
+path = "txs.0"
+then = { call = "tx", params = ["{previous}"] }
+pruned = ["not indexed"]
+"""
+
+
+def test_a_file_says_how_to_find_what_a_node_keeps() -> None:
+    def respond(request: Question) -> object:
+        call = json.loads(request.body)
+        if call["method"] == "head":
+            return {"id": 1, "result": {"number": 10_000}}
+        (height,) = call["params"]
+        first, error = {"block": (4_000, "is pruned"), "tx": (9_000, "not indexed")}[call["method"]]
+        return {"id": 1, "error": error} if height < first else {"id": 1, "result": {"txs": [height]}}
+
+    node = NODE
+    while (result := run(kind(MINIMAL + KEEPS).conversation(node), respond)).learned:
+        node = replace(node, options=result.learned)
+    found = result.reading
+    assert found.transactions is not None
+    assert 3_960 < (found.first_block or 0) <= 4_000
+    assert 9_000 <= (found.transactions.first(10_000) or 0) < 9_040
+    assert found.state is None
+
+
+@pytest.mark.parametrize(
+    "response", [{"code": 0, "log": "key does not exist"}, {"code": 1, "log": "bad path"}]
+)
+def test_an_application_without_the_cosmos_sdk_does_not_count_as_pruned(response: object) -> None:
+    respond = returning({"response": response})
+    adapter = adapter_of("cometbft")
+    assert isinstance(adapter, FileKind)
+    node = NODE
+    while learned := run(keeps.probe_keeps(adapter.probe, node, Reading(height=9000)), respond):
+        node = replace(node, options=learned)
+    state = keeps.with_keeps(Reading(height=9000), adapter.probe, node.options).state
+    assert state is not None
+    assert (state.lost, state.is_final) == (None, True)

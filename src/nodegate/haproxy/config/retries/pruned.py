@@ -1,4 +1,5 @@
-"""Routes lookups by hash in a pool where some nodes are pruned. This applies to node kinds that are defined in a file.
+"""Routes lookups by hash in a pool where some nodes are pruned. This applies to node kinds that are defined in a file,
+and to EVM transactions while the least-pruned nodes are down.
 
 A hash does not reveal its item's age, and most items are recent. So a lookup starts at the client's sticky node, and
 the relay retries a "not found" at a least-pruned node. While the least-pruned nodes are down, pruned nodes still serve
@@ -23,6 +24,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_lane,
     if_outcome,
     set_var,
+    unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.contract.decision import ANY_BLOCK, DecisionField, Outcome, Part
@@ -35,7 +37,9 @@ _IS_BY_HASH = cond(guard_flag(DecisionField.NEWEST_BLOCK), "-m", "str", f"{ANY_B
 
 def _methods(gateway: GatewaySpec, pool: str) -> tuple[str, ...]:
     policy = gateway.guarded.of(pool)
-    return policy.hash_lookups if policy is not None and gateway.guarded.lanes(pool) else ()
+    if policy is None or not gateway.guarded.lanes(pool):
+        return ()
+    return policy.hash_lookups or policy.outage_lookups
 
 
 def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -49,6 +53,13 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
             continue
         traffic = gateway.traffic_of(pool)
         can_retry = has_affinity(gateway.settings.pool(pool), traffic) and not traffic.third_parties
+        policy = gateway.guarded.of(pool)
+        is_eligible: Words = ()
+        if policy is not None and policy.outage_lookups:
+            can_retry = False
+            # The guard leaves these calls in their batch, whose other calls may get incomplete results. And nothing
+            # retries the "not found" of a node that the relay has chosen, as for a quorum.
+            is_eligible = (*cond(from_guard(Part.BATCH_SIZE), "-m", "int", "eq", 1), *unless_found(Var.PICK))
         # The methods go into a named ACL, because HAProxy limits the number of words in a line.
         acl = f"hash_lookup:{pool}"
         yield from acl_lines(acl, from_guard(Part.METHOD), "str", methods)
@@ -57,6 +68,7 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
             *_IS_BY_HASH,
             *if_equals(Var.POOL, pool),
             acl,
+            *is_eligible,
         )
         for lane in _LANES:
             if lane in gateway.guarded.lanes(pool):

@@ -15,10 +15,15 @@ policy). It is high because only one node may have the data."""
 METHODS_PER_LINE = 30
 """Maximum method names in one rule, because a configuration line has at most `syntax.MAX_WORDS` words."""
 
+MAX_EMPTY_LIST_BYTES = 512
+"""A longer response is no empty list of blobs. The relay reads the shorter ones, which may be compressed."""
+
 
 def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
     """Rules that try another node if a response's HTTP status, such as 404, is in the policy's `retry_statuses` for its
-    method. Methods with the same statuses share a rule, because HAProxy evaluates each rule for every response."""
+    method. Methods with the same statuses share a rule, because HAProxy evaluates each rule for every response.
+
+    An empty list of blobs counts like such a status."""
     if lane is None:
         return ()
     methods: dict[tuple[int, ...], list[str]] = {}
@@ -29,6 +34,10 @@ def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
         for start in range(0, len(names), METHODS_PER_LINE):
             is_method = cond(from_guard("method"), "-m", "str", *names[start : start + METHODS_PER_LINE])
             lines.append(referrals.review("elsewhere", *cond("status", *statuses), *is_method))
+    if lane.blob_lists:
+        is_short = (*cond("status", 200), *cond("res.body_len", "le", MAX_EMPTY_LIST_BYTES))
+        is_method = cond(from_guard("method"), "-m", "str", *lane.blob_lists)
+        lines.append(referrals.review("elsewhere", *is_short, *is_method))
     return tuple(lines)
 
 

@@ -5,7 +5,8 @@ may be blocked. A node whose execution client is offline, or has not verified th
 counts as unhealthy.
 
 Options: `max_unfinalized` (default 10) is how many epochs finality may lag behind the head. A node on a minority fork
-keeps up with the clock like any other, but finalizes nothing. `first_block` replaces `history.py`."""
+keeps up with the clock like any other, but finalizes nothing. `first_block` replaces `history.py`, and
+`first_blob` or `kept_blobs` replaces `blobs.py`."""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Seconds, Traffic
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
-from nodegate.nodes.kinds.beacon import checks, history
+from nodegate.nodes.kinds.beacon import blobs, checks, history
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse_object, part, quantity
 from nodegate.nodes.kinds.responses import responses_of
 
@@ -57,12 +58,13 @@ class Beacon(KindAdapter):
     _options: Mapping[str, OptionValidator] = {
         "max_unfinalized": whole_number,
         history.FIRST_BLOCK: whole_number,
+        **blobs.SEARCH.options,
     }
 
     blocks = staticmethod(checks.blocks)
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Request the sync status, then the optional endpoints, then the node's oldest blocks."""
+        """Request the sync status, then the optional endpoints, then the node's oldest blocks and blobs."""
         (response,) = yield (_request(SYNCING),)
         if response.status != 200:
             raise Malformed(f"{SYNCING}: status {response.status}")
@@ -87,6 +89,9 @@ class Beacon(KindAdapter):
         forked = behind > limit
         warning = f"its last finalized epoch is {behind} behind its head: it may be on a fork"
         first_block, learned = yield from history.probe_history(node, head)
+        if first_block is not None and history.is_settled(node.options):
+            learned = {**learned, **(yield from blobs.probe_blobs(node, head, first_block))}
+        options = {**node.options, **learned}
         reading = Reading(
             height=head,
             claimed_tip=head + (optional_quantity(state.get("sync_distance")) or 0),
@@ -98,10 +103,11 @@ class Beacon(KindAdapter):
             healthy=state.get("el_offline") is not True and state.get("is_optimistic") is not True,
             epoch=epoch,
             first_block=first_block,
+            blobs=blobs.SEARCH.reach(options, head),
             expected=not forked,
             note=warning if forked else "",
         )
-        return ProbeResult(reading, learned)
+        return ProbeResult(reading, options if learned else {})
 
 
 def _request(path: str, *, further: bool = False, reuse_key: str = "") -> Question:

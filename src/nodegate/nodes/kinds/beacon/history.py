@@ -24,7 +24,7 @@ FIRST_BLOCK: Final = "first_block"
 RECENT_SLOTS: Final = 64
 """Every node has these: a checkpoint is finalized, and so at least two epochs old."""
 
-_TRANSIENT_STATUSES: Final = frozenset({0, 429, 502, 503, 504})
+TRANSIENT_STATUSES: Final = frozenset({0, 429, 502, 503, 504})
 """They say nothing about the block. 0 stands for no response."""
 
 
@@ -77,6 +77,13 @@ def probe_history(node: Node, head: int) -> Conversation[tuple[int | None, Mappi
     return min(search.first_slot, recent), learned
 
 
+def is_settled(options: Mapping[str, Scalar]) -> bool:
+    """Whether a node's options, learned ones included, say where the node's blocks begin."""
+    oldest, missing = (options.get(name) for name in ("oldest_slot", "missing_slot"))
+    is_found = isinstance(missing, int) and oldest == missing + 1
+    return is_found or FIRST_BLOCK in options or options.get("first_slot") == 0
+
+
 def _continue(search: _Search) -> Conversation[bool]:
     """Bring `search` up to date. Returns False if the node serves no headers. Raises _Interrupted."""
     oldest = None
@@ -124,7 +131,7 @@ def _header(block: str) -> Conversation[_Header | None]:
         method="GET", path=HEADERS + block, headers={"Accept": "application/json"}, optional=True
     )
     (response,) = yield (request,)
-    if response.status in _TRANSIENT_STATUSES:
+    if response.status in TRANSIENT_STATUSES:
         raise _Interrupted
     if response.status != 200:
         return None

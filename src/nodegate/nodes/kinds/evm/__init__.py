@@ -31,7 +31,7 @@ from nodegate.nodes.kinds.adapter import (
     boolean,
     is_on,
 )
-from nodegate.nodes.kinds.evm import checks
+from nodegate.nodes.kinds.evm import checks, transaction_index
 from nodegate.nodes.kinds.evm import history as evm_history
 from nodegate.nodes.kinds.evm.headers import HAS_HEADERS, block_call, header_call, probe_headers
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_hash, optional_quantity, parse, quantity
@@ -112,6 +112,7 @@ class Evm(KindAdapter):
         "batch": boolean,
         **websocket.OPTIONS,
         **evm_history.OPTIONS,
+        **transaction_index.SEARCH.options,
     }
 
     blocks = staticmethod(checks.blocks)
@@ -145,6 +146,9 @@ class Evm(KindAdapter):
         learned |= yield from websocket.probe_websocket(node, _websocket_check(chain))
         if batched and _BRIEF not in options:  # a brief probe learns nothing
             learned |= yield from probe_headers(node, block)
+        if _BRIEF not in options:
+            informed = replace(node, options={**learned, **options}) if learned else node
+            learned |= yield from transaction_index.probe_index(informed, height, block)
         history = {**learned, **options}
         reading = Reading(
             height=height,
@@ -164,6 +168,7 @@ class Evm(KindAdapter):
             first_block=evm_history.first(history, evm_history.FIRST_BLOCK, height),
             first_receipt=evm_history.first(history, evm_history.FIRST_RECEIPT, height),
             first_indexed=evm_history.first(history, evm_history.FIRST_INDEXED, height),
+            transactions=transaction_index.SEARCH.reach({**options, **learned}, height),
             history_failed=evm_history.has_failed({**options, **learned}),
             unsettled=evm_history.count(history, evm_history.UNSETTLED),
         )

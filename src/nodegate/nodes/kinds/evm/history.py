@@ -55,7 +55,9 @@ MAX_TIMEOUTS = 30
 """Probes after which such calls wait for their next turn. That is an hour away, so these outlast a congested line."""
 
 FIRST_INDEXED = "first_indexed"
-"""Learned option: the oldest block in the node's indexes of transactions and logs."""
+KEPT_INDEXED = "kept_indexed"
+"""The oldest block in the node's indexes of transactions and logs, and the number of newest blocks in them. If these
+options are neither declared nor learned here, `transaction_index.py` takes samples."""
 
 _RESOURCES: Final = {FIRST_BLOCK: ("blocks",), FIRST_RECEIPT: ("receipts",), FIRST_INDEXED: ("tx", "logs")}
 """The parts of `eth_capabilities` behind each option. `tx` and `logs` describe only indexes: geth has all receipts beyond
@@ -64,7 +66,7 @@ them, and searches those for logs."""
 _RETENTION_OPTIONS: Final = {
     FIRST_BLOCK: "kept_blocks",
     FIRST_RECEIPT: "kept_receipts",
-    FIRST_INDEXED: "kept_indexed",
+    FIRST_INDEXED: KEPT_INDEXED,
 }
 """Learned options for the retention window, in blocks, of a node that prunes continuously."""
 

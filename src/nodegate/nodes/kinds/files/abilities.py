@@ -26,7 +26,7 @@ def abilities_of(probe: ProbeTable, policy: Policy) -> tuple[Ability, ...]:
         "fork detection": {"probe.hash_at": probe.hash_at},
         "monotonic reads": {"the table [monotonic]": policy.monotonic},
         "history routing": {
-            "probe.earliest": probe.earliest,
+            "probe.earliest": probe.earliest or probe.keeps.reads,
             "a method with state, blocks or receipts": any(each.history_lanes for each in methods.values()),
         },
         "head cache": {"a read with cache": any(policy.cached(*each) for each in methods.items())},

@@ -10,11 +10,12 @@ from typing import Any
 
 from nodegate.common.documents import Document
 from nodegate.common.errors import Fault, Malformed
-from nodegate.common.model import BlockRef, BlockReport, Criteria, Node, Reading, Traffic
+from nodegate.common.model import BlockRef, BlockReport, Criteria, Node, Reading, Scalar, Traffic
 from nodegate.common.model.responses import Responses
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import websocket
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
+from nodegate.nodes.kinds.files import keeps
 from nodegate.nodes.kinds.files.reader import Outcome, Reader, Wanted
 from nodegate.nodes.kinds.files.schema import parse_kind_file, policy_of
 from nodegate.nodes.kinds.jsonrpc import Call
@@ -60,8 +61,9 @@ class FileKind(KindAdapter):
             responses=replace(usual, **file.responses.model_dump(exclude_none=True)),
         )
         self._websocket_check = None
+        self._options = keeps.OPTIONS
         if is_jsonrpc:
-            self._options = websocket.OPTIONS
+            self._options = {**keeps.OPTIONS, **websocket.OPTIONS}
             # An error counts too, because a separate port may serve only subscriptions.
             self._websocket_check = websocket.WebSocketCheck(
                 call=Call(method=file.probe.height.call or "ping"),
@@ -91,10 +93,13 @@ class FileKind(KindAdapter):
         )
         self._require(outcomes)
         reading = _reading({each.key: outcome.value for each, outcome in outcomes.items()})
-        if self._websocket_check is None:
-            return ProbeResult(reading)
-        learned = yield from websocket.probe_websocket(node, self._websocket_check)
-        return ProbeResult(websocket.with_endpoint(reading, {**learned, **node.options}), learned)
+        learned: dict[str, Scalar] = {}
+        if self._websocket_check is not None:
+            learned = yield from websocket.probe_websocket(node, self._websocket_check)
+            reading = websocket.with_endpoint(reading, {**learned, **node.options})
+        learned |= yield from keeps.probe_keeps(self.probe, node, reading)
+        options = {**node.options, **learned}
+        return ProbeResult(keeps.with_keeps(reading, self.probe, options), options if learned else {})
 
     def _require(self, outcomes: Mapping[Wanted, Outcome]) -> None:
         """Raise Malformed for the first required read that has failed."""

@@ -58,7 +58,7 @@ class Reader:
         identities = {}
         unsent: dict[tuple[str, bytes], tuple[Step, Question]] = {}
         for each, step in steps.items():
-            request = self._request(step, each.height, previous.get(each, Outcome()).value)
+            request = request_of(step, self._version, each.height, previous.get(each, Outcome()).value)
             identities[each] = identity = (request.path, request.body)
             is_optional = self._reads[each.key].optional
             if identity not in self._results and (identity not in unsent or not is_optional):
@@ -70,19 +70,11 @@ class Reader:
         if unsent:
             responses = yield tuple(request for _, request in unsent.values())
             for (identity, (step, _)), response in zip(unsent.items(), responses, strict=True):
-                self._results[identity] = _result_of(step, response)
+                self._results[identity] = result_of(step, response)
         return {
             each: self._extract(each.key, step, self._results[identities[each]])
             for each, step in steps.items()
         }
-
-    def _request(self, step: Step, height: int, previous: Any) -> Question:
-        if step.get is None:
-            params = fill(step.params, height, previous)
-            return single(Call(method=step.name, params=params, version=self._version))
-        path = fill_url(step.get, height, previous)
-        headers = {"Accept": "application/json"}
-        return Question(method="GET", path=path, headers=headers, partial=True, parallel=True)
 
     def _extract(self, key: str, step: Step, result: Outcome) -> Outcome:
         if result.error:
@@ -96,7 +88,17 @@ class Reader:
             return Outcome(error=f"{step.name}: {error}", is_path_error=result.value is not None)
 
 
-def _result_of(step: Step, response: Answer) -> Outcome:
+def request_of(step: Step, version: str, height: int, previous: Any) -> Question:
+    """A step's request with its placeholders filled in. `version` is that of JSON-RPC."""
+    if step.get is None:
+        params = fill(step.params, height, previous)
+        return single(Call(method=step.name, params=params, version=version))
+    path = fill_url(step.get, height, previous)
+    headers = {"Accept": "application/json"}
+    return Question(method="GET", path=path, headers=headers, partial=True, parallel=True)
+
+
+def result_of(step: Step, response: Answer) -> Outcome:
     """The result of a call, or the body of the response to a GET."""
     if response.status == 0:
         return Outcome(error=f"{step.name}: no response")

@@ -78,6 +78,26 @@ class Read(Step):
     optional: bool = False
 
 
+class KeepsRead(Step):
+    """How a node is asked for the data of one block. It has the data if the last step has a value, which must be
+    `equals` if that is set. It lacks the data if a response contains one of the strings `pruned`."""
+
+    then: Step | None = None
+    equals: str | int | None = None
+    pruned: tuple[Annotated[str, Field(min_length=1, max_length=200)], ...] = Field(min_length=1)
+
+
+class KeepsTable(Section):
+    blocks: KeepsRead | None = None
+    state: KeepsRead | None = None
+    transactions: KeepsRead | None = None
+
+    @property
+    def reads(self) -> dict[str, KeepsRead]:
+        """The reads that the file has, by key."""
+        return {key: value for key, value in self if value is not None}
+
+
 class NodeTable(Section):
     label: Label | None = None
     port: int | None = Field(None, ge=1, le=65535)
@@ -104,6 +124,7 @@ class ProbeTable(Section):
     version: Read | None = None
     finalized: Read | None = None
     hash_at: Read | None = None
+    keeps: KeepsTable = Field(default_factory=KeepsTable)
 
     @property
     def reads(self) -> dict[str, Read]:
@@ -156,20 +177,23 @@ def parse_kind_file(kind: str, document: Document) -> KindFile:
 
 
 def _placeholder_faults(probe: ProbeTable) -> Iterator[tuple[KeyPath, str]]:
-    for key, read in probe.reads.items():
+    reads: dict[KeyPath, Read | KeepsRead] = {("probe", key): read for key, read in probe.reads.items()}
+    reads |= {("probe", "keeps", key): read for key, read in probe.keeps.reads.items()}
+    for key, read in reads.items():
         allowed = {NULL}
-        if key == "hash_at":
+        needs_height = key[1] in {"hash_at", "keeps"}
+        if needs_height:
             allowed |= HEIGHT_PLACEHOLDERS
         unknown = read.placeholders - allowed
         if read.then is not None:
             unknown |= read.then.placeholders - allowed - {PREVIOUS}
         if unknown:
             known = f"{', '.join(sorted(allowed))}, and {PREVIOUS} in `then`"
-            yield ("probe", key), f"{min(unknown)} is not a placeholder here; known: {known}"
-        elif key == "hash_at" and not read.placeholders & HEIGHT_PLACEHOLDERS:
-            yield ("probe", key), f"the request needs one of {', '.join(sorted(HEIGHT_PLACEHOLDERS))}"
+            yield key, f"{min(unknown)} is not a placeholder here; known: {known}"
+        elif needs_height and not read.placeholders & HEIGHT_PLACEHOLDERS:
+            yield key, f"the request needs one of {', '.join(sorted(HEIGHT_PLACEHOLDERS))}"
         elif read.then is not None and PREVIOUS not in read.then.placeholders:
-            yield ("probe", key, "then"), f"the request needs {PREVIOUS}"
+            yield (*key, "then"), f"the request needs {PREVIOUS}"
 
 
 def _dependency_faults(file: KindFile) -> Iterator[tuple[KeyPath, str]]:
@@ -184,6 +208,8 @@ def _dependency_faults(file: KindFile) -> Iterator[tuple[KeyPath, str]]:
     for key in ("finalized", "finality_depth"):
         if getattr(probe, key) is not None and probe.hash_at is None:
             yield ("probe", key), "needs probe.hash_at"
+    if probe.earliest is not None and probe.keeps.blocks is not None:
+        yield ("probe", "keeps", "blocks"), "probe.earliest reads that already; remove one of the two"
     if file.node.socket_port is not None and file.node.port is None:
         yield ("node", "socket_port"), "needs node.port"
     for criterion, key in (("min_peers", "peers"), ("max_head_age", "time")):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Callable
@@ -37,6 +38,8 @@ GENESIS_BALANCE: Final = 32_000_000_000
 
 EVENTS_PATH: Final = "/eth/v1/events"
 
+BLOBS_PER_BLOCK: Final = 6
+
 _BLOB: Final = "0x" + "00" * 131_072
 _ROOT_LOOKUP_SLOTS: Final = (
     4 * SLOTS_PER_EPOCH
@@ -50,6 +53,16 @@ class BeaconChain(Chain):
     def empty_slots(self) -> set[int]:
         """The slots without a block. Add to it to simulate missed proposals."""
         return set()
+
+    @cached_property
+    def blobless_slots(self) -> set[int]:
+        """The slots whose blocks have no blobs."""
+        return set()
+
+    def commitments(self, slot: int) -> list[bytes]:
+        """One for each blob of the block at `slot`."""
+        count = 0 if slot in self.blobless_slots else BLOBS_PER_BLOCK
+        return [hashlib.sha384(f"{self.seed}/{slot}/{index}".encode()).digest() for index in range(count)]
 
     @cached_property
     def orphaned(self) -> dict[int, int]:
@@ -110,6 +123,9 @@ class BeaconNode(ChainNode):
         self.events = events
         self.registrations = Registrations()
         self.published = Gossip()
+        self.lost_blobs: set[int] = (
+            set()
+        )  # the slots for which it returns an empty list, however recent they are
 
     def set_fault(self, fault: Fault | None, now: Instant) -> None:
         super().set_fault(fault, now)
@@ -255,7 +271,9 @@ class BeaconNode(ChainNode):
 
     def _block(self, call: _Call) -> Reply:
         slot = self._block_slot(call)
-        return _versioned(call, self._envelope(slot, call.now, {"message": self._message(slot, call.now)}))
+        body = {"blob_kzg_commitments": [f"0x{each.hex()}" for each in self.chain.commitments(slot)]}
+        message = self._message(slot, call.now) | {"body": body}
+        return _versioned(call, self._envelope(slot, call.now, {"message": message}))
 
     def _block_root(self, call: _Call) -> Reply:
         slot = self._block_slot(call)
@@ -266,11 +284,30 @@ class BeaconNode(ChainNode):
         data = {"proposer_index": str(proposer_of(self.chain.seed, slot)), "total": "1"}
         return Reply(document=self._envelope(slot, call.now, data))
 
+    def has_blobs(self, slot: int, now: Instant) -> bool:
+        depth = self.height(now) - slot
+        is_pruned = 0 < self.fault_blocks(FaultName.PRUNED_BLOBS) <= depth or self._lacks_history(slot)
+        return depth >= 0 and not is_pruned and slot not in self.lost_blobs
+
     def _blobs(self, call: _Call) -> Reply:
-        self._block_slot(call)
+        return _blob_list(call, [_BLOB for _ in self._blob_indices(call)])
+
+    def _blob_sidecars(self, call: _Call) -> Reply:
+        return _blob_list(call, [{"index": str(index), "blob": _BLOB} for index in self._blob_indices(call)])
+
+    def _blob_indices(self, call: _Call) -> list[int]:
+        """Those of the requested blobs that the node has. Like Prysm 5, it omits the others. Raises Rejected."""
+        slot = self._block_slot(call)
         if self.has_fault(FaultName.NO_BLOBS):
-            return error(400, "Too few data columns")
-        return Reply(document={"data": [_BLOB] * 6})
+            raise Rejected(error(400, "Too few data columns"))
+        if not self.has_blobs(slot, call.now):
+            return []
+        wanted = set(",".join(call.query("indices") + call.query("versioned_hashes")).split(",")) - {""}
+        return [
+            index
+            for index, commitment in enumerate(self.chain.commitments(slot))
+            if not wanted or wanted & {str(index), versioned_hash(commitment)}
+        ]
 
     def _finality(self, call: _Call) -> Reply:
         finalized = self._finalized_slot(call.now)
@@ -409,6 +446,17 @@ def _data(**fields: Any) -> Reply:
     return Reply(document={"data": fields})
 
 
+def versioned_hash(commitment: bytes) -> str:
+    return "0x01" + hashlib.sha256(commitment).digest()[1:].hex()
+
+
+def _blob_list(call: _Call, items: list[Any]) -> Reply:
+    """In SSZ, a list of items with a fixed size has no header, so an empty one has no bytes."""
+    if call.request.headers.get("accept", "").startswith(SSZ):
+        return Reply(document=bytes.fromhex(_BLOB[2:]) * len(items), headers={"Content-Type": SSZ})
+    return Reply(document={"data": items})
+
+
 def _versioned(call: _Call, document: dict[str, Any], **headers: str) -> Reply:
     """A response that names its fork. In place of SSZ, a client that prefers it gets the JSON of `data` as bytes."""
     headers["Eth-Consensus-Version"] = FORK
@@ -431,6 +479,7 @@ _ROUTES: Final = (
     _Route("GET", "/eth/v1/beacon/blocks/{block}/root", BeaconNode._block_root),
     _Route("GET", "/eth/v1/beacon/rewards/blocks/{block}", BeaconNode._block_rewards),
     _Route("GET", "/eth/v1/beacon/blobs/{block}", BeaconNode._blobs),
+    _Route("GET", "/eth/v1/beacon/blob_sidecars/{block}", BeaconNode._blob_sidecars),
     _Route("GET", "/eth/v1/beacon/states/head/finality_checkpoints", BeaconNode._finality),
     _Route("GET", "/eth/v1/beacon/states/{state}/validators/{index}", BeaconNode._validator),
     _Route("GET", "/eth/v2/debug/beacon/states/{state}", BeaconNode._whole_state),

@@ -315,7 +315,8 @@ def _tx_search(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _abci_query(node: CometNode, arguments: Arguments, now: Instant) -> Any:
-    """The only state is the height. Failures are results, with the codes and texts of the Cosmos SDK."""
+    """The only state is the height, which every key of a store has too, apart from `00`. Failures are results, with the
+    codes and texts of the Cosmos SDK."""
     head = node.height(now)
     height = arguments.get("height") or head
     response = {
@@ -324,9 +325,18 @@ def _abci_query(node: CometNode, arguments: Arguments, now: Instant) -> Any:
         "value": b64encode(str(height).encode()).decode(),
         "height": str(height),
     }
-    if height > head:
+    is_pruned = height < max(node.earliest(now), node.first_state(now))
+    if str(arguments.get("path")).startswith("/store/"):
+        if (is_pruned or height > head) and arguments.get("prove"):
+            log = "proof is unexpectedly empty; ensure height has not been pruned: invalid request"
+            response |= {"code": 7, "log": log, "value": None, "codespace": "store"}
+        elif is_pruned or height > head:
+            response |= {"log": "version does not exist", "value": None}
+        elif arguments.get("data") == b"\0":
+            response["value"] = None
+    elif height > head:
         response |= {"code": 26, "log": "cannot query with height in the future", "value": None}
-    elif height < node.earliest(now):
+    elif is_pruned:
         log = f"failed to load state at height {height}; version does not exist (latest height: {head})"
         response |= {"code": 18, "log": log, "value": None}
     return {"response": response}

@@ -269,12 +269,26 @@ def _transaction(log: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _receipt(node: EvmNode, params: list[Any], now: Instant) -> Result:
-    """eth_getTransactionReceipt. A transaction's hash is the number of its log."""
+def _indexed_log(node: EvmNode, params: list[Any], now: Instant) -> dict[str, Any] | None:
+    """The log of the transaction in the first argument, if the node finds that. Its hash is the number of the log."""
     height, index = divmod(optional_quantity(params[0] if params else None) or 0, LOGS_PER_BLOCK)
-    if not node.chain.first <= height <= node.height(now) or node.has_fault(FaultName.NO_LOGS):
+    if not node.chain.first <= height <= node.height(now):
         return None
-    log = logs_of(height, node.hash_of(height, now))[index]
+    if 0 < node.fault_blocks(FaultName.PRUNED_INDEX) <= node.height(now) - height:
+        return None
+    return logs_of(height, node.hash_of(height, now))[index]
+
+
+def _transaction_by_hash(node: EvmNode, params: list[Any], now: Instant) -> Result:
+    log = _indexed_log(node, params, now)
+    return None if log is None else _transaction(log)
+
+
+def _receipt(node: EvmNode, params: list[Any], now: Instant) -> Result:
+    log = _indexed_log(node, params, now)
+    if log is None or node.has_fault(FaultName.NO_LOGS):
+        return None
+    index = int(log["transactionIndex"], 16)
     shared = ("blockHash", "blockNumber", "transactionIndex", "from", "to", "type")
     return {name: _transaction(log)[name] for name in shared} | {
         "transactionHash": log["transactionHash"],
@@ -359,6 +373,7 @@ METHODS: Final[Mapping[str, Callable[[EvmNode, list[Any], Instant], Result]]] = 
     "eth_getBlockTransactionCountByNumber": _transaction_count,
     "eth_getHeaderByNumber": _header_by_number,
     "eth_getLogs": _logs,
+    "eth_getTransactionByHash": _transaction_by_hash,
     "eth_getTransactionCount": lambda node, params, now: hex(node.sent if "pending" in params else 0),
     "eth_getTransactionReceipt": _receipt,
     "eth_maxPriorityFeePerGas": lambda node, params, now: "0x0",

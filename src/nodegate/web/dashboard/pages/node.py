@@ -170,6 +170,8 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Chain": (None if observed is None else named_chain(observed.chain, observed.chain_name)) or "-",
         "Pruned up to": "nothing" if detail.pruned == 0 else number(detail.pruned),
         "Earliest block": number(detail.first_block or None),
+        "Earliest state": number(detail.first_state or None),
+        "Earliest blobs": number(detail.first_blob or None),
         "Earliest objects": number(detail.first_object or None),
         "Earliest index entry": number(detail.first_indexed or None),
         "State index": {True: "complete", False: "incomplete", None: "-"}[detail.has_state_index],

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Instant, Node, Provider, Reading, Seconds
+from nodegate.common.model.reach import Reach
 from nodegate.common.ports import Learner
 from nodegate.nodes.kinds import jsonrpc
 from nodegate.nodes.kinds.evm import Evm
@@ -310,8 +311,8 @@ def test_an_oversized_block_is_read_from_its_beginning() -> None:
     ):
         *before, long = answers
         cut = Answer(status=200, body=long.body[:20_000], duration=long.duration, partial=True)
-        assert evm.ask(node, (*before, cut)) == ()
-        assert evm.read(node, (*before, cut)) == READING
+        assert all(question.optional for question in evm.ask(node, (*before, cut)))
+        assert evm.read(node, (*before, cut)) == replace(READING, transactions=Reach(is_final=False))
     assert all(question.partial for question in evm.ask(a_node(), ()))
 
 

@@ -25,7 +25,8 @@ def _large_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def probe(pool: Pool, ownership: Ownership = Ownership.THIRD_PARTY) -> ProbeResult:
-    node = replace(pool.nodes["n0"], ownership=ownership)
+    options = {**pool.nodes["n0"].options, "first_indexed": 1}  # its search would take several probes
+    node = replace(pool.nodes["n0"], ownership=ownership, options=options)
     result = pool.ask(node, Evm().conversation(node))
     pool.nodes["n0"] = replace(node, options=result.learned or node.options)
     return result

@@ -1,0 +1,71 @@
+"""How far back a node keeps one type of data, if only samples can tell, and how such nodes compare. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+TOLERANCE_BLOCKS = 20
+"""With a hundredth of what they keep, the blocks by which two nodes with the same settings may differ."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reach:
+    """The bounds of a node's data, as depths below its head. So they stay valid while the node prunes, lags or is down.
+
+    The default is that of a node about which no sample has shown anything."""
+
+    kept: int = 0
+    """The greatest depth at which the node has had the data."""
+    lost: int | None = None
+    """The least depth at which it has lacked the data; None if it has lacked nothing."""
+    is_final: bool = True
+    """False while further samples may narrow the bounds."""
+    is_stated: bool = False
+    """The node or its operator has said where the data begins, so no samples were taken."""
+
+    @classmethod
+    def since(cls, first: int, head: int) -> Reach:
+        """That of a node at `head` whose data is stated to begin at block `first`."""
+        if first <= 1:
+            return cls(kept=max(1, head), is_stated=True)
+        kept = max(0, head - first)
+        return cls(kept=kept, lost=kept + 1, is_stated=True)
+
+    @property
+    def is_known(self) -> bool:
+        return self.kept > 0 or self.lost is not None
+
+    def first(self, head: int) -> int | None:
+        """The block from which a node at `head` is known to have the data; 0 if it has all, and None if unknown."""
+        if self.lost is None:
+            return 0 if self.kept else None
+        return max(0, head - self.kept)
+
+    def is_shorter_than(self, other: Reach) -> bool:
+        """True only if the `other` node has had data at a depth at which this one lacks it."""
+        return self.lost is not None and other.kept >= self.lost + TOLERANCE_BLOCKS + self.lost // 100
+
+
+def newer_reach(latest: Reach | None, earlier: Reach | None) -> Reach | None:
+    """The `latest` reach, unless it is missing, unfinished or inconclusive, and the `earlier` one was not."""
+    return earlier if _is_settled(earlier) and not _is_settled(latest) else latest
+
+
+def _is_settled(reach: Reach | None) -> bool:
+    return reach is not None and reach.is_final and reach.is_known
+
+
+def starts_of(reaches: Mapping[str, Reach], head: int) -> dict[str, int]:
+    """The block at which each node's data begins. Nodes that no sample tells apart all get that of the best among them.
+
+    Unknown nodes are left out. But if all that is known are stated limits, the nodes without one count as complete."""
+    known = {node: reach for node, reach in reaches.items() if reach.is_known}
+    has_only_limits = bool(known) and all(reach.is_stated and reach.lost for reach in known.values())
+    starts = dict.fromkeys(reaches if has_only_limits else (), 0)
+    best = None
+    for node in sorted(known, key=lambda node: -known[node].kept):
+        if best is None or known[node].is_shorter_than(best):
+            best = known[node]
+        starts[node] = 0 if best.lost is None else max(1, head - best.kept)
+    return starts

@@ -1,0 +1,52 @@
+"""Finds the nodes whose state or index of transactions reaches less far back than another node's."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nodegate.common.model import Node
+from nodegate.common.model.lanes import OLD_RECEIPTS, OLD_STATE
+from nodegate.common.model.reach import Reach, starts_of
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.holdings import confirmed, is_declared_archive
+
+_UNKNOWN = Reach()
+
+
+def reach_of(feature: str, node: Node, facts: ReconcileFacts) -> Reach:
+    """Return how far back a node has the data that one type of history (`feature`) needs besides its blocks."""
+    reading = facts.last_reading_of(node.id)
+    if reading is None or feature not in {OLD_STATE, OLD_RECEIPTS}:
+        return _UNKNOWN
+    if feature == OLD_STATE:
+        return reading.state or _UNKNOWN
+    # Gateways of earlier releases share only this field.
+    if reading.transactions is None and reading.first_indexed is not None:
+        return Reach.since(reading.first_indexed, reading.height or _head(node.pool, facts))
+    return reading.transactions or _UNKNOWN
+
+
+def short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
+    """Return the ids of the `nodes` that keep less than another one, even one that is down.
+
+    An unknown node is no reason to avoid the others. It is itself avoided only if they differ, and a trusted one is
+    among the best."""
+    if not nodes:
+        return set()
+    pool = nodes[0].pool
+    trust = facts.trust_of(pool)
+    starts = starts_of({node.id: reach_of(feature, node, facts) for node in nodes}, _head(pool, facts))
+    credited = confirmed(starts, trust, {node.id for node in nodes if is_declared_archive(node)})
+    earliest = min(credited.values(), default=0)
+    short = {name for name, start in credited.items() if start > earliest}
+    if short and credited.keys() - short - trust.owners.keys():
+        short |= {node.id for node in nodes} - credited.keys()
+    return short
+
+
+def _head(pool: str, facts: ReconcileFacts) -> int:
+    """Return the pool's height, or else one that is above all blocks at which a node's data begins."""
+    if (view := facts.health.pools.get(pool)) and view.height:
+        return view.height
+    readings = filter(None, (facts.last_reading_of(node.id) for node in facts.index.pools.get(pool, ())))
+    return max((each.height or each.first_indexed or 0 for each in readings), default=0)

@@ -1,0 +1,91 @@
+"""Tells a block without blobs from a node that lacks them, and finds how far back a node keeps blobs.
+
+Some nodes return an empty list in both cases. Only the block shows the difference: it has a commitment for each blob."""
+
+from __future__ import annotations
+
+import re
+from http import HTTPStatus
+from typing import Final
+
+from nodegate.common.model import Answer, Node, Question, Scalar
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.beacon.history import TRANSIENT_STATUSES
+from nodegate.nodes.kinds.sampling import Finding, Search
+
+SEARCH: Final = Search(first_option="first_blob", kept_option="kept_blobs", precision=8, max_misses=24)
+"""It is rough, because a sample downloads a block and a blob."""
+
+RETAINED_SLOTS: Final = 4096 * 32
+"""Ethereum's nodes should all have the blobs of so many slots, so a lack within them does not follow from pruning."""
+
+BLOCK_PATHS: Final = ("/eth/v1/beacon/blinded_blocks/", "/eth/v2/beacon/blocks/")
+"""The routes with a block's commitments. The first has the smaller response, but not every node serves it."""
+
+_BLOB_PATHS: Final = ("/eth/v1/beacon/blob_sidecars/{}?indices=0", "/eth/v1/beacon/blobs/{}")
+"""The first returns a single blob, but newer nodes may serve only the second."""
+
+_SPEC: Final = "/eth/v1/config/spec"
+
+_FIRST_SLOT: Final = "deneb_slot"
+"""Learned option: the first slot that can have blobs."""
+
+_COMMITMENTS: Final = re.compile(rb'"blob_kzg_commitments"\s*:\s*\[([^\]]*)\]')
+_LIST: Final = re.compile(rb'"data"\s*:\s*\[\s*(\S)')
+
+
+def commitments_in(block: bytes) -> list[bytes]:
+    """The commitments in a block's JSON; none before the fork Deneb."""
+    listed = _COMMITMENTS.search(block)
+    digits = re.findall(rb'"0x([0-9a-fA-F]{96})"', listed[1]) if listed else []
+    return [bytes.fromhex(each.decode()) for each in digits]
+
+
+def is_empty_list(body: bytes) -> bool:
+    """Whether a successful response lists no blobs, in JSON or in SSZ."""
+    start = _LIST.search(body)
+    return not body or (start is not None and start[1] == b"]")
+
+
+def probe_blobs(node: Node, head: int, first_block: int) -> Conversation[dict[str, Scalar]]:
+    """Continue the search on a node that has all blocks from `first_block` on. Return the learned options."""
+    if not SEARCH.is_due(node.options, head):
+        return {}
+    first_slot = node.options.get(_FIRST_SLOT)
+    if not isinstance(first_slot, int):
+        spec = (yield from _get(_SPEC)).body
+        first_slot = _constant(spec, b"DENEB_FORK_EPOCH") * _constant(spec, b"SLOTS_PER_EPOCH")
+    learned = yield from SEARCH.advance(node, head, _sample, oldest=max(1, first_slot, first_block))
+    return {**learned, _FIRST_SLOT: first_slot}
+
+
+def _constant(spec: bytes, name: bytes) -> int:
+    """A number in the chain's configuration; 0 if it is missing."""
+    found = re.search(rb'"%b"\s*:\s*"([0-9]{1,20})"' % name, spec)
+    return int(found[1]) if found else 0
+
+
+def _sample(slot: int) -> Conversation[Finding]:
+    for path in BLOCK_PATHS:
+        block = yield from _get(f"{path}{slot}")
+        if block.status in TRANSIENT_STATUSES:
+            return Finding.FAILED
+        if block.status == HTTPStatus.OK:
+            break
+    if not commitments_in(block.body):
+        return Finding.NOTHING
+    statuses = set()
+    for path in _BLOB_PATHS:
+        response = yield from _get(path.format(slot))
+        if response.status == HTTPStatus.OK and _LIST.search(response.body):
+            return Finding.LACKS if is_empty_list(response.body) else Finding.HAS
+        statuses.add(response.status)
+    if statuses & TRANSIENT_STATUSES:
+        return Finding.FAILED
+    return Finding.LACKS if statuses <= {HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND} else Finding.NOTHING
+
+
+def _get(path: str) -> Conversation[Answer]:
+    headers = {"Accept": "application/json"}
+    (response,) = yield (Question(method="GET", path=path, headers=headers, partial=True, optional=True),)
+    return response

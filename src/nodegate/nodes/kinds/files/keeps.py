@@ -1,0 +1,72 @@
+"""Finds what a node keeps, with the reads in a kind file's table `[probe.keeps]`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
+from http import HTTPStatus
+from typing import Final
+
+from nodegate.common.model import Node, Reading, Scalar
+from nodegate.common.model.reach import Reach
+from nodegate.common.placeholders import dig
+from nodegate.nodes.kinds.adapter import Conversation, OptionValidator
+from nodegate.nodes.kinds.files.reader import request_of, result_of
+from nodegate.nodes.kinds.files.schema import KeepsRead, ProbeTable
+from nodegate.nodes.kinds.sampling import Finding, Search
+
+SEARCHES: Final[Mapping[str, Search]] = {
+    "blocks": Search(first_option="first_block", kept_option="kept_blocks", precision=1024, max_misses=8),
+    "state": Search(first_option="first_state", kept_option="kept_state", precision=256, max_misses=8),
+    "transactions": Search(
+        first_option="first_indexed", kept_option="kept_indexed", precision=64, max_misses=40
+    ),
+}
+"""By key of `[probe.keeps]`."""
+
+OPTIONS: Final[Mapping[str, OptionValidator]] = {
+    name: validator for search in SEARCHES.values() for name, validator in search.options.items()
+}
+
+
+def probe_keeps(probe: ProbeTable, node: Node, reading: Reading) -> Conversation[dict[str, Scalar]]:
+    """Continue the searches, and return the learned options."""
+    learned: dict[str, Scalar] = {}
+    for key, read in probe.keeps.reads.items():
+        # A node can keep state without its block, but no transaction.
+        oldest = reading.first_block if key == "transactions" else None
+        sample = partial(_sample, read, probe.jsonrpc)
+        learned |= yield from SEARCHES[key].advance(
+            node, reading.height or 0, sample, oldest=max(1, probe.first_height, oldest or 0)
+        )
+    return learned
+
+
+def with_keeps(reading: Reading, probe: ProbeTable, options: Mapping[str, Scalar]) -> Reading:
+    """Add what the searches have found, or what the node's options declare instead."""
+    head = reading.height or 0
+    reaches = {
+        key: search.reach(options, head) or Reach(is_final=False)
+        for key, search in SEARCHES.items()
+        if key in probe.keeps.reads or options.keys() & search.options.keys()
+    }
+    if (blocks := reaches.get("blocks")) and blocks.is_known:
+        # Calls for earlier blocks are refused, so this is the lower bound.
+        first = 1 if blocks.lost is None else max(1, head - blocks.lost + 1)
+        reading = replace(reading, first_block=first, pruned=first - 1)
+    return replace(reading, state=reaches.get("state"), transactions=reaches.get("transactions"))
+
+
+def _sample(read: KeepsRead, version: str, height: int) -> Conversation[Finding]:
+    value = None
+    for step in filter(None, (read, read.then)):
+        (response,) = yield (replace(request_of(step, version, height, value), optional=True),)
+        if any(text.encode() in response.body for text in read.pruned):
+            return Finding.LACKS
+        if response.status in {0, HTTPStatus.TOO_MANY_REQUESTS}:
+            return Finding.FAILED
+        value = dig(result_of(step, response).value, step.path)
+        if value is None:
+            return Finding.NOTHING
+    return Finding.HAS if read.equals is None or read.equals == value else Finding.NOTHING

@@ -1,0 +1,167 @@
+"""Policy: if a node lacks old state or a block's blobs, the call goes to a node that keeps more of them.
+
+For example, a rollup node asks beacon node A for the blobs of a slot, and A returns an empty list. The relay reads that
+slot's block from A. If the block has no blobs, the client gets the empty list. Otherwise the call goes to node B, which
+keeps most blobs, and then to the other nodes. If none returns them and B is down, the client gets an error."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from http import HTTPStatus
+from urllib.parse import parse_qs
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.holdings import LAST_RANK, Claim, Data, Need, nodes_with_more
+from nodegate.haproxy.contract.attempts import Advice
+from nodegate.haproxy.contract.headers import SERVER
+from nodegate.haproxy.contract.referrals import Instruction
+from nodegate.nodes.kinds.beacon.blobs import BLOCK_PATHS, RETAINED_SLOTS, commitments_in, is_empty_list
+from nodegate.relay.requests.results.gaps import NO_HISTORY
+from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
+from nodegate.relay.routing import faults, history, steps
+from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext, Unavailable
+from nodegate.relay.routing.ports import NodeRequest
+from nodegate.relay.routing.probes import form_headers
+from nodegate.relay.routing.steps import Step
+
+NO_BLOBS = "the nodes that may have the blobs of this block are unavailable, try again later"
+
+_OLD_STATE = Need((Data.OLD_STATE,))
+_BLOBS = Need((Data.BLOBS,))
+
+_LACKING = (RetryReason.PRUNED, RetryReason.ELSEWHERE, RetryReason.BEHIND)
+
+
+def may_lack_state(ctx: RoutingContext) -> bool:
+    """True if the responding node has pruned the state that a call names, and keeps less than another node. Some nodes
+    respond in the same way for a block that they do not have yet."""
+    if ctx.referral.fault != RetryReason.PRUNED or not _is_kept_elsewhere(ctx, _OLD_STATE):
+        return False
+    head = ctx.query.heights.head or 0
+    heights = (call.state_height for call in ctx.gateway.calls_in(ctx.referral))
+    return any(height is not None and height < head for height in heights)
+
+
+async def find_state(ctx: RoutingContext) -> Instruction | None:
+    """Retry a call for pruned state. Raises Unavailable if no node is left: the response may look like a result."""
+    if instruction := await _retry(ctx, _OLD_STATE, RetryReason.PRUNED, NO_HISTORY):
+        return instruction
+    if len(ctx.gateway.calls_in(ctx.referral)) > 1:
+        # The batch's other calls keep their results if the executor (the relay's retry loop) repeats this one alone.
+        if ctx.referral.has_executor and has_retried_calls(ctx.attempts):
+            return None
+        if not ctx.referral.has_executor and (instruction := await steps.hand_over(ctx, RetryReason.PRUNED)):
+            return instruction
+    raise Unavailable(NO_HISTORY)
+
+
+async def find_blobs(ctx: RoutingContext, fault: RetryReason) -> Instruction | None:
+    """Retry a request for blobs after an error or a short response. Return None to accept that. Raises Unavailable."""
+    if ctx.referral.status == HTTPStatus.OK:
+        return await _check_short_list(ctx)
+    if instruction := await _retry(ctx, _BLOBS, fault):
+        return instruction
+    if not _is_kept_elsewhere(ctx, _BLOBS):
+        return None
+    commitments = await _commitments(ctx)
+    if commitments or (commitments is None and _may_lack_block(ctx)):
+        raise Unavailable(NO_BLOBS)
+    return None
+
+
+async def _check_short_list(ctx: RoutingContext) -> Instruction | None:
+    body = ctx.text if ctx.referral.text else b""
+    is_alone = len(ctx.holdings) == 1
+    if is_alone or (ctx.referral.text and not body) or not is_empty_list(body):
+        return None
+    query = parse_qs(ctx.referral.target.partition("?")[2])
+    commitments = await _commitments(ctx)
+    if commitments is not None:
+        commitments = _at_indices(commitments, _items(query.get("indices", ())))
+        if not commitments:
+            return None
+    is_wrong = _has_hash(commitments or (), _items(query.get("versioned_hashes", ())))
+    if instruction := await _retry(ctx, _BLOBS, RetryReason.ELSEWHERE, NO_BLOBS):
+        return instruction
+    if _is_kept_elsewhere(ctx, _BLOBS) or (is_wrong and _may_absent_node_have(ctx)):
+        raise Unavailable(NO_BLOBS)
+    return None
+
+
+def _may_absent_node_have(ctx: RoutingContext) -> bool:
+    """True if a trusted node that is down may have the blobs, although it is not known to keep more than the others."""
+    name = _block_name(ctx)
+    is_old = name.isdecimal() and int(name[:20]) < (ctx.query.heights.head or 0) - RETAINED_SLOTS
+    serving = set(ctx.gateway.members(ctx.referral.pool).servers.values())
+    asked = _asked(ctx)
+    return any(
+        own.claim is Claim.TRUSTED and (not is_old or own.blobs == LAST_RANK)
+        for server, own in ctx.holdings.items()
+        if server not in asked and (server not in serving or ctx.has_failed(server))
+    )
+
+
+async def _retry(
+    ctx: RoutingContext, need: Need, reason: RetryReason, refusal: str = ""
+) -> Instruction | None:
+    """Send the call to a node that keeps more, or else to any other. Return None if no node or retry is left. A third
+    party gets it only after a second node has lacked the data."""
+    if not faults.may_retry(ctx, reason):
+        return None
+    asked = _asked(ctx)
+    other = faults.node_after(ctx, reason)
+    only_trusted = other is not None and len(asked) == 1
+    if servers := await history.nodes_keeping_more(ctx, need, asked, only_trusted=only_trusted):
+        ctx.invited = servers[0]
+        return await steps.take(ctx, Step(reason, Advice(servers[0]), refusal))
+    return await steps.take(ctx, Step(reason, Advice(other.server), refusal)) if other else None
+
+
+def _asked(ctx: RoutingContext) -> list[str]:
+    return [ctx.referral.server, *ctx.discarded_as(*_LACKING)]
+
+
+def _is_kept_elsewhere(ctx: RoutingContext, need: Need) -> bool:
+    return bool(nodes_with_more(need, _asked(ctx), ctx.holdings))
+
+
+def _block_name(ctx: RoutingContext) -> str:
+    """The slot, root or name, such as `head`, in the request's path."""
+    segments = ctx.referral.target.partition("?")[0].split("/")[1:]
+    return "".join(segments[ctx.rules.blobs_segment :][:1])
+
+
+def _may_lack_block(ctx: RoutingContext) -> bool:
+    """True if the requested block may be one that only some nodes keep. Otherwise its slot is empty."""
+    name = _block_name(ctx)
+    blocks = ctx.query.heights.blocks
+    is_recent = name.isalpha() or (name.isdecimal() and int(name[:20]) >= blocks.old)
+    return blocks.old > blocks.first and not is_recent
+
+
+async def _commitments(ctx: RoutingContext) -> list[bytes] | None:
+    """Read the commitments of the requested block from the responding node; None if it does not return the block."""
+    referral = ctx.referral
+    for path in BLOCK_PATHS:
+        request = NodeRequest(path + _block_name(ctx), headers=form_headers(referral))
+        response = await ctx.gateway.call(referral.pool, request, {SERVER: referral.server}, SHORT_WAIT)
+        if response is None:
+            break
+        if response.status == HTTPStatus.OK:
+            return commitments_in(response.start)
+    return None
+
+
+def _items(values: Sequence[str]) -> set[str]:
+    """The items of a list in a query, whose clients either repeat the name or use commas."""
+    return {item.strip().lower() for value in values for item in value.split(",")}
+
+
+def _at_indices(commitments: Sequence[bytes], indices: set[str]) -> list[bytes]:
+    return [each for index, each in enumerate(commitments) if not indices or str(index) in indices]
+
+
+def _has_hash(commitments: Sequence[bytes], hashes: set[str]) -> bool:
+    """Whether a commitment has one of the versioned `hashes` (EIP-4844). Without hashes, any commitment does."""
+    return any(not hashes or f"0x01{hashlib.sha256(each).hexdigest()[2:]}" in hashes for each in commitments)

@@ -1,0 +1,189 @@
+"""Nodes that have all blocks, but have pruned their index of transactions, their state or their blobs."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any
+
+import aiohttp
+import pytest
+
+from nodegate.tools.lab.beacon.node import versioned_hash
+from nodegate.tools.lab.evm.node import LOGS_PER_BLOCK
+from nodegate.tools.lab.server import NodeServer
+from support import until
+from support.gateway import QUICK, Gateway, calm_lab, ids
+from support.nodes.cometbft import call, response_to
+
+pytestmark = pytest.mark.scenario
+
+Clients = Sequence[aiohttp.ClientSession]
+
+
+@asynccontextmanager
+async def serving(
+    nodes: Sequence[NodeServer], field: str, **options: Any
+) -> AsyncIterator[tuple[Gateway, Clients]]:
+    """A gateway that has found where the data of the `nodes` begins, apart from the first, and clients of all nodes."""
+    async with Gateway(nodes, **options) as gateway, AsyncExitStack() as stack:
+        await gateway.until_serving(*ids(nodes))
+
+        async def knows_pruning() -> bool:
+            rows = await gateway.nodes()
+            return all(0 < (rows[node.id][field] or 0) < rows[node.id]["height"] for node in nodes[1:])
+
+        await until(knows_pruning, what=f"the pruned nodes have a {field}")
+        connectors = (aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0)) for number in range(1, 13))
+        sessions = (aiohttp.ClientSession(gateway.url, connector=each) for each in connectors)
+        yield gateway, [await stack.enter_async_context(each) for each in sessions]
+
+
+async def posted(clients: Clients, body: object) -> list[Any]:
+    async def post(client: aiohttp.ClientSession) -> Any:
+        async with client.post("/", json=body, headers={"Cache-Control": "no-cache"}) as response:
+            return await response.json(content_type=None)
+
+    return await asyncio.gather(*map(post, clients))
+
+
+def evm_call(method: str, *params: object) -> dict[str, object]:
+    return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+
+
+async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> None:
+    async with calm_lab() as lab:
+        complete, *pruned = nodes = await lab.start(3, "evm")
+        for node in pruned:
+            await lab.fault(node.id, "pruned-index", milestones=30)
+        old = complete.simulated.height(lab.now()) - 60
+        digest = f"0x{old * LOGS_PER_BLOCK:064x}"
+        async with serving(nodes, "first_indexed") as (gateway, clients):
+            await gateway.until_history(complete.id, lane="receipts")
+            assert "indexes since" in (await gateway.cli("nodes", "show", pruned[0].id)).out
+            for method in ("eth_getTransactionByHash", "eth_getTransactionReceipt"):
+                found = await posted(clients, evm_call(method, digest))
+                assert {each["result"]["blockNumber"] for each in found} == {hex(old)}
+
+            await lab.fault(complete.id, "refuse")
+            await gateway.until_out(complete.id)
+            assert all("error" in each for each in await posted(clients, evm_call(method, digest)))
+            recent = f"0x{(old + 55) * LOGS_PER_BLOCK:064x}"
+            assert all(each["result"] for each in await posted(clients, evm_call(method, recent)))
+            logs = evm_call("eth_getLogs", {"fromBlock": hex(old), "toBlock": hex(old)})
+            assert all(each["result"] for each in await posted(clients, logs))
+
+
+def store_query(height: int, call_id: int = 1, **params: object) -> dict[str, object]:
+    return call(
+        "abci_query", call_id, **{"path": "/store/bank/key", "data": "01", "height": str(height), **params}
+    )
+
+
+def value_in(response: Any) -> object:
+    return "error" if "error" in response else bool(response["result"]["response"]["value"])
+
+
+async def test_old_cosmos_state_comes_from_a_node_that_keeps_it_in_every_form() -> None:
+    async with calm_lab() as lab:
+        archive, middle, *short = nodes = await lab.start(7, "cometbft")
+        await lab.fault(middle.id, "pruned-state", milestones=5000)
+        for node in short:
+            await lab.fault(node.id, "pruned-state", milestones=100)
+        head = archive.simulated.height(lab.now())
+        async with serving(nodes, "first_state") as (gateway, clients):
+
+            async def values(height: int, **params: object) -> set[object]:
+                found = await posted(clients, store_query(height, **params))
+                batch = [call("health", 2), store_query(height, **params), store_query(head - 5, 3)]
+                for responses in await posted(clients, batch):
+                    by_id = {each["id"]: each for each in responses}
+                    assert value_in(by_id[3]) is True
+                    found.append(by_id[1])
+                for client in clients[:6]:
+                    async with client.ws_connect("/websocket") as socket:
+                        found.append(await response_to(socket, store_query(height, **params)))
+                    if not params:
+                        target = f'/abci_query?path="/store/bank/key"&data=0x01&height={height}'
+                        async with client.get(target) as response:
+                            found.append(json.loads(await response.read()))
+                return set(map(value_in, found))
+
+            await gateway.until_history(archive.id, lane="archive")
+            for height in (500, head - 1000):
+                assert await values(height) == await values(height, prove=True) == {True}
+            assert await values(500, data="00") == {False}
+
+            await lab.fault(archive.id, "refuse")
+            await gateway.until_out(archive.id)
+            assert await values(500) == {"error"}
+            assert await values(head - 1000) == {True}
+            assert await values(head - 5, data="00") == await values(head + 1000) == {False}
+
+            await lab.fault(middle.id, "refuse")
+            await gateway.until_out(middle.id)
+            assert await values(head - 1000) == {"error"}
+
+
+async def test_a_quorum_for_old_cosmos_state_comes_from_the_nodes_that_keep_it() -> None:
+    async with calm_lab() as lab:
+        first, *pruned = nodes = await lab.start(4, "cometbft")
+        for node in pruned:
+            await lab.fault(node.id, "pruned-state", milestones=100)
+        (second,) = await lab.start(1, "cometbft")
+        policy = 'kind = "cometbft"\n[methods.abci_query]\nquorum = 2\n'
+        toml = QUICK + f'[[nodes]]\nid = "{second.id}"\nkind = "cometbft"\nurl = "{second.url}"\n'
+        async with serving(nodes, "first_state", toml=toml, policy=policy) as (gateway, clients):
+            await gateway.until_history(first.id, second.id, lane="archive")
+            assert set(map(value_in, await posted(clients, store_query(500)))) == {True}
+
+
+async def blobs(clients: Clients, target: str, accept: str = "application/json") -> set[object]:
+    """Whether the clients get any blob, or else the status of their error."""
+
+    async def get(client: aiohttp.ClientSession) -> object:
+        async with client.get(f"/eth/v1/beacon/{target}", headers={"Accept": accept}) as response:
+            return len(await response.read()) > 100_000 if response.ok else response.status
+
+    return set(await asyncio.gather(*map(get, clients)))
+
+
+async def test_an_empty_list_of_blobs_counts_only_if_the_block_has_none() -> None:
+    async with calm_lab() as lab:
+        archive, *pruned = nodes = await lab.start(8, "beacon")
+        chain = archive.simulated.chain
+        head = archive.simulated.height(lab.now())
+        old, blobless, empty, lost = head - 5000, head - 5001, head - 5002, head - 3
+        chain.blobless_slots.add(blobless)
+        chain.empty_slots.add(empty)
+        for node in pruned:
+            await lab.fault(node.id, "pruned-blobs", milestones=1000)
+            node.simulated.lost_blobs.add(lost)
+        async with serving(nodes, "first_blob") as (gateway, clients):
+            assert "blobs since" in (await gateway.cli("nodes", "show", pruned[0].id)).out
+            targets = [
+                f"blob_sidecars/{old}?indices=1,9",
+                f"blobs/{old}?versioned_hashes={versioned_hash(chain.commitments(old)[2])}",
+                f"blobs/{chain.hash_of(lost)}?indices=0",
+            ]
+            for target in targets:
+                assert await blobs(clients, target) == {True}
+            assert await blobs(clients, targets[0], "application/octet-stream") == {True}
+
+            await lab.fault(archive.id, "refuse")
+            await gateway.until_out(archive.id)
+            for target in targets:
+                assert await blobs(clients, target) == {503}
+            for target in (f"blobs/{blobless}", f"blob_sidecars/{old}?indices=6"):
+                assert await blobs(clients, target) == {False}
+            assert await blobs(clients, f"blobs/{empty}") == {404}
+            assert await blobs(clients, "blob_sidecars/head?indices=0") == {True}
+
+            await gateway.intend(archive.id, "drain")
+
+            async def is_served() -> bool:
+                return await blobs(clients, targets[0]) == {False}
+
+            await until(is_served, what="clients get the pruned nodes' own response")
