@@ -1,4 +1,6 @@
-"""Beacon nodes: the head, blocks and states by slot and by root, empty slots, reorgs and finality."""
+"""Beacon nodes: the head, blocks and states by slot and by root, empty slots, reorgs and finality.
+
+Only the first node keeps old blobs. The others return empty lists for them, and for some recent blocks too."""
 
 from __future__ import annotations
 
@@ -9,15 +11,22 @@ from random import Random
 from typing import cast
 
 from consistency.history import Defect, Guarantee, Read
-from consistency.lab.client import Client, Response, block_id
+from consistency.lab.client import CallError, Client, Response, block_id
+from consistency.lab.pruned import keep_only
 from consistency.lab.workload import Action, LabWorkload
 from consistency.schedule import Fault
 from consistency.workload import Run
-from nodegate.tools.lab.beacon.node import GENESIS_BALANCE, UNFINALIZED_EPOCHS, BeaconChain
+from nodegate.tools.lab.beacon.node import GENESIS_BALANCE, UNFINALIZED_EPOCHS, BeaconChain, BeaconNode
 from nodegate.tools.lab.beacon.validators import SLOTS_PER_EPOCH
+from nodegate.tools.lab.faults import FaultName
+from nodegate.tools.lab.server import NodeServer
 
 EMPTY_SLOT_SHARE = 0.25
 """While the fault `empty-slots` is active."""
+
+KEPT_BLOBS = 100
+BLOBLESS_EVERY = 3
+LOST_EVERY = 5
 
 
 class BeaconWorkload(LabWorkload):
@@ -36,13 +45,22 @@ class BeaconWorkload(LabWorkload):
     def beacon_chain(self) -> BeaconChain:
         return cast(BeaconChain, self.chain)
 
+    async def start_nodes(self) -> Sequence[NodeServer]:
+        nodes = await super().start_nodes()
+        slots = range(self.height - self.history_blocks, self.height + self.history_blocks)
+        self.beacon_chain.blobless_slots.update(slots[::BLOBLESS_EVERY])
+        for node in nodes[1:]:
+            keep_only(node, FaultName.PRUNED_BLOBS, KEPT_BLOBS)
+        cast(BeaconNode, nodes[1].simulated).lost_blobs.update(slots[::LOST_EVERY])
+        return nodes
+
     def roles(self) -> Mapping[str, Sequence[Action]]:
         head = (partial(self._header, name="head"), partial(self._block, name="head"))
         return {
             "wallet": (*head, partial(self._state, name="head"), self._by_recent_slot),
             "backend": (*head, self._by_recent_slot, self._by_recent_root),
             "indexer": (self._finalized, self._by_recent_slot, self._by_old_slot),
-            "explorer": (self._by_recent_root, self._by_old_slot),
+            "explorer": (self._by_recent_root, self._by_old_slot, self._blobs),
         }
 
     # The chain
@@ -134,6 +152,26 @@ class BeaconWorkload(LabWorkload):
             self.expect(response, int(data["balance"]), GENESIS_BALANCE + _slot(response))
             self.expect_hash(response, root, latest)
         return response
+
+    async def _blobs(self, client: Client) -> None:
+        slot = client.random.choice((self.recent_height, self.old_height))(client)
+        route = client.random.choice(("blobs", "blob_sidecars"))
+        holders = self._blob_holders(slot)
+        try:
+            response = await client.look_up(f"{route}/{slot}", f"/eth/v1/beacon/{route}/{slot}?indices=1")
+        except CallError:
+            client.operations[-1].able_nodes = holders
+            raise
+        if response.document is not None and holders:
+            self.expect(
+                response, len(response.document["data"]), slot not in self.beacon_chain.blobless_slots
+            )
+
+    def _blob_holders(self, slot: int) -> frozenset[str]:
+        """The nodes that have a slot's block and its blobs."""
+        nodes = {node.id: cast(BeaconNode, node.simulated) for node in self.lab.nodes}
+        now = self.lab.now()
+        return frozenset(name for name, node in nodes.items() if node.has_blobs(slot, now))
 
     async def _finalized(self, client: Client) -> None:
         response = await self._header(client, "finalized")

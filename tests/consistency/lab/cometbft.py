@@ -1,4 +1,6 @@
-"""CometBFT: the head, blocks by height and by hash, transactions by lookup and by search, and the application's state."""
+"""CometBFT: the head, blocks by height and by hash, transactions by lookup and by search, and the application's state.
+
+A fourth node has all blocks, but only recent state, as with the defaults of the Cosmos SDK."""
 
 from __future__ import annotations
 
@@ -7,14 +9,33 @@ from collections.abc import Mapping, Sequence
 
 from consistency.history import Read
 from consistency.lab.client import Client, Response
-from consistency.lab.pruned import PrunedPoolWorkload, at
+from consistency.lab.pruned import PrunedPoolWorkload, at, keep_only
 from consistency.lab.workload import Action
 from nodegate.tools.lab.cometbft.node import transaction_hash, transaction_of
+from nodegate.tools.lab.faults import FaultName
+from nodegate.tools.lab.server import NodeServer
+
+KEPT_STATES = 20
 
 
 class CometbftWorkload(PrunedPoolWorkload):
     kind = "cometbft"
     not_found = ("must be less than or equal to the current", ") not found")
+
+    async def start_nodes(self) -> Sequence[NodeServer]:
+        nodes = await super().start_nodes()
+        (with_all_blocks,) = await self.lab.start(1, self.kind)
+        keep_only(with_all_blocks, FaultName.PRUNED_STATE, KEPT_STATES)
+        return [*nodes, with_all_blocks]
+
+    @property
+    def archive(self) -> frozenset[str]:
+        return super().archive | {self.lab.nodes[-1].id}
+
+    def _state_holders(self, height: int) -> frozenset[str]:
+        pruned = self.lab.nodes[-1]
+        is_pruned = height < pruned.simulated.first_state(self.lab.now())
+        return self.holders(height) - ({pruned.id} if is_pruned else set())
 
     def roles(self) -> Mapping[str, Sequence[Action]]:
         reads = (self._block, self._block_by_hash, self._tx, self._search_by_hash, self._state_at)
@@ -91,11 +112,11 @@ class CometbftWorkload(PrunedPoolWorkload):
         response.operation.is_state = True
 
     async def _state_at(self, client: Client, height: int) -> None:
-        response = await self.call(client, "abci_query", {"path": "/height", "height": str(height)}, height)
+        """Whatever its code, a result without a value says that there is no such state."""
+        path = client.random.choice(("/height", "/store/bank/key"))
+        params = {"path": path, "data": "01", "height": str(height), "prove": client.random.random() < 0.5}
+        response = await self.call(client, "abci_query", params, height, self._state_holders(height))
         result = response.document["response"]
-        if "failed to load state" in result["log"]:
-            response.operation.able_nodes = self.holders(height)
-            raise response.fail("state is pruned")
-        if self.show_or_miss(client, response, Read.CANONICAL, height, result["code"] == 0):
+        if self.show_or_miss(client, response, Read.CANONICAL, height, result["value"]):
             self.expect(response, result["height"], str(height))
             response.operation.is_state = True

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence, Set
-from functools import partial
 from typing import Any, ClassVar
 
 from consistency.history import Read
@@ -15,8 +14,10 @@ from nodegate.tools.lab.server import NodeServer
 KEPT_BLOCKS = 45
 
 
-def _with_pruning(fault_blocks: Callable[[FaultName], int], name: FaultName) -> int:
-    return KEPT_BLOCKS if name is FaultName.PRUNED else fault_blocks(name)
+def keep_only(node: NodeServer, pruning: FaultName, blocks: int) -> None:
+    """Prune a node for the whole run. As a fault that would end with the next, because a node has one at a time."""
+    fault_blocks = node.simulated.fault_blocks
+    node.simulated.fault_blocks = lambda name: blocks if name is pruning else fault_blocks(name)
 
 
 def at(choose: Callable[[Client], int], read: Callable[[Client, int], Awaitable[None]]) -> Action:
@@ -36,8 +37,7 @@ class PrunedPoolWorkload(LabWorkload):
     async def start_nodes(self) -> Sequence[NodeServer]:
         nodes = await self.lab.start(3, self.kind)
         for node in nodes[1:]:
-            # A lab node has one fault at a time, and these must stay pruned under all others.
-            node.simulated.fault_blocks = partial(_with_pruning, node.simulated.fault_blocks)
+            keep_only(node, FaultName.PRUNED, KEPT_BLOCKS)
         return nodes
 
     async def call(
