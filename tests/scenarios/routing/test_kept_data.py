@@ -15,7 +15,7 @@ from nodegate.tools.lab.beacon.node import versioned_hash
 from nodegate.tools.lab.evm.node import LOGS_PER_BLOCK
 from nodegate.tools.lab.server import NodeServer
 from support import until
-from support.gateway import QUICK, Gateway, calm_lab, ids
+from support.gateway import QUICK, Gateway, calm_lab, declared, ids
 from support.nodes.cometbft import call, response_to
 
 pytestmark = pytest.mark.scenario
@@ -134,7 +134,7 @@ async def test_a_quorum_for_old_cosmos_state_comes_from_the_nodes_that_keep_it()
             await lab.fault(node.id, "pruned-state", milestones=100)
         (second,) = await lab.start(1, "cometbft")
         policy = 'kind = "cometbft"\n[methods.abci_query]\nquorum = 2\n'
-        toml = QUICK + f'[[nodes]]\nid = "{second.id}"\nkind = "cometbft"\nurl = "{second.url}"\n'
+        toml = QUICK + declared([second])
         async with serving(nodes, "first_state", toml=toml, policy=policy) as (gateway, clients):
             await gateway.until_history(first.id, second.id, lane="archive")
             assert set(map(value_in, await posted(clients, store_query(500)))) == {True}
@@ -187,3 +187,20 @@ async def test_an_empty_list_of_blobs_counts_only_if_the_block_has_none() -> Non
                 return await blobs(clients, targets[0]) == {False}
 
             await until(is_served, what="clients get the pruned nodes' own response")
+
+
+async def test_a_declared_volunteer_serves_the_blobs_that_no_trusted_node_has() -> None:
+    async with calm_lab() as lab:
+        volunteer, *own = await lab.start(4, "beacon")
+        for node in own:
+            await lab.fault(node.id, "pruned-blobs", milestones=1000)
+        toml = QUICK + declared([volunteer]) + 'labels = { volunteer = "anna" }\n'
+        toml += 'options = { features = "history", first_blob = 1 }\n'
+        async with serving(own, "first_blob", toml=toml) as (gateway, clients):
+            await gateway.until_serving(volunteer.id)
+            target = f"blobs/{volunteer.simulated.height(lab.now()) - 5000}?indices=0"
+
+            async def is_served() -> bool:
+                return await blobs(clients, target) == {True}
+
+            await until(is_served, what="the volunteer's blobs reach all clients", within=20)

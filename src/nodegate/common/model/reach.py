@@ -1,4 +1,4 @@
-"""How far back a node keeps one type of data, if only samples can tell, and how such nodes compare. Pure."""
+"""How far back a node keeps one type of data, if only samples show it, and how such nodes compare. Pure."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def _is_settled(reach: Reach | None) -> bool:
 
 
 def starts_of(reaches: Mapping[str, Reach], head: int) -> dict[str, int]:
-    """The block at which each node's data begins. Nodes that no sample tells apart all get that of the best among them.
+    """The block at which each node's data begins. Nodes that no sample distinguishes all get that of the best among them.
 
     Unknown nodes are left out. But if all that is known are stated limits, the nodes without one count as complete."""
     known = {node: reach for node, reach in reaches.items() if reach.is_known}

@@ -1,4 +1,4 @@
-"""Tells a block without blobs from a node that lacks them, and finds how far back a node keeps blobs.
+"""Distinguishes a block without blobs from a node that lacks them, and finds how far back a node keeps blobs.
 
 Some nodes return an empty list in both cases. Only the block shows the difference: it has a commitment for each blob."""
 

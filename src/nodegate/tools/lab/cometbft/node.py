@@ -316,7 +316,7 @@ def _tx_search(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 def _abci_query(node: CometNode, arguments: Arguments, now: Instant) -> Any:
     """The only state is the height, which every key of a store has too, apart from `00`. Failures are results, with the
-    codes and texts of the Cosmos SDK."""
+    codes and logs of the Cosmos SDK."""
     head = node.height(now)
     height = arguments.get("height") or head
     response = {
