@@ -72,8 +72,16 @@ async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> 
             assert all("error" in each for each in await posted(clients, evm_call(method, digest)))
             recent = f"0x{(old + 55) * LOGS_PER_BLOCK:064x}"
             assert all(each["result"] for each in await posted(clients, evm_call(method, recent)))
-            logs = evm_call("eth_getLogs", {"fromBlock": hex(old), "toBlock": hex(old)})
-            assert all(each["result"] for each in await posted(clients, logs))
+            calls = [evm_call(method, recent), {**evm_call("eth_getTransactionByHash", recent), "id": 2}]
+            assert all(each["result"] for batch in await posted(clients, calls) for each in batch)
+            calls = [evm_call(method, recent), {**evm_call(method, digest), "id": 2}]
+            assert all("error" in batch[1] for batch in await posted(clients, calls))
+            block = (await posted(clients[:1], evm_call("eth_getBlockByNumber", hex(old), False)))[0][
+                "result"
+            ]
+            for query in ({"fromBlock": hex(old), "toBlock": hex(old)}, {"blockHash": block["hash"]}):
+                found = await posted(clients, evm_call("eth_getLogs", query))
+                assert all(each.get("result") for each in found), found[0]
 
 
 def store_query(height: int, call_id: int = 1, **params: object) -> dict[str, object]:

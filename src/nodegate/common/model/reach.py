@@ -44,7 +44,12 @@ class Reach:
 
     def is_shorter_than(self, other: Reach) -> bool:
         """True only if the `other` node has had data at a depth at which this one lacks it."""
-        return self.lost is not None and other.kept >= self.lost + TOLERANCE_BLOCKS + self.lost // 100
+        if self.lost is None:
+            return False
+        # A search begins with the oldest block, so its first sample already tells a pruned node from a complete one.
+        if not self.is_final and other.lost is None and other.kept > 0:
+            return True
+        return other.kept >= self.lost + TOLERANCE_BLOCKS + self.lost // 100
 
 
 def newer_reach(latest: Reach | None, earlier: Reach | None) -> Reach | None:

@@ -22,6 +22,10 @@ HAS_HISTORY = "history"
 HAS_STATE = "state"
 """The words in the value of its key `SERVER/POOL`: the node has all of the pool's history, or of its indexes of state."""
 
+RECEIPTS_FALLBACK = ":receipts"
+"""Suffix of its key `POOL`: the value is a lane whose nodes have all receipts and logs, but not the longest index of
+transactions (`nodegate.haproxy.config.retries.pruned`)."""
+
 UNSCREENED = "unscreened"
 """The ids of the own nodes and providers in pools with third parties (`nodegate.haproxy.config.backend.screening`)."""
 

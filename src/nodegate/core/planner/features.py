@@ -27,6 +27,7 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import (
     ARCHIVE_LANE,
     BLOCKS_LANE,
+    HEAVY_LANE,
     HISTORY_FEATURES,
     HISTORY_LANE,
     LONGEST_HISTORY,
@@ -38,7 +39,7 @@ from nodegate.common.model.lanes import (
     Lanes,
     backend_name,
 )
-from nodegate.common.model.runtime_maps import ISSUERS, issuer_key
+from nodegate.common.model.runtime_maps import HOLDINGS, ISSUERS, RECEIPTS_FALLBACK, issuer_key
 from nodegate.common.model.validators import VALIDATORS_FEATURE
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.holdings import (
@@ -124,6 +125,30 @@ def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> 
     pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in nodes}, nodes, facts)
     least_pruned = _least_pruned(pruned)
     return short_nodes(feature, [node for node in nodes if node.id in least_pruned], facts)
+
+
+def with_receipts_fallbacks(wanted: Routing, lanes: Lanes, facts: ReconcileFacts) -> Routing:
+    """Tell HAProxy which lane can serve a pool's old logs while the nodes with its longest index of transactions are down."""
+    if HOLDINGS not in wanted.maps:
+        return wanted
+    entries = dict(wanted.maps[HOLDINGS])
+    for pool, own in lanes.items():
+        if RECEIPTS_LANE in own and (lane := _receipts_fallback(pool, facts)):
+            entries[pool + RECEIPTS_FALLBACK] = lane
+    return replace(wanted, maps={**wanted.maps, HOLDINGS: dict(sorted(entries.items()))})
+
+
+def _receipts_fallback(pool: str, facts: ReconcileFacts) -> str | None:
+    """Return a lane in which every node has as many receipts and logs as the best, although some have a shorter index."""
+    nodes = [node for node in facts.index.pools.get(pool, ()) if _keeps_history(node, facts)]
+    if not _short_nodes(OLD_RECEIPTS, nodes, facts):
+        return None
+    pruned = _confirmed({node.id: _pruned_height(OLD_RECEIPTS, node, facts) for node in nodes}, nodes, facts)
+    complete = _least_pruned(pruned) - _with_gaps(OLD_RECEIPTS, nodes, facts)
+    if complete == pruned.keys():
+        return HEAVY_LANE
+    with_blocks = nodes_with_history(OLD_BLOCKS, nodes, backend_name(pool, BLOCKS_LANE), facts)
+    return BLOCKS_LANE if with_blocks and with_blocks <= complete else None
 
 
 def _confirmed(lacking: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:

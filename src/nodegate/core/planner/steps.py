@@ -8,7 +8,7 @@ from nodegate.common.model import Plan
 from nodegate.common.model.lanes import Topology
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import diff
-from nodegate.core.planner.features import eligible_nodes, with_issuers
+from nodegate.core.planner.features import eligible_nodes, with_issuers, with_receipts_fallbacks
 from nodegate.core.planner.holdings import (
     holdings_of_pools,
     readings_of_pools,
@@ -55,6 +55,7 @@ def plan_changes(
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     lanes = topology.lanes
     holdings = holdings_of_pools(facts, readings_of_pools(facts, lanes, wanted), wanted)
+    wanted = with_receipts_fallbacks(wanted, lanes, facts)
     plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, holdings)), facts)
     eligible = with_volunteer_archives(eligible_nodes(lanes, facts), holdings, wanted)
     plan = with_lanes(plan, facts, lanes, eligible, topology.with_trusted_backends)

@@ -48,7 +48,9 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
     listed from the start, because their nodes do not report how much they keep. The daemon adds other pools at runtime
     (`planner.holdings`)."""
     lanes = {pool: lane for pool in gateway.pools if (lane := gateway.guarded.lanes(pool).get(HISTORY_LANE))}
-    return {HOLDINGS: {pool: SERVED for pool, lane in lanes.items() if not lane.feature}} if lanes else {}
+    if not lanes and not any(policy.outage_lookups for policy in gateway.policies):
+        return {}
+    return {HOLDINGS: {pool: SERVED for pool, lane in lanes.items() if not lane.feature}}
 
 
 def _entry(key: str) -> str:

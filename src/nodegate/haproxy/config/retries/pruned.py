@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, RECEIPTS_LANE, backend_name
+from nodegate.common.model.runtime_maps import HOLDINGS, RECEIPTS_FALLBACK
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -28,6 +29,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.contract.decision import ANY_BLOCK, DecisionField, Outcome, Part
+from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 _LANES = (BLOCKS_LANE, RECEIPTS_LANE)
@@ -53,9 +55,8 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
             continue
         traffic = gateway.traffic_of(pool)
         can_retry = has_affinity(gateway.settings.pool(pool), traffic) and not traffic.third_parties
-        policy = gateway.guarded.of(pool)
         is_eligible: Words = ()
-        if policy is not None and policy.outage_lookups:
+        if _has_fallback(gateway, pool):
             can_retry = False
             # The guard leaves these calls in their batch, whose other calls may get incomplete results. And nothing
             # retries the "not found" of a node that the relay has chosen, as for a quorum.
@@ -78,21 +79,52 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
                 )
 
 
+def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Rules that divert all calls for old receipts and logs while the nodes with the longest index of transactions are
+    down. The daemon names the lane, whose nodes lack only that index. So only their "not found" must be refused."""
+    for pool in gateway.pools:
+        lanes = gateway.guarded.lanes(pool)
+        if not _has_fallback(gateway, pool) or RECEIPTS_LANE not in lanes:
+            continue
+        is_stranded = (
+            *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
+            *if_lane(RECEIPTS_LANE),
+            *if_equals(Var.POOL, pool),
+            *cond(f"nbsrv({backend_name(pool, RECEIPTS_LANE)})", "eq", 0),
+            *unless_found(Var.PICK),
+        )
+        fallback = f"str({pool}{RECEIPTS_FALLBACK}),map_str({map_reference(HOLDINGS)})"
+        for lane in filter(lanes.__contains__, (BLOCKS_LANE, HEAVY_LANE)):
+            is_named = cond(fallback, "-m", "str", lane)
+            yield from lane_rules(gateway, backend_name(pool), lane, *is_stranded, *is_named)
+
+
+def _has_fallback(gateway: GatewaySpec, pool: str) -> bool:
+    policy = gateway.guarded.of(pool)
+    return policy is not None and bool(policy.outage_lookups)
+
+
+def _diverted_from(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
+    """The lanes whose calls HAProxy may divert to this one."""
+    if lane == HEAVY_LANE and _methods(gateway, pool):
+        return _LANES
+    return (RECEIPTS_LANE,) if lane == BLOCKS_LANE and _has_fallback(gateway, pool) else ()
+
+
 def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """Rules for a lookup by hash that HAProxy has diverted from the least-pruned nodes to the lane `heavy`. They save
-    the original lane for a retry, and write `heavy` into the guard's decision. They must be the lane's first request
-    rules."""
-    if lane != HEAVY_LANE or not _methods(gateway, pool):
+    """Rules for a call that HAProxy has diverted from the least-pruned nodes to this lane. They save the original lane
+    for a retry, and write this one into the guard's decision. They must be the lane's first request rules."""
+    if not (origins := _diverted_from(gateway, pool, lane)):
         return
-    has_left = cond(from_guard(Part.LANE), "-m", "str", *_LANES)
+    has_left = cond(from_guard(Part.LANE), "-m", "str", *origins)
     yield set_var(Var.HISTORY_LANE, from_guard(Part.LANE), *has_left)
-    in_this_lane = f'regsub("(lane.:.)({"|".join(_LANES)})","\\1{HEAVY_LANE}")'
+    in_this_lane = f'regsub("(lane.:.)({"|".join(origins)})","\\1{lane}")'
     yield set_var(Var.DECISION, f"var({Var.DECISION}),{in_this_lane}", *has_left)
 
 
 def review_condition(gateway: GatewaySpec, pool: str, lane: str) -> Words:
     """The condition that a lookup by hash was diverted from the least-pruned nodes' lane. Empty if `lane` gets no
     diverted lookups."""
-    if lane == HEAVY_LANE and _methods(gateway, pool):
+    if _diverted_from(gateway, pool, lane):
         return (*if_found(Var.HISTORY_LANE), *if_found(Var.LOOKUPS))
     return ()
