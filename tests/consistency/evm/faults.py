@@ -232,8 +232,17 @@ async def _finality_jump(network: Network, random: Random) -> AsyncIterator[None
             jumping.cancel()
 
 
-def _pruned_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _behaving(_some(network, random, 1), first_block=RETAINED_FROM)
+@asynccontextmanager
+async def _pruned_node(network: Network, random: Random) -> AsyncIterator[None]:
+    """One node lacks old blocks. Another has them, but does not find their transactions by hash."""
+    without_blocks = _some(network, random, 1)
+    others = [node for node in network.nodes if node not in without_blocks]
+    without_index = random.sample(others, len(without_blocks))
+    async with (
+        _behaving(without_blocks, first_block=RETAINED_FROM),
+        _behaving(without_index, first_indexed=OLD_BLOCKS.stop),
+    ):
+        yield
 
 
 def _system_logs(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
