@@ -31,9 +31,9 @@ async function answer(request, behind) {
 
 // An event with each checkpoint.
 async function* events(behind) {
-  for (;;) {
-    await new Promise((later) => setTimeout(later, 200))
-    yield { events: { __typename: 'Event', timestamp: checkpoint(newest(behind)).timestamp } }
+  for (let number = newest(behind) + 1; ; number++) {
+    while (newest(behind) < number) await new Promise((later) => setTimeout(later, 50))
+    yield { events: { __typename: 'Event', timestamp: checkpoint(number).timestamp } }
   }
 }
 

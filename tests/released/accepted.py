@@ -55,7 +55,7 @@ SCENARIOS: dict[str, dict[tuple[str, str], str]] = {
         ),
         ("test_cometbft::test_subscribers_share_a_node_and_are_disconnected", "TimeoutError"): (
             "Nodes are compared with CometBFT's method `blockchain`. The release's simulated node lacks it, so its "
-            "fork is not found. Today's scenario of this name is the same, with a node that has the method."
+            "fork is not found. Today's scenario of shared subscribers has a node with the method."
         ),
         ("test_providers::test_providers_serve_like_other_nodes_and_their_keys", "db-journal"): (
             "The registry, which holds providers' keys, keeps its rollback journal as a reserve for a full disk. "
@@ -68,6 +68,9 @@ SCENARIOS: dict[str, dict[tuple[str, str], str]] = {
             "Timeout",
         ): (
             "It waits for a stream of checkpoints to fail with its drained node. The stream now continues at another."
+        ),
+        ("test_cometbft::test_subscribers_share_a_node_and_are_disconnected", "TimeoutError"): (
+            "It waits for subscribers to be disconnected when their node fails. Another node now continues their events."
         ),
     },
 }

@@ -335,6 +335,9 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         part["result_rules"] = msgspec.json.encode(result_rules(policy, method)).hex()  # for the relay
     if method.subscription:
         part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}  # for the relay
+    if method.subscription and method.class_ == "write":
+        # It is no field of `subscription`, because a relay of 0.8.0 refuses unknown ones there.
+        part["subscription_writes"] = True
     if method.path is not None:
         part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
     return part

@@ -1,15 +1,18 @@
 """Proxies server-sent events with failover: when a node's stream ends, the client's continues with another node's.
 
 Each client has a stream of its own, for which HAProxy chooses the node as for any of that client's requests. So a third
-party's events reach only that node's clients. The daemon ends the stream of a node that leaves service
-(`nodegate.haproxy.runtime.release`)."""
+party's events reach only that node's clients. A stream leaves a drained node without losing an event
+(`nodegate.relay.subscriptions.handover`)."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
+from itertools import pairwise
 
 from nodegate.common.addresses import table_key_of
 from nodegate.common.model.call_stats import RetryReason
@@ -29,12 +32,16 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.relay.http.client import Client, Reply
 from nodegate.relay.http.server import Request
+from nodegate.relay.members import Members
 from nodegate.relay.memory.budget import MemoryBudget, Reservation
 from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, REQUEST_BYTES
 from nodegate.relay.requests.sending.job import decision_header
 from nodegate.relay.requests.sending.sender import call_headers, policy_of
 from nodegate.relay.requests.sending.validation import attached_decision
 from nodegate.relay.subscriptions.admission import is_same_kind
+from nodegate.relay.subscriptions.handover import Cause, Handover, Link, Spares
+from nodegate.relay.subscriptions.splice import Splice
+from nodegate.relay.tasks import cancel_all
 
 MAX_EVENT_BYTES = 4 * 2**20
 """The size limit for one server-sent event. If a node exceeds it, the relay drops that node's stream and opens
@@ -52,7 +59,21 @@ SEARCH_SECONDS = 30.0
 """Seconds without a stable event stream from any node, after which the relay disconnects the client, so that the client
 can turn to its own fallback."""
 
+MAX_OVERLAP_SECONDS = 15.0
+"""Seconds after which a drained node's stream is replaced, even if the next node's events have all differed from it."""
+
+MAX_TOPICS = 32
+
+_ORDERED_TOPICS = frozenset({b"head", b"block", b"finalized_checkpoint"})
+"""The topics whose events all nodes send in the same order. Those of the others arrive by gossip."""
+
+_TOPIC = re.compile(rb"(?:^|[\r\n])event: ?(\w{1,64})")
+_EVENT_END = re.compile(rb"\n\n|\r\r\n?|\n\r\n?")
+
 _FRAMING_HEADERS = ("connection", "content-length", "keep-alive", "transfer-encoding")
+
+_Reopen = Callable[[list[Attempt]], Awaitable[Reply | None]]
+"""Requests a stream from a node other than those of the given attempts."""
 
 
 def complete_length(text: bytes | bytearray, start: int = 0) -> int:
@@ -98,7 +119,7 @@ class EventStream:
         if self._task is not None:
             self._task.cancel()
 
-    async def serve(self, budget: MemoryBudget) -> None:
+    async def serve(self, budget: MemoryBudget, members_of: Callable[[str], Members]) -> None:
         """Open a node's event stream, and forward it to the client. Raises OSError.
 
         If this returns without responding, as when memory is short, HAProxy sends the request to a node itself."""
@@ -110,7 +131,12 @@ class EventStream:
             with await self._open(decision, []) as reply:
                 self._start_response(reply)
                 if _is_event_stream(reply):
-                    await self._follow(reply, decision.without_cost(), reservation)
+                    reopen = partial(self._reopen, decision.without_cost())
+                    members = partial(members_of, self.pool)
+                    events = _Events(
+                        self._request.write, reopen, members, partial(budget.reserve, self.client_id)
+                    )
+                    await self._follow(reply, events, reopen)
                     return
                 while chunk := await reply.content.read(CHUNK_BYTES):
                     await self._request.write(chunk)
@@ -124,7 +150,7 @@ class EventStream:
         length = None if _is_event_stream(reply) else reply.headers.get("content-length")
         self._request.start(reply.status, headers, int(length) if length else None)
 
-    async def _follow(self, reply: Reply | None, decision: Decision, reservation: Reservation) -> None:
+    async def _follow(self, reply: Reply | None, events: _Events, reopen: _Reopen) -> None:
         """Forward the events of `reply` to the client, and fail over to another node whenever a stream ends. Give up
         and return if no node has kept a stream open for some time (`SEARCH_SECONDS`)."""
         clock = asyncio.get_running_loop().time
@@ -135,10 +161,7 @@ class EventStream:
             if reply is not None:
                 # If the connection to the node breaks, the loop goes on to try another node. If the client leaves, this
                 # task is cancelled instead.
-                with reply, suppress(ConnectionError):
-                    await self._copy_events(reply, reservation)
-                reservation.try_resize(REQUEST_BYTES)
-                attempts = _attempts_after(attempts, reply)
+                attempts = _attempts_after(attempts, await events.copy(reply))
             if clock() - started >= STABLE_SECONDS:
                 deadline = clock() + SEARCH_SECONDS
                 attempts = []
@@ -146,7 +169,7 @@ class EventStream:
                 return
             interval = ATTEMPT_INTERVAL if attempts else ROUND_INTERVAL
             await asyncio.sleep(started + interval - clock())
-            reply = await self._reopen(decision, attempts)
+            reply = await reopen(attempts)
 
     async def _reopen(self, decision: Decision, attempts: list[Attempt]) -> Reply | None:
         # The stream is reopened only if its pool still exists with the same kind of node. If the pool was removed and
@@ -164,21 +187,147 @@ class EventStream:
             headers[TRIED] = format_attempts(attempts)
         return await self._gateway.request("GET", self.target, headers.items(), b"", reuse=False)
 
-    async def _copy_events(self, reply: Reply, reservation: Reservation) -> None:
-        """Forward a node's events to the client until the node's stream ends. Only complete events are sent, because a
-        partial one would corrupt the first event from the next node."""
-        if not _is_event_stream(reply):
+
+class _Link(Link):
+    """One node's event stream."""
+
+    def __init__(self, members: Callable[[], Members]) -> None:
+        self.reply: Reply | None = None
+        """None until the node has sent its headers."""
+        self._members = members
+
+    @property
+    def server(self) -> str:
+        return "" if self.reply is None else parse_responder(self.reply.headers.get(ANSWERED, "")).server
+
+    def is_leaving(self) -> bool:
+        return self._members().is_out(self.server)
+
+    async def close(self) -> None:
+        try:
+            await cancel_all([self.reading])
+        finally:
+            if self.reply is not None:
+                self.reply.content.abandon()
+
+
+class _Events(Handover[_Link]):
+    """Forwards the nodes' events to one client. Only complete events are sent, because a partial one would corrupt the
+    first event from the next node."""
+
+    def __init__(
+        self,
+        write: Callable[[bytes], Awaitable[None]],
+        reopen: _Reopen,
+        members: Callable[[], Members],
+        new_reservation: Callable[[], Reservation],
+    ) -> None:
+        super().__init__(new_reservation(), Spares())
+        self._write = write
+        self._reopen = reopen
+        self._members = members
+        self._new_reservation = new_reservation
+        self._splice: Splice[bytes, bytes] = Splice(is_ordered=_ORDERED_TOPICS.__contains__)
+        self._topics: set[bytes] = set()
+        # The events that are due before any other, after a move.
+        self._due: list[bytes] = []
+        self._writing = asyncio.Lock()
+
+    async def copy(self, reply: Reply) -> Reply:
+        """Forward this stream and those that continue it, until one ends. Return that one."""
+        # If the previous node was lost, this one may be behind it, and send its last events again.
+        self._splice.begin(self.now())
+        self._splice.finish(self.now())
+        link = _Link(self._members)
+        link.reply = reply
+        link.reading = asyncio.create_task(self._read(link))
+        await self.follow(link)
+        await self._send(b"")
+        return (self.current or link).reply or reply
+
+    async def open_next(self, current: _Link, turn: int) -> _Link | None:
+        self._splice.begin(self.now())
+        link = _Link(self._members)
+        link.reading = asyncio.create_task(self._open(link, current.server))
+        return link
+
+    async def is_joined(self, link: _Link, cause: Cause) -> bool:
+        if link.reply is None:
+            return False
+        # Nodes with different software encode an event differently, so their streams may never be seen to overlap.
+        is_forced = cause is Cause.LOST or self.overlap_seconds >= MAX_OVERLAP_SECONDS
+        # While a slow client holds the current stream up, its silence proves nothing.
+        return is_forced or (not self._writing.locked() and self._splice.is_settled(self.overlap_seconds))
+
+    def take_over(self, link: _Link) -> None:
+        self._due += self._splice.finish(self.now())
+
+    def discard_held(self) -> None:
+        self._splice.abandon()
+
+    async def tick(self, current: _Link) -> None:
+        if self._due:
+            await self._send(b"")
+
+    async def _open(self, link: _Link, leaving: str) -> None:
+        reply = await self._reopen([Attempt(leaving, RetryReason.FAILED)])
+        if reply is not None and not _is_event_stream(reply):
+            reply.content.abandon()
+        elif reply is not None:
+            link.reply = reply
+            await self._read(link)
+
+    async def _read(self, link: _Link) -> None:
+        if link.reply is None or not _is_event_stream(link.reply):
             return
         unsent = bytearray()
-        while size := await reply.content.read_into(unsent, CHUNK_BYTES):
-            if len(unsent) > MAX_EVENT_BYTES or not reservation.try_resize(
-                max(REQUEST_BYTES, 2 * len(unsent))
-            ):
-                return
-            length = complete_length(unsent, len(unsent) - size)
-            await self._request.write(bytes(unsent[:length]))
-            del unsent[:length]
-            reservation.try_resize(max(REQUEST_BYTES, len(unsent)))
+        with suppress(ConnectionError), self._new_reservation() as memory:
+            while size := await link.reply.content.read_into(unsent, CHUNK_BYTES):
+                if len(unsent) > MAX_EVENT_BYTES or not memory.try_resize(2 * len(unsent)):
+                    return
+                length = complete_length(unsent, len(unsent) - size)
+                events = split_events(bytes(unsent[:length]))
+                del unsent[:length]
+                if link is self.current:
+                    await self._send(b"".join([each for each in events if self._admits(each)]))
+                elif not all(map(self._hold, events)):
+                    return
+                memory.try_resize(len(unsent))
+
+    def _admits(self, event: bytes) -> bool:
+        topic = self._topic_of(event)
+        return topic is None or self._splice.admits(topic, _data_of(event), self.now())
+
+    def _hold(self, event: bytes) -> bool:
+        topic = self._topic_of(event)
+        return topic is None or self.note_held(
+            len(event), is_news=self._splice.hold(topic, _data_of(event), event)
+        )
+
+    def _topic_of(self, event: bytes) -> bytes | None:
+        """The event's topic; None for a comment. Events without one, or beyond `MAX_TOPICS`, share the empty topic."""
+        if (match := _TOPIC.search(event)) is None:
+            return b"" if _data_of(event) else None
+        if len(self._topics) < MAX_TOPICS:
+            self._topics.add(match[1])
+        return match[1] if match[1] in self._topics else b""
+
+    async def _send(self, text: bytes) -> None:
+        async with self._writing:
+            text = b"".join([*self._due, text])
+            self._due.clear()
+            if text:
+                await self._write(text)
+
+
+def split_events(text: bytes) -> list[bytes]:
+    """Split complete server-sent events. The parts add up to `text`."""
+    ends = [match.end() for match in _EVENT_END.finditer(text)]
+    return [text[start:end] for start, end in pairwise([0, *ends, len(text)]) if start < end]
+
+
+def _data_of(event: bytes) -> bytes:
+    return event.partition(b"data:")[2].strip()
 
 
 def _is_event_stream(reply: Reply) -> bool:

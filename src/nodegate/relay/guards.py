@@ -23,6 +23,8 @@ class Declaration(NamedTuple):
     """The method that ends the subscription, if any."""
     once: bool
     """Whether the node ends the subscription itself after one notification."""
+    writes: bool = False
+    """Whether subscribing has an effect, such as sending a transaction, and so must not be repeated at another node."""
 
 
 class Guards:
@@ -53,7 +55,10 @@ class Guards:
             self._guards[policy] = pointer, guard
             self._url_arguments[policy] = _method_values(parts, "url_arguments")
             declared = _method_values(parts, "subscription")
-            self._subscriptions[policy] = {name: Declaration(**keys) for name, keys in declared.items()}
+            writing = _method_values(parts, "subscription_writes")
+            self._subscriptions[policy] = {
+                name: Declaration(**keys, writes=name in writing) for name, keys in declared.items()
+            }
             rules = _method_values(parts, "result_rules")
             self._result_rules[policy] = {
                 name: msgspec.json.decode(bytes.fromhex(text), type=ResultRules)

@@ -59,6 +59,10 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
         serving = self.servers.keys() & nodes
         return sorted(serving - self.backups or serving)
 
+    def is_out(self, server: str) -> bool:
+        """True if this server is out of service, and another one is in service."""
+        return bool(server and self.servers) and server not in self.servers.values()
+
     def node_of(self, server: str) -> str:
         """The id of the node that has this name in HAProxy; "" if it is not in service."""
         return next((node for node, name in self.servers.items() if name == server), "")

@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from functools import partial
+from contextvars import ContextVar
+from functools import cache, partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
+from weakref import WeakKeyDictionary
 
 import aiohttp
 
@@ -50,6 +52,12 @@ MAX_MESSAGE_BYTES = 4 * 2**20
 
 HEARTBEAT_INTERVAL = 10.0
 """Seconds of silence on a WebSocket after which the node is pinged."""
+
+_RESPONDER: ContextVar[str] = ContextVar("responder")
+"""The server that has responded to this task's latest request. aiohttp does not expose a WebSocket's response headers."""
+
+_members_file = cache(MembersFile)
+"""All clients share one reader, because hundreds of subscriptions watch the file."""
 
 
 async def first_result(
@@ -89,7 +97,9 @@ async def _require_server(response: aiohttp.ClientResponse) -> None:
     another."""
     headers = response.request_info.headers
     server = headers.get(SERVER) if ONCE in headers else None
-    if server is not None and parse_responder(response.headers.get(ANSWERED, "")).server != server:
+    responder = parse_responder(response.headers.get(ANSWERED, "")).server
+    _RESPONDER.set(responder or headers.get(SERVER, ""))
+    if server is not None and responder != server:
         response.close()
         raise aiohttp.ClientConnectionError(f"{server} is not available")
 
@@ -104,7 +114,7 @@ class NodeClient:
         self.pool = pool
         self.node = ""
         """The id of the node that last responded to `call`."""
-        self.members = partial(MembersFile(Paths(directory=path.parent).members).of, pool)
+        self.members = partial(_members_file(Paths(directory=path.parent).members).of, pool)
         self.best = 0
         """The round-robin index of the node that reported the newest block."""
         self.socket_target = "/"
@@ -112,6 +122,8 @@ class NodeClient:
         """The path and the subprotocols with which WebSockets are opened."""
         self._sources: dict[str, str] = {}
         """The server that last returned each recent block, by block hash, oldest first."""
+        self.socket_servers: WeakKeyDictionary[aiohttp.ClientWebSocketResponse, str] = WeakKeyDictionary()
+        """The server to which each WebSocket leads. After a failover by HAProxy, that is not the requested one."""
         self.session = aiohttp.ClientSession(
             connector=aiohttp.UnixConnector(str(path)),
             headers={URGENT: "1"} if is_urgent else None,
@@ -159,7 +171,7 @@ class NodeClient:
 
     async def _connect(self, headers: Mapping[str, str], max_bytes: int) -> aiohttp.ClientWebSocketResponse:
         closing = aiohttp.ClientWSTimeout(ws_close=1)
-        return await self.session.ws_connect(
+        socket = await self.session.ws_connect(
             URL + self.socket_target.removeprefix("/"),
             protocols=self.socket_protocols,
             headers=headers,
@@ -167,6 +179,8 @@ class NodeClient:
             max_msg_size=max_bytes,
             timeout=closing,
         )
+        self.socket_servers[socket] = _RESPONDER.get("")
+        return socket
 
     async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:
         """Make a hedged call, starting at the node with the round-robin index `number`. Return the index and result of

@@ -338,7 +338,7 @@ class Server:
         stream = EventStream(request, name, self._gateway, self._dispatcher.guards.policy_of)
         self._event_streams.add(stream)
         try:
-            await stream.serve(self._budget)
+            await stream.serve(self._budget, self._dispatcher.guards.members.of)
         finally:
             self._event_streams.remove(stream)
 

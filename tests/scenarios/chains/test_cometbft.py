@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from base64 import b64encode
 from contextlib import AsyncExitStack
 from itertools import pairwise
 
 import aiohttp
 import pytest
-from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
+from aiohttp import ClientWebSocketResponse
 
 from nodegate.core.policy.values import key_hash
 from nodegate.tools.lab.cometbft.node import MAX_BATCH
@@ -46,13 +45,11 @@ methods = ["header"]
 """
 
 
-async def heights_until_closed(socket: ClientWebSocketResponse) -> list[int]:
-    """The heights of the blocks that are announced until the gateway closes the socket, asking to reconnect."""
-    heights = []
-    async with asyncio.timeout(TEST_TIMEOUT):
-        while (message := await socket.receive()).type is WSMsgType.TEXT:
-            heights.append(announced_height(json.loads(message.data)))
-    assert (message.type, message.data) == (WSMsgType.CLOSE, WSCloseCode.SERVICE_RESTART)
+async def next_heights(socket: ClientWebSocketResponse, until_height: int) -> list[int]:
+    """The heights of the blocks that are announced, up to this one."""
+    heights = [announced_height(await socket.receive_json(timeout=TEST_TIMEOUT))]
+    while heights[-1] < until_height:
+        heights.append(announced_height(await socket.receive_json(timeout=TEST_TIMEOUT)))
     return heights
 
 
@@ -111,7 +108,7 @@ async def test_the_policy_applies_by_post_in_a_url_and_over_a_websocket() -> Non
             await socket.close()
 
 
-async def test_subscribers_share_a_node_and_are_disconnected_before_they_miss_events() -> None:
+async def test_subscribers_share_a_node_and_miss_no_event_when_it_fails() -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(4, "cometbft")
         async with Gateway(nodes, toml=WITHOUT_LAG_LIMIT) as gateway, aiohttp.ClientSession() as session:
@@ -137,8 +134,11 @@ async def test_subscribers_share_a_node_and_are_disconnected_before_they_miss_ev
                     for socket in sockets:
                         assert "result" in await response_to(socket, call("health", 7))
                 await lab.fault(source.id, fault)
+                await gateway.until_out(source.id)
+                height = await height_of(gateway.url) + 3
                 for socket in sockets:
-                    assert is_gapless(await heights_until_closed(socket))
+                    assert is_gapless(await next_heights(socket, height))
+                    await socket.close()
                 await until(
                     lambda: not any(node.simulated.subscribers for node in nodes),
                     what="no node has a subscriber",

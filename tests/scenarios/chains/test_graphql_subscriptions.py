@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
+from itertools import pairwise
 from types import SimpleNamespace
 from typing import Any
 
@@ -80,7 +82,7 @@ async def test_a_connection_without_subscriptions_still_counts_while_it_has_a_we
         assert (await subscribe(idle[0], "b"))["type"] == "next"
 
 
-async def test_a_client_is_asked_to_reconnect_when_its_node_leaves_and_is_dropped_by_a_ban() -> None:
+async def test_a_subscription_survives_a_drain_unless_it_has_a_cursor_and_is_dropped_by_a_ban() -> None:
     async with pool() as (gateway, session):
         socket = await connected(session)
         assert (await subscribe(socket, "a"))["type"] == "next"
@@ -88,6 +90,26 @@ async def test_a_client_is_asked_to_reconnect_when_its_node_leaves_and_is_droppe
         async def busy_node() -> str | None:
             return next((name for name, row in (await gateway.nodes()).items() if row["sessions"]), None)
 
+        first = await until(busy_node, what="a node has the WebSocket")
+        await gateway.intend(first, "drain")
+
+        async def has_moved() -> bool:
+            return await busy_node() not in {first, None}
+
+        await until(has_moved, what="only the other node has a WebSocket")
+        moved_at = datetime.now(UTC)
+        times: list[datetime] = []
+        while not times or times[-1] < moved_at:
+            times.append(
+                datetime.fromisoformat(
+                    (await socket.receive_json())["payload"]["data"]["events"]["timestamp"]
+                )
+            )
+        assert {(later - earlier).total_seconds() for earlier, later in pairwise(times)} == {0.2}
+
+        await gateway.intend(first, "serve")
+        await gateway.until_serving("n0", "n1")
+        await subscribe(socket, "b", {"query": EVENTS["query"] + " # startAfter"})
         await gateway.intend(await until(busy_node, what="a node has the WebSocket"), "drain")
         assert await close_code(socket) == aiohttp.WSCloseCode.SERVICE_RESTART
 

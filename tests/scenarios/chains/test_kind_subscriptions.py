@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -11,6 +12,7 @@ import aiohttp
 import pytest
 from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 
+from nodegate.relay.subscriptions.handover import CHECK_INTERVAL
 from support import TEST_TIMEOUT, until
 from support.clients.programs import needs_chain_clients, output_of
 from support.gateway import QUICK, Gateway, ids, run
@@ -95,6 +97,41 @@ async def test_declared_subscriptions_work_within_the_allowlist_and_end_with_the
         await subscribe(other, "slotSubscribe")
         await other.close()
         await until(lambda: not spare.subscriptions, what="the node's WebSocket ends with the client's")
+
+
+async def test_a_drain_moves_subscriptions_with_their_ids_but_repeats_no_write() -> None:
+    kind_file = SOLANA.replace("once = true,", 'once = true, class = "write",').replace("once = true, ", "")
+    async with (
+        SubscribingNode("one", "solana") as one,
+        SubscribingNode("two", "solana") as two,
+        serving(kind_file, one, two) as gateway,
+        aiohttp.ClientSession() as session,
+    ):
+        socket = await session.ws_connect(gateway.url)
+        writing = await subscribe(socket, "signatureSubscribe", "1" * 88)
+        slots = await subscribe(socket, "slotSubscribe")
+        old, new = (one, two) if one.subscriptions else (two, one)
+        await gateway.intend(old.id, "drain")
+        await old.notify(slots, {"slot": SLOT + 1})
+        assert (await socket.receive_json(timeout=TEST_TIMEOUT))["params"]["result"] == {"slot": SLOT + 1}
+        await asyncio.sleep(3 * CHECK_INTERVAL)
+        assert not new.calls["slotSubscribe"]
+
+        assert (await ask(socket, "signatureUnsubscribe", writing))["result"] is True
+        await until(lambda: not old.subscriptions, what="the drained node has no subscription")
+        (moved,) = new.subscriptions
+        assert moved != slots
+        for slot in (SLOT + 1, SLOT + 2):  # the new node is behind
+            await new.notify(moved, {"slot": slot})
+        params = (await socket.receive_json(timeout=TEST_TIMEOUT))["params"]
+        assert params == {"subscription": slots, "result": {"slot": SLOT + 2}}
+
+        second = await subscribe(socket, "slotSubscribe")
+        assert slots in new.subscriptions, "the node has assigned an id that the client already has"
+        assert second != slots
+        assert (await ask(socket, "slotUnsubscribe", slots))["result"] is True
+        assert list(new.subscriptions) == [slots]
+        assert not new.calls["signatureSubscribe"]
 
 
 async def test_the_usual_websocket_port_is_found_and_a_tunnel_causes_warnings() -> None:

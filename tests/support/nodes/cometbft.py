@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import shutil
+import signal
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -138,6 +139,10 @@ class Comet:
         if self._process.returncode is None:
             self._process.kill()
             await self._process.wait()
+
+    def freeze(self) -> None:
+        """SIGSTOP: the kernel still takes connections, and nobody responds."""
+        self._process.send_signal(signal.SIGSTOP)
 
     async def _spawn(self, command: str, stdout: int) -> asyncio.subprocess.Process:
         assert BINARY is not None

@@ -63,10 +63,10 @@ class SubscribingNode:
         while self._runners:
             await self._runners.pop().cleanup()
 
-    async def notify(self, number: int) -> None:
+    async def notify(self, number: int, result: object = None) -> None:
         socket, method = self.subscriptions[number]
-        name, result = _NOTIFICATIONS[method]
-        params = {"subscription": number, "result": result}
+        name, usual = _NOTIFICATIONS[method]
+        params = {"subscription": number, "result": result or usual}
         await socket.send_json({"jsonrpc": "2.0", "method": name, "params": params})
 
     def _response(self, call: dict[str, Any]) -> dict[str, Any]:

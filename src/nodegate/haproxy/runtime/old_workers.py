@@ -35,6 +35,7 @@ from nodegate.haproxy.protocol.streams import (
 )
 from nodegate.haproxy.runtime.alive import send_signal
 from nodegate.haproxy.runtime.changes import Key
+from nodegate.haproxy.runtime.release import HANDOVER_TIMEOUT
 from nodegate.haproxy.runtime.retention import Access, WorkerLoad, workers_to_stop
 from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 
@@ -211,7 +212,7 @@ class OldWorkers:
 
     def _has_expired(self, worker: _OldWorker, path: StreamPath, now: float) -> bool:
         if path.frontend == FRONTEND:
-            return path in worker.drained_at
+            return now - worker.drained_at.get(path, inf) >= HANDOVER_TIMEOUT
         if self._access is None:
             return worker.is_retired
         pool, _ = pool_and_lane(path.backend)

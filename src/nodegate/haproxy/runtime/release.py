@@ -7,7 +7,7 @@ hours. What is closed depends on why the node is out:
 |---|---|---|
 | does not respond | fail over, if they may be retried | closed |
 | down for another reason | complete | closed |
-| drained or removed | complete | closed after the pool's `drain_timeout`; nodegate's own at once |"""
+| drained or removed | complete | closed after the pool's `drain_timeout`; the relay's own after `HANDOVER_TIMEOUT` |"""
 
 from __future__ import annotations
 
@@ -31,6 +31,10 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 MAX_REMEMBERED_MOVES = 2000
 """How many requests are remembered after being moved off a hung node, so that none is moved twice. This is enough,
 because the lanes' concurrency limits seldom allow more requests in flight at one node."""
+
+HANDOVER_TIMEOUT = 20.0
+"""Seconds for which the relay's own WebSockets to a drained node stay open. The relay closes each one itself as soon as
+another node continues its subscriptions (`nodegate.relay.subscriptions.handover`)."""
 
 
 class StreamReleaser:
@@ -125,10 +129,11 @@ class StreamReleaser:
         return None
 
     def _should_close(self, stream: Stream, server: Server, now: Instant) -> bool:
-        """Whether to close a long-lived stream to an out-of-service node now. A client's stream to a draining node may
-        stay until the pool's `drain_timeout`, and all others are closed at once."""
+        """Whether to close a long-lived stream to an out-of-service node now. Only streams to a draining node may
+        stay for a while."""
         since = self._drained.get(key_of(server))
-        return stream.internal or since is None or now - since >= self._pool_of(server).drain_timeout
+        timeout = HANDOVER_TIMEOUT if stream.internal else self._pool_of(server).drain_timeout
+        return since is None or now - since >= timeout
 
     def _pool_of(self, server: Server) -> PoolSettings:
         return self._settings.pool(pool_and_lane(server.backend)[0])

@@ -15,5 +15,7 @@ The nodes' side, once per pool:
 - `log_index` makes the same check node by node, so that eth_getLogs can be routed.
 - `feed` delivers each notification to the subscribers of its topic (`topics`).
 
-The subscriptions of CometBFT (`queries`) and of kind files (`declared`) need no follower. A node serves them itself,
-and they end with that node (`relayed`)."""
+The subscriptions of CometBFT (`queries`) and of kind files (`declared`) need no follower, because a node serves
+them itself (`relayed`). `handover` moves all that a node serves to another: `splice` joins the two nodes' events, and
+`silence` decides when a quiet feed is compared with another node's. CometBFT's events can also be derived from blocks
+(`query_feed`)."""

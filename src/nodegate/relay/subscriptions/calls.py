@@ -113,7 +113,7 @@ class SubscriptionCalls:
         self.filters = Filters(FilterJournal(paths.filters), follower, self._new_charge, self._count)
         self._reads_socket = paths.reads_socket
         self._limits = limits = Limits()
-        self._queries = QuerySubscriptions(paths.reads_socket, self._new_charge, limits)
+        self._queries = QuerySubscriptions(paths.reads_socket, self._new_charge, limits, budget)
         self._declared = DeclaredSubscriptions(paths.reads_socket, self._new_charge, limits)
         self._methods: dict[str, _Handler] = {
             "subscribe": self._subscribe_query,

@@ -1,22 +1,26 @@
 """Subscription types that the policy allows and the gateway does not implement, such as `newFlashblocks`.
 
 Each topic gets its own WebSocket to a node that offers it, shared by its subscribers, so that one client's arguments
-cannot disturb other topics. Missed notifications cannot be fetched later: if the WebSocket is lost, the subscribers'
-connections are closed, as they would be at the node."""
+cannot disturb other topics. It moves away from a drained or silent node (`handover`). Missed notifications cannot be
+fetched later: if the WebSocket is lost, the subscribers' connections are closed, as they would be at the node."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 import aiohttp
 import msgspec
 
 from nodegate.relay.jsonrpc import encode_call, json_field
+from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.feed import Feed
-from nodegate.relay.subscriptions.node_socket import CHECK_INTERVAL, MAX_ATTEMPTS, SUBSCRIBE_TIMEOUT
+from nodegate.relay.subscriptions.handover import MAX_HELD_BYTES, Cause, Handover, SocketLink, Spares
+from nodegate.relay.subscriptions.node_socket import MAX_ATTEMPTS, SUBSCRIBE_TIMEOUT
 from nodegate.relay.subscriptions.sources import Socket, Sources
+from nodegate.relay.subscriptions.splice import Splice
 from nodegate.relay.subscriptions.topics import Topic
 from nodegate.relay.tasks import BackgroundTasks
 
@@ -37,13 +41,104 @@ class _Notification(msgspec.Struct):
 _NOTIFICATION = msgspec.json.Decoder(_Notification)
 
 
+class _Forwarded(Handover[SocketLink]):
+    """One topic's subscription at a node.
+
+    - `on_end`: called when the subscription has ended."""
+
+    def __init__(self, forwarder: Forwarder, topic: Topic, on_end: Callable[[], None]) -> None:
+        super().__init__(forwarder.budget.reserve(topic.name), forwarder.spares)
+        self._reads = forwarder.reads
+        self._feed = forwarder.feed
+        self._topic = topic
+        self._on_end = on_end
+        self._splice: Splice[Topic, bytes] = Splice()
+
+    async def find_node(self) -> SocketLink | None:
+        """Try one node after another until one accepts the subscription, because not every node supports types such as
+        `newFlashblocks`. Return None if none does."""
+        best = self._reads.best
+        return await self._search(self._reads.open_socket, range(best, best + MAX_ATTEMPTS))
+
+    async def open_next(self, current: SocketLink, turn: int) -> SocketLink | None:
+        self._splice.begin(self.now())
+        others = min(MAX_ATTEMPTS, max(1, len(self._reads.rotation()) - (not current.is_leaving())))
+        return await self._search(partial(self._reads.open_other, current.socket), range(turn, turn + others))
+
+    async def is_joined(self, link: SocketLink, cause: Cause) -> bool:
+        if cause is Cause.SILENT:
+            return self.is_outrun
+        is_settled = cause is Cause.LEAVING and self._splice.is_settled(self.overlap_seconds)
+        return is_settled or self._splice.overlaps(self._topic)
+
+    def take_over(self, link: SocketLink) -> None:
+        for result in self._splice.finish(self.now()):
+            self._publish(result)
+
+    def discard_held(self) -> None:
+        self._splice.abandon()
+
+    def is_wanted(self) -> bool:
+        return self._feed.has_topic(self._topic)
+
+    def is_compared(self) -> bool:
+        return self.current is not None and self._reads.has_other(self.current.socket)
+
+    def end(self) -> None:
+        self._on_end()
+
+    async def _search(self, connect: Callable[[int], Awaitable[Socket]], turns: range) -> SocketLink | None:
+        deadline = self.now() + SEARCH_SECONDS
+        for turn in turns:
+            try:
+                if await self._subscribe(socket := await connect(turn)):
+                    link = SocketLink(self._reads, socket)
+                    link.start(partial(self._handle, link))
+                    return link
+            except (aiohttp.ClientError, OSError) as error:
+                log.debug("pool %s: cannot subscribe to %s: %s", self._reads.pool, self._topic.name, error)
+            if self.now() > deadline:
+                break
+        return None
+
+    async def _subscribe(self, socket: Socket) -> bool:
+        """Subscribe to the topic. If the node refuses, close the WebSocket and return False."""
+        is_confirmed = False
+        try:
+            await socket.send_str(encode_call("eth_subscribe", self._topic.params).decode())
+            message = await socket.receive(timeout=SUBSCRIBE_TIMEOUT)
+            if message.type is aiohttp.WSMsgType.TEXT:
+                is_confirmed = json_field(message.data.encode(), "result") is not None
+        finally:
+            if not is_confirmed:
+                await socket.close()
+        return is_confirmed
+
+    async def _handle(self, link: SocketLink, message: bytes) -> bool:
+        try:
+            result = bytes(_NOTIFICATION.decode(message).params.result)
+        except msgspec.DecodeError:
+            return True
+        if link is not self.current:
+            return self.note_held(len(result), is_news=self._splice.hold(self._topic, result, result))
+        if self._splice.admits(self._topic, result, self.now()):
+            self._publish(result)
+        return True
+
+    def _publish(self, result: bytes) -> None:
+        self.note_event()
+        self._feed.publish(self._topic, result)
+
+
 class Forwarder:
     """Passes through the types of eth_subscribe that the gateway does not implement, such as `newFlashblocks`:
     subscribes at a node, and publishes its notifications."""
 
     def __init__(self, reads: Sources, feed: Feed) -> None:
-        self._reads = reads
-        self._feed = feed
+        self.reads = reads
+        self.feed = feed
+        self.budget = MemoryBudget(MAX_HELD_BYTES)
+        self.spares = Spares()
         self._subscribed: dict[Topic, asyncio.Future[bool]] = {}
         self._tasks = BackgroundTasks()
 
@@ -59,58 +154,18 @@ class Forwarder:
         await self._tasks.close()
 
     async def _forward(self, topic: Topic, subscribed: asyncio.Future[bool]) -> None:
-        socket = None
+        forwarded = _Forwarded(self, topic, partial(self._end, topic))
+        link = None
         try:
-            socket = await self._find_node(topic)
-            if socket is not None:
-                subscribed.set_result(True)
-                await self._receive(socket, topic)
+            link = await forwarded.find_node()
         finally:
-            # Forget this subscription before the next `await`, so that a new subscriber opens a new WebSocket to a node
-            # instead of joining the one that is closing.
-            del self._subscribed[topic]
-            if socket is None:
-                subscribed.set_result(False)
-            else:
-                self._feed.lose(topic, "the node of a subscription was lost: reconnect, and subscribe again")
-                await socket.close()
+            subscribed.set_result(link is not None)
+            if link is None:
+                del self._subscribed[topic]
+        if link is not None:
+            await forwarded.follow(link)
 
-    async def _find_node(self, topic: Topic) -> Socket | None:
-        """Try one node after another until one accepts the subscription, because not every node supports types such as
-        `newFlashblocks`. Return the WebSocket to that node, or None if none accepts."""
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + SEARCH_SECONDS
-        for turn in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
-            try:
-                if (socket := await self._subscribe(topic, turn)) is not None:
-                    return socket
-            except (aiohttp.ClientError, OSError, TimeoutError) as error:
-                log.debug("pool %s: cannot subscribe to %s: %s", self._reads.pool, topic.name, error)
-            if clock() > deadline:
-                break
-        return None
-
-    async def _subscribe(self, topic: Topic, turn: int) -> Socket | None:
-        """Open a WebSocket to one node, and subscribe to the topic. Return None if the node refuses."""
-        socket = await self._reads.open_socket(turn)
-        is_confirmed = False
-        try:
-            await socket.send_str(encode_call("eth_subscribe", topic.params).decode())
-            message = await socket.receive(timeout=SUBSCRIBE_TIMEOUT)
-            if message.type is aiohttp.WSMsgType.TEXT:
-                is_confirmed = json_field(message.data.encode(), "result") is not None
-        finally:
-            if not is_confirmed:
-                await socket.close()
-        return socket if is_confirmed else None
-
-    async def _receive(self, socket: Socket, topic: Topic) -> None:
-        """Publish notifications until the node disconnects, or the last subscriber has left."""
-        while self._feed.has_topic(topic):
-            with suppress(TimeoutError, msgspec.DecodeError):
-                message = await socket.receive(timeout=CHECK_INTERVAL)
-                if message.type is not aiohttp.WSMsgType.TEXT:
-                    return
-                self._feed.publish(topic, bytes(_NOTIFICATION.decode(message.data).params.result))
-            # Let other tasks run: `receive` does not yield while messages are buffered.
-            await asyncio.sleep(0)
+    def _end(self, topic: Topic) -> None:
+        """Forget a subscription at once, so that a new subscriber does not join a WebSocket that is closing."""
+        del self._subscribed[topic]
+        self.feed.lose(topic, "the node of a subscription was lost: reconnect, and subscribe again")

@@ -2,17 +2,19 @@
 
 A tunnel would let a client send any number of queries and transactions past the firewall. So each subscription is first posted to
 HAProxy, which limits, charges and logs it, and other operations are refused. A client's connection gets one WebSocket to a node,
-and is closed when that ends: IOTA's SDKs then reconnect, and resume from their cursor."""
+and moves to another when that node is drained (`handover`). If the node is lost, the connection is closed: IOTA's SDKs then reconnect,
+and resume from their cursor."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
+from functools import partial
 from http import HTTPStatus
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import aiohttp
 import msgspec
@@ -26,6 +28,7 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import OVER_BUDGET, CallFailed, text_frame
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Charge
+from nodegate.relay.subscriptions.handover import Cause, Handover, SocketLink
 from nodegate.relay.subscriptions.relayed import (
     INTERRUPTED,
     SOCKET_BYTES,
@@ -36,6 +39,8 @@ from nodegate.relay.subscriptions.relayed import (
     reserve_event,
 )
 from nodegate.relay.subscriptions.sources import Socket, Sources
+from nodegate.relay.subscriptions.splice import Splice
+from nodegate.relay.tasks import cancel_all
 
 KIND = "rebased-graphql"
 PROTOCOL = "graphql-transport-ws"
@@ -51,6 +56,10 @@ METHOD = "subscriptions"
 _ONLY_SUBSCRIPTIONS = (
     "only subscriptions without block strings are allowed here: send other operations by POST"
 )
+
+_CURSOR = "startAfter"
+"""The argument with which a subscription starts in the past. Another node would start there again, so such a
+subscription is not moved. Its client resumes from its newer cursor."""
 
 # The protocol's close codes.
 _BAD_REQUEST = 4400
@@ -83,7 +92,23 @@ def is_graphql(headers: Mapping[str, str]) -> bool:
     return headers.get(ROUTE, "").rpartition("/")[2].partition(":")[0] == KIND
 
 
-class GraphqlSession:
+class _Subscription(NamedTuple):
+    name: str
+    """The client's id."""
+    payload: bytes
+    has_cursor: bool
+
+
+class _Link(SocketLink):
+    """A WebSocket to one node."""
+
+    def __init__(self, nodes: Sources, socket: Socket) -> None:
+        super().__init__(nodes, socket)
+        self.numbers: set[str] = set()
+        """The ids of the subscriptions that the node has."""
+
+
+class GraphqlSession(Handover[_Link]):
     """The subscriptions of one client's WebSocket.
 
     - `gateway`: the HTTP client for HAProxy.
@@ -100,25 +125,31 @@ class GraphqlSession:
         limits: Limits,
         max_subscriptions: int,
     ) -> None:
+        super().__init__(connection.budget.reserve(connection.client_id), limits.spares)
         self._connection = connection
         self._gateway = gateway
-        self._reads_socket = reads_socket
+        self._nodes = Sources(connection.pool, reads_socket)
+        self._nodes.socket_target = connection.target
+        self._nodes.socket_protocols = (PROTOCOL,)
         self._charge = charge
         self._limits = limits
         self._max_subscriptions = max_subscriptions
         self._stack = AsyncExitStack()
-        self._socket: Socket | None = None
+        self._stack.push_async_exit(self._nodes.session)
+        self._event_memory = self._stack.enter_context(connection.budget.reserve(connection.client_id))
+        self._splice: Splice[str, _Message] = Splice()
         self._is_initialised = False
         self._numbers = count()
-        self._names: dict[str, str] = {}
-        """The client's ids by those that the node gets. The node's are never reused, so a late `complete` ends no newer one."""
+        self._subscriptions: dict[str, _Subscription] = {}
+        """By the ids that the nodes get. These are never reused, so a late `complete` ends no newer one."""
 
     async def serve(self) -> None:
         """Serve the client's messages until it leaves."""
         try:
             await self._connection.serve(self._handle)
         finally:
-            for number in list(self._names):
+            self._connection.dropped = True
+            for number in list(self._subscriptions):
                 self._remove(number)
             self._charge.try_resize(0)
             await asyncio.shield(self._stack.aclose())
@@ -164,9 +195,8 @@ class GraphqlSession:
                 await self._admit(payload, bill)
                 if not is_subscription(operation.query):
                     raise _failure(_ONLY_SUBSCRIPTIONS)
-                number = self._add(name)
-                socket = self._socket or await self._connect()
-                await socket.send_str(_encode(_Message("subscribe", number, Raw(payload))).decode())
+                self._add(name, operation, payload)
+                await self._mirror(self.current or await self._start())
                 self._connection.api_key = bill.key
                 bill.commit()
         except CallFailed as failure:
@@ -185,72 +215,127 @@ class GraphqlSession:
                     f"the gateway has refused the subscription: status {reply.status}, rule {reply.headers.get(RULE, '-')}"
                 )
 
-    def _add(self, name: str) -> str:
-        """Count a new subscription, and return its id for the node. Raises CallFailed."""
-        self._limits.check(self._connection, self._max_subscriptions, needs_socket=self._socket is None)
-        if not self._reserve(len(self._names) + 1):
+    def _add(self, name: str, operation: _Operation, payload: bytes) -> None:
+        """Count a new subscription. Raises CallFailed."""
+        self._limits.check(self._connection, self._max_subscriptions, needs_socket=self.current is None)
+        if not self._reserve(SUBSCRIPTION_BYTES + len(payload)):
             raise CallFailed(OVER_BUDGET)
         number = str(next(self._numbers))
-        self._names[number] = name
+        self._subscriptions[number] = _Subscription(name, payload, has_cursor=_CURSOR in operation.query)
         self._connection.declared[name] = METHOD
         self._limits.count(self._connection, 1)
-        return number
 
     def _remove(self, number: str) -> None:
-        del self._connection.declared[self._names.pop(number)]
+        del self._connection.declared[self._subscriptions.pop(number).name]
+        self._splice.forget(number)
         self._limits.count(self._connection, -1)
-        self._reserve(len(self._names))
+        self._reserve(0)
 
-    def _reserve(self, subscriptions: int) -> bool:
-        return self._charge.try_resize(SOCKET_BYTES + SUBSCRIPTION_BYTES * subscriptions)
+    def _reserve(self, more: int) -> bool:
+        used = sum(SUBSCRIPTION_BYTES + len(each.payload) for each in self._subscriptions.values())
+        return self._charge.try_resize(SOCKET_BYTES + used + more)
 
     async def _unsubscribe(self, name: str) -> None:
-        number = next((number for number, each in self._names.items() if each == name), None)
-        if number is not None and self._socket is not None:
+        number = next((number for number, each in self._subscriptions.items() if each.name == name), None)
+        if number is not None and self.current is not None:
             self._remove(number)
-            await self._socket.send_str(_encode(_Message("complete", number)).decode())
+            await self._mirror(self.current)
 
-    async def _connect(self) -> Socket:
-        """Open the WebSocket to a node, and start to pass its messages on. Raises aiohttp.ClientError and OSError."""
+    async def _start(self) -> _Link:
+        """Connect to the first node, and start to pass its messages on. Raises aiohttp.ClientError and OSError."""
         self._limits.count_own_socket(self._connection, 1)
         self._stack.callback(self._limits.count_own_socket, self._connection, -1)
-        nodes = Sources(self._connection.pool, self._reads_socket)
-        nodes.socket_target = self._connection.target
-        nodes.socket_protocols = (PROTOCOL,)
-        await self._stack.enter_async_context(nodes.session)
-        socket = await connect_to_node(nodes, self._connection.headers[CLIENT])
-        self._stack.push_async_exit(socket)
-        await socket.send_str(_encode(_Message("connection_init")).decode())
-        first = await asyncio.wait_for(socket.receive(), SUBSCRIBE_TIMEOUT)
-        if first.type is not aiohttp.WSMsgType.TEXT or "connection_ack" not in first.data:
-            raise ConnectionError("the node has not acknowledged the connection")
-        self._stack.callback(asyncio.create_task(self._follow(socket)).cancel)
-        self._socket = socket
-        return socket
+        self.current = await self._connect(None)
+        self._stack.push_async_callback(self.current.close)
+        self._stack.push_async_callback(cancel_all, [asyncio.create_task(self.follow(self.current))])
+        return self.current
 
-    async def _follow(self, socket: Socket) -> None:
-        connection = self._connection
-        with (
-            connection.budget.reserve(connection.client_id) as memory,
-            suppress(aiohttp.ClientError, OSError, msgspec.DecodeError, RecursionError),
-        ):
-            while (received := await socket.receive()).type is aiohttp.WSMsgType.TEXT:
-                if not reserve_event(connection, memory, 2 * len(received.data)):
-                    return
-                await self._pass_on(socket, _MESSAGE.decode(received.data))
-                # The message may be megabytes, so it is freed before the wait for the next one.
-                del received
-                # Let other tasks run: `receive` does not yield while messages are buffered.
-                await asyncio.sleep(0)
-        connection.drop(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
+    async def _connect(self, leaving: Socket | None) -> _Link:
+        """Open a WebSocket to a node. Raises aiohttp.ClientError and OSError."""
+        socket = await connect_to_node(self._nodes, self._connection.headers[CLIENT], leaving)
+        link = _Link(self._nodes, socket)
+        try:
+            await link.send(_Message("connection_init"))
+            first = await asyncio.wait_for(socket.receive(), SUBSCRIBE_TIMEOUT)
+            if first.type is not aiohttp.WSMsgType.TEXT or "connection_ack" not in first.data:
+                raise ConnectionError("the node has not acknowledged the connection")
+        except BaseException:
+            await socket.close()
+            raise
+        link.start(partial(self._on_message, link))
+        return link
 
-    async def _pass_on(self, socket: Socket, message: _Message) -> None:
+    async def _mirror(self, link: _Link) -> bool:
+        """Give a node the client's current subscriptions. Return True if it already had exactly those."""
+        messages = [_Message("complete", number) for number in link.numbers - self._subscriptions.keys()]
+        messages += (
+            _Message("subscribe", number, Raw(each.payload))
+            for number, each in self._subscriptions.items()
+            if number not in link.numbers
+        )
+        link.numbers = set(self._subscriptions)
+        for message in messages:
+            await link.send(message)
+        return not messages
+
+    @property
+    def _has_cursor(self) -> bool:
+        return any(each.has_cursor for each in self._subscriptions.values())
+
+    async def open_next(self, current: _Link, turn: int) -> _Link | None:
+        if self._has_cursor:
+            self.end()
+            return None
+        self._splice.begin(self.now())
+        return await self._connect(current.socket)
+
+    async def is_joined(self, link: _Link, cause: Cause) -> bool:
+        if self._has_cursor:
+            raise ConnectionError("a subscription with a cursor cannot be repeated")
+        if cause is Cause.LOST or not await self._mirror(link):
+            return False
+        overlaps = all(map(self._splice.overlaps, self._subscriptions))
+        return overlaps or self._splice.is_settled(self.overlap_seconds)
+
+    def take_over(self, link: _Link) -> None:
+        for message in self._splice.finish(self.now()):
+            self._pass_on(link, message)
+
+    def discard_held(self) -> None:
+        self._splice.abandon()
+
+    def is_wanted(self) -> bool:
+        return not self._connection.dropped
+
+    def end(self) -> None:
+        self._connection.drop(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
+
+    async def _on_message(self, link: _Link, text: bytes) -> bool:
+        """Handle a node's message. Return False to drop the node."""
+        if link is self.current and not reserve_event(self._connection, self._event_memory, 2 * len(text)):
+            return False
+        try:
+            message = _MESSAGE.decode(text)
+        except (msgspec.DecodeError, RecursionError):
+            return False
         if message.type == "ping":
-            await socket.send_str(_encode(_Message("pong")).decode())
-        elif message.type in {"next", "error", "complete"} and (name := self._names.get(message.id)):
-            self._connection.notify(name, text_frame(_encode(_Message(message.type, name, message.payload))))
-            if message.type != "next":
-                self._remove(message.id)
+            await link.send(_Message("pong"))
+        if message.type not in {"next", "error", "complete"} or message.id not in self._subscriptions:
+            return True
+        content = bytes(message.payload)
+        if link is not self.current:
+            is_news = self._splice.hold(message.id, content, message)
+            return message.type == "next" and self.note_held(len(text), is_news=is_news)
+        if self._splice.admits(message.id, content, self.now()):
+            self._pass_on(link, message)
+        return True
+
+    def _pass_on(self, link: _Link, message: _Message) -> None:
+        name = self._subscriptions[message.id].name
+        self._connection.notify(name, text_frame(_encode(_Message(message.type, name, message.payload))))
+        if message.type != "next":
+            link.numbers.discard(message.id)
+            self._remove(message.id)
 
 
 def _failure(text: str) -> CallFailed:

@@ -5,20 +5,26 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
 import aiohttp
 
 from nodegate.common.errors import Malformed, Unavailable
-from nodegate.relay.jsonrpc import encode_call, json_field, to_bytes
+from nodegate.relay.jsonrpc import encode_call, json_field, json_object, to_bytes
+from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.chain import Block, parse_block
 from nodegate.relay.subscriptions.confirmation import MAX_REMEMBERED, Tally, canonical
 from nodegate.relay.subscriptions.feed import Feed
+from nodegate.relay.subscriptions.handover import MAX_HELD_BYTES, Cause, Handover, SocketLink, Spares
 from nodegate.relay.subscriptions.panel_socket import MAX_LOST
+from nodegate.relay.subscriptions.silence import Silence
 from nodegate.relay.subscriptions.sources import Socket, Sources
+from nodegate.relay.subscriptions.splice import Splice
 from nodegate.relay.subscriptions.topics import HEADS, PENDING, UPSTREAM_TOPICS, Topic
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -40,9 +46,6 @@ next node, wrapping around in a pool with fewer nodes."""
 SUBSCRIBE_TIMEOUT = 3.0
 """Seconds for a node to confirm a subscription."""
 
-CHECK_INTERVAL = 1.0
-"""Seconds between checks whether a silent WebSocket to a node is still needed."""
-
 MAX_MISSED_BLOCKS = 3
 """The number of consecutive new blocks that only polling has found, after which the relay closes the node's WebSocket
 that should have pushed them."""
@@ -50,16 +53,51 @@ that should have pushed them."""
 POLL_INTERVAL = 1.0
 """Seconds between two polls of a node for pending transactions, with eth_getFilterChanges."""
 
+MAX_UNPOLLED_SECONDS = 240.0
+"""The longest time for which a filter at a node is left unpolled. geth deletes it after five minutes."""
+
 FILTER_RETRY_DELAY = 5.0
 """Seconds before trying again to install a filter for pending transactions, after all nodes have refused it."""
 
 
-class NodeSocket:
+class _Link(SocketLink):
+    """A WebSocket to the node with the round-robin index `turn`."""
+
+    def __init__(self, nodes: Sources, socket: Socket, turn: int) -> None:
+        super().__init__(nodes, socket)
+        self.turn = turn
+        self.requested: dict[int, Topic] = {}
+        """The topic of each subscribe call, by the call's id."""
+        self.topics: dict[str, Topic] = {}
+        """The topics that the node delivers, by its subscription ids."""
+
+    async def subscribe(self, topics: Iterable[Topic]) -> None:
+        """Request those of the topics that have not been requested yet. Raises aiohttp.ClientError and OSError."""
+        for topic in topics:
+            if topic not in self.requested.values():
+                call_id = len(self.requested)
+                self.requested[call_id] = topic
+                await self.send(
+                    {"jsonrpc": "2.0", "id": call_id, "method": "eth_subscribe", "params": topic.params}
+                )
+
+
+def _confirm(topics: dict[str, Topic], requested: Mapping[int, Topic], response: Mapping[str, Any]) -> None:
+    """Add the subscription that a node has confirmed to its `topics`."""
+    subscription = response.get("result")
+    if isinstance(subscription, str) and requested[response["id"]] not in topics.values():
+        topics[subscription] = requested[response["id"]]
+
+
+class NodeSocket(Handover[_Link]):
     """Keeps a WebSocket to one of a pool's nodes, and publishes its notifications.
 
     - `offer`: called with each head that the node pushes, and the node's round-robin index."""
 
     def __init__(self, reads: Sources, feed: Feed, offer: Callable[[Block, int], Awaitable[object]]) -> None:
+        super().__init__(MemoryBudget(MAX_HELD_BYTES).reserve(reads.pool), Spares())
+        # Each node hears of pending transactions in its own order.
+        self._splice: Splice[Topic, tuple[Topic, bytes]] = Splice(is_ordered=lambda _: False)
         # The number of polls that have found a new block since this WebSocket last pushed a head.
         self.missed = 0
         self._reads = reads
@@ -84,8 +122,10 @@ class NodeSocket:
         self._new_subscriber.set()
         if topic not in UPSTREAM_TOPICS:
             return True
-        with suppress(TimeoutError):
+        with suppress(aiohttp.ClientError, OSError):
             async with asyncio.timeout(SUBSCRIBE_TIMEOUT):
+                if self._topics and self.current is not None:
+                    await self.tick(self.current)
                 while not self.delivers(topic) and not self._refused:
                     self._state_changed.clear()
                     await self._state_changed.wait()
@@ -119,40 +159,83 @@ class NodeSocket:
             self._refused = False
 
     async def _receive(self, turn: int) -> None:
-        """Receive a node's notifications until it disconnects, or falls behind the others."""
-        requested: dict[int, Topic] = {}
-        async with await self._reads.open_socket(turn) as socket:
-            self.missed = 0
-            self._unwanted = False
-            subscribing = asyncio.create_task(self._subscribe(socket, requested))
-            try:
-                while self._feed.has_subscribers and self.missed < MAX_MISSED_BLOCKS and not self._unwanted:
-                    with suppress(TimeoutError):
-                        message = await socket.receive(timeout=CHECK_INTERVAL)
-                        if message.type is not aiohttp.WSMsgType.TEXT:
-                            return
-                        with suppress(Malformed, Unavailable, ValueError, LookupError, TypeError):
-                            await self._read(message.json(), requested, turn)
-            finally:
-                subscribing.cancel()
-                self._topics = {}
+        """Receive notifications until the node disconnects, or falls behind the others."""
+        link = self._link(await self._reads.open_socket(turn), turn)
+        self._adopt(link)
+        await self.follow(link)
 
-    async def _subscribe(self, socket: Socket, requested: dict[int, Topic]) -> None:
-        while True:
-            for topic in {Topic(HEADS), *self._feed.upstream_topics} - set(requested.values()):
-                call_id = len(requested)
-                requested[call_id] = topic
-                call = {"jsonrpc": "2.0", "id": call_id, "method": "eth_subscribe", "params": topic.params}
-                await socket.send_str(to_bytes(call).decode())
-            self._new_subscriber.clear()
-            await self._new_subscriber.wait()
+    def _link(self, socket: Socket, turn: int) -> _Link:
+        link = _Link(self._reads, socket, turn)
+        link.start(partial(self._handle, link))
+        return link
+
+    def _adopt(self, link: _Link) -> None:
+        self.missed = 0
+        self._unwanted = False
+        self._topics = link.topics
+        self._state_changed.set()
+
+    def is_wanted(self) -> bool:
+        return self._feed.has_subscribers and self.missed < MAX_MISSED_BLOCKS and not self._unwanted
+
+    def is_compared(self) -> bool:
+        """Only pending transactions are compared. Missed heads show in the polls, and the sync status is a node's own."""
+        has_pending = any(topic.name == PENDING for topic in self._topics.values())
+        return has_pending and self.current is not None and self._reads.has_other(self.current.socket)
+
+    async def tick(self, current: _Link) -> None:
+        await current.subscribe({Topic(HEADS), *self._feed.upstream_topics})
+
+    async def open_next(self, current: _Link, turn: int) -> _Link | None:
+        self._splice.begin(self.now())
+        socket = await self._reads.open_other(current.socket, turn)
+        return self._link(socket, self._reads.other_turn(self._reads.server_of(current.socket), turn) or 0)
+
+    async def is_joined(self, link: _Link, cause: Cause) -> bool:
+        await link.subscribe(self._feed.upstream_topics)
+        if cause is Cause.SILENT:
+            return self.is_outrun
+        has_pending = any(topic.name == PENDING for topic in self._topics.values())
+        return cause is Cause.LOST or not has_pending or self._splice.is_settled(self.overlap_seconds)
+
+    def take_over(self, link: _Link) -> None:
+        self._adopt(link)
+        for topic, payload in self._splice.finish(self.now()):
+            self._publish(topic, payload)
+
+    def discard_held(self) -> None:
+        self._splice.abandon()
+
+    def end(self) -> None:
+        self._topics = {}
+
+    async def _handle(self, link: _Link, message: bytes) -> bool:
+        with suppress(Malformed, Unavailable, ValueError, LookupError, TypeError):
+            if link is not self.current:
+                return self._hold(link, json_object(message))
+            await self._read(json_object(message), link.requested, link.turn)
+        return True
+
+    def _hold(self, link: _Link, document: Mapping[str, Any]) -> bool:
+        """Handle a message of the next node. Return False if there is no memory for it."""
+        if document.get("method") != "eth_subscription":
+            _confirm(link.topics, link.requested, document)
+            return True
+        topic = link.topics[document["params"]["subscription"]]
+        if topic.name != PENDING:
+            return True
+        payload = to_bytes(document["params"]["result"])
+        return self.note_held(len(payload), is_news=self._splice.hold(topic, payload, (topic, payload)))
+
+    def _publish(self, topic: Topic, payload: bytes) -> None:
+        if topic.name == PENDING:
+            self.note_event()
+        self._feed.publish(topic, payload)
 
     async def _read(self, document: Mapping[str, Any], requested: Mapping[int, Topic], turn: int) -> None:
         if document.get("method") != "eth_subscription":
-            subscription = document.get("result")
-            if isinstance(subscription, str) and not self.delivers(requested[document["id"]]):
-                self._topics[subscription] = requested[document["id"]]
-                self._state_changed.set()
+            _confirm(self._topics, requested, document)
+            self._state_changed.set()
             return
         topic = self._topics.get(document["params"]["subscription"])
         payload = document["params"]["result"]
@@ -160,7 +243,9 @@ class NodeSocket:
             self.missed = 0
             await self._offer(parse_block(payload), turn)
         elif topic in self._feed.upstream_topics:
-            self._feed.publish(topic, to_bytes(payload))
+            encoded = to_bytes(payload)
+            if topic.name != PENDING or self._splice.admits(topic, encoded, self.now()):
+                self._publish(topic, encoded)
         else:
             # No client wants this topic any more, but it may bring thousands of messages a second. Have the WebSocket
             # reopened without it.
@@ -187,6 +272,17 @@ class _Filters(NamedTuple):
     """Counts which third parties have reported each transaction; None if a trusted node has the filter."""
 
 
+@dataclass(slots=True)
+class _Comparison:
+    """The state of comparing a silent filter with one at another trusted node."""
+
+    silence: Silence
+    turn: int = 0
+    other: _NodeFilter | None = None
+    ends_at: float = 0.0
+    """The event loop's time at which the other filter is polled, and the next comparison may start."""
+
+
 class PendingPoller:
     """Polls filters at nodes for pending transactions, and publishes them, while no node's WebSocket delivers them."""
 
@@ -198,6 +294,7 @@ class PendingPoller:
         # For each topic whose filter all nodes have refused, the event loop's time of the next attempt.
         self._retry_at: dict[Topic, float] = {}
         self._installing = asyncio.Lock()
+        self._comparisons: dict[Topic, _Comparison] = {}
 
     def delivers(self, topic: Topic) -> bool:
         return topic in self._filters
@@ -223,8 +320,43 @@ class PendingPoller:
                 if topic in self._feed.upstream_topics and not self._socket.delivers(topic):
                     if await self.offers(topic):
                         await self._poll(topic)
+                        await self._compare(topic)
                 elif unused := self._filters.pop(topic, None):
-                    await self._uninstall(unused)
+                    await self._uninstall(unused.by_node.values())
+                    if (comparison := self._comparisons.pop(topic, None)) and comparison.other:
+                        await self._uninstall([comparison.other])
+
+    async def _compare(self, topic: Topic) -> None:
+        """While a trusted node's filter is silent, keep one at another node, and change to it if it has transactions.
+        A panel needs no comparison, because it tolerates a silent member."""
+        now = asyncio.get_running_loop().time()
+        comparison = self._comparisons.setdefault(topic, _Comparison(Silence(now)))
+        filters = self._filters.get(topic)
+        if filters is None or now < comparison.ends_at:
+            return
+        is_silent = filters.tally is None and comparison.silence.is_suspicious(now)
+        if (other := comparison.other) is not None:
+            comparison.other = None
+            candidate = _Filters({other.node: other}, 1, None)
+            if is_silent and self._reads.trust().is_trusted(other.node):
+                await self._poll_node(topic, candidate, other)
+            if is_silent and not comparison.silence.is_suspicious(now):
+                self._filters[topic] = candidate
+                await self._uninstall(filters.by_node.values())
+            else:
+                await self._uninstall([other])
+        elif is_silent:
+            comparison.turn += 1
+            comparison.ends_at = now + min(comparison.silence.comparison_seconds(now), MAX_UNPOLLED_SECONDS)
+            comparison.other = await self._install_other(topic, next(iter(filters.by_node)), comparison.turn)
+
+    async def _install_other(self, topic: Topic, silent: str, turn: int) -> _NodeFilter | None:
+        other = self._reads.other_turn(self._reads.members().servers.get(silent, ""), turn)
+        if other is None:
+            return None
+        server = self._reads.server_at(other)
+        node, name = await self._call("eth_newPendingTransactionFilter", topic.params[1:], server)
+        return _NodeFilter(name, node, server) if isinstance(name, str) else None
 
     async def _install(self, topic: Topic) -> _Filters | None:
         trust = self._reads.trust()
@@ -245,13 +377,11 @@ class PendingPoller:
             filters = _Filters(by_node, len(by_node), Tally(trust) if is_panel else None)
             if trust.confirms(by_node):
                 return filters
-            await self._uninstall(filters)
+            await self._uninstall(by_node.values())
         return None
 
-    async def _uninstall(self, filters: _Filters) -> None:
-        await asyncio.gather(
-            *(self._call("eth_uninstallFilter", [each.id], each.route) for each in filters.by_node.values())
-        )
+    async def _uninstall(self, filters: Iterable[_NodeFilter]) -> None:
+        await asyncio.gather(*(self._call("eth_uninstallFilter", [each.id], each.route) for each in filters))
 
     async def _poll(self, topic: Topic) -> None:
         filters = self._filters[topic]
@@ -261,7 +391,7 @@ class PendingPoller:
         ):
             del self._filters[topic]
             await self.offers(topic)
-            await self._uninstall(filters)
+            await self._uninstall(filters.by_node.values())
 
     async def _poll_node(self, topic: Topic, filters: _Filters, installed: _NodeFilter) -> None:
         node, changes = await self._call("eth_getFilterChanges", [installed.id], installed.route)
@@ -270,6 +400,8 @@ class PendingPoller:
         if node != installed.node or not isinstance(changes, list):
             del filters.by_node[installed.node]
             return
+        if changes and (comparison := self._comparisons.get(topic)):
+            comparison.silence.end(asyncio.get_running_loop().time())
         for transaction in changes if filters.tally is None else changes[:MAX_REMEMBERED]:
             if filters.tally is None or filters.tally.confirms(node, canonical(transaction)):
                 self._feed.publish(topic, to_bytes(transaction))

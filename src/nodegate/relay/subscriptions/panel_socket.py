@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Set
 from contextlib import suppress
 from typing import Any, Self
 
@@ -47,6 +47,15 @@ class PanelSocket:
         self._messages: asyncio.Queue[WSMessage] = asyncio.Queue(1)
         self._opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._tasks = BackgroundTasks()
+
+    @property
+    def nodes(self) -> Set[str]:
+        """The ids of the nodes that are connected."""
+        return self._sockets.keys()
+
+    @property
+    def closed(self) -> bool:
+        return not self._sockets
 
     async def open(self, connect: Callable[[str], Awaitable[ClientWebSocketResponse]]) -> None:
         """Start connecting to all nodes, and return once as many owners are connected as must agree on a message. If
@@ -103,6 +112,9 @@ class PanelSocket:
             await socket.send_str(text)
         names: dict[str, str] = {}
         while (message := await socket.receive()).type is WSMsgType.TEXT:
+            # A drained or suspended node loses its vote at once, although its WebSocket stays open for a while.
+            if not self._trust().has_vote(node):
+                return
             with suppress(AttributeError, LookupError, RecursionError, TypeError, ValueError):
                 text = canonical(_renamed(json.loads(message.data), names))
                 if self._tally.confirms(node, text):

@@ -1,19 +1,18 @@
 """Subscriptions to an event query, as CometBFT has them: each event is another response to the call `subscribe`.
 
-The subscribers of one query share one WebSocket to one node.
+The subscribers of one query share one subscription at a node (`query_feed`).
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 from aiohttp import WSCloseCode
 
 from nodegate.common.errors import Malformed
@@ -22,32 +21,24 @@ from nodegate.relay.jsonrpc import (
     OVER_BUDGET,
     Call,
     CallFailed,
-    encode_call,
     error_object,
-    json_field,
-    result_of,
     result_response,
     text_frame,
 )
-from nodegate.relay.memory.budget import Reservation
-from nodegate.relay.reads import MAX_ATTEMPTS
+from nodegate.relay.memory.budget import MemoryBudget, Reservation
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Charge
+from nodegate.relay.subscriptions.query_feed import CONFIRMED, BlockEvents, QueryFeed
 from nodegate.relay.subscriptions.relayed import (
     INTERRUPTED,
-    MAX_EVENT_BYTES,
     NO_NODE,
     SOCKET_BYTES,
-    SUBSCRIBE_TIMEOUT,
     SUBSCRIPTION_BYTES,
     Limits,
     reserve_event,
 )
 from nodegate.relay.subscriptions.sources import PANEL_OWNERS, Sources
 from nodegate.relay.tasks import BackgroundTasks
-
-_CONFIRMED = b"{}"
-"""The result with which a CometBFT node confirms a `subscribe` call."""
 
 
 @dataclass(eq=False, slots=True)
@@ -95,7 +86,10 @@ class QuerySubscriptions:
     - `reads_socket`: HAProxy's socket for the relay's own calls to nodes.
     - `new_charge`: returns an empty memory reservation for a client."""
 
-    def __init__(self, reads_socket: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
+    def __init__(
+        self, reads_socket: Path, new_charge: Callable[[str], Charge], limits: Limits, budget: MemoryBudget
+    ) -> None:
+        self._blocks = BlockEvents(budget)
         self._reads_socket = reads_socket
         self._new_charge = new_charge
         self._upstreams: dict[_Key, _Upstream] = {}
@@ -144,7 +138,7 @@ class QuerySubscriptions:
             raise CallFailed(OVER_BUDGET)
         if upstream is None:
             upstream = self._open(connection, query)
-        confirmation = result_response(call_id, _CONFIRMED).decode()
+        confirmation = result_response(call_id, CONFIRMED).decode()
         event_memory = connection.budget.reserve(connection.client_id)
         upstream.subscriptions[connection] = _Subscription(call_id, confirmation, charge, event_memory)
         connection.held.setdefault(confirmation, [])
@@ -175,14 +169,15 @@ class QuerySubscriptions:
 
     def _open(self, connection: Connection, query: str) -> _Upstream:
         upstream = _Upstream(query)
-        upstream.task = self._tasks.start(self._follow(connection.pool, upstream))
+        memory = connection.budget.reserve(connection.client_id)
+        upstream.task = self._tasks.start(self._follow(connection.pool, upstream, memory))
         upstream.task.add_done_callback(lambda _: self._end(upstream))
         self._upstreams[_key(connection, query)] = upstream
         self._limits.sockets += upstream.sockets
         return upstream
 
     def _end(self, upstream: _Upstream) -> None:
-        """Remove a query's subscribers after the node's WebSocket has ended or failed to open.
+        """Remove a query's subscribers after its events have ended, or no node has accepted it.
 
         If the node had confirmed the query, their connections are closed, because they would miss events."""
         upstream.answered.set()
@@ -191,55 +186,31 @@ class QuerySubscriptions:
                 connection.drop_when_idle(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
             self._withdraw(connection, upstream)
 
-    async def _follow(self, pool: str, upstream: _Upstream) -> None:
-        """Subscribe to a CometBFT query at a node, and publish its events. If a node refuses, as when it has reached
-        its limit on subscribers, try the next."""
+    async def _follow(self, pool: str, upstream: _Upstream, memory: Reservation) -> None:
+        """Subscribe to a query at a node, and publish its events until no node can continue them."""
         nodes = Sources(pool, self._reads_socket)
         if nodes.needs_panel:
             self._limits.sockets += PANEL_OWNERS - upstream.sockets
             upstream.sockets = PANEL_OWNERS
+        feed = QueryFeed(
+            nodes,
+            upstream.query,
+            blocks=self._blocks,
+            memory=memory,
+            spares=self._limits.spares,
+            publish=partial(_publish, upstream),
+            on_end=partial(self._end, upstream),
+        )
         async with nodes.session:
-            for _ in range(MAX_ATTEMPTS):
-                with suppress(aiohttp.ClientError, OSError, TimeoutError):
-                    await _receive(nodes, next(self._turns), upstream)
-                if upstream.answered.is_set():
-                    return
-
-
-async def _receive(nodes: Sources, turn: int, upstream: _Upstream) -> None:
-    """Subscribe at one node, and publish its events until it disconnects or reports an error."""
-    async with (
-        asyncio.timeout(SUBSCRIBE_TIMEOUT) as deadline,
-        await nodes.open_socket(turn, MAX_EVENT_BYTES) as socket,
-    ):
-        await socket.send_str(encode_call("subscribe", {"query": upstream.query}).decode())
-        while (message := await socket.receive()).type is aiohttp.WSMsgType.TEXT:
-            if not _handle(message.data.encode(), upstream):
+            if (link := await feed.subscribe(self._turns)) is None:
+                upstream.error = feed.error
                 return
-            deadline.reschedule(None)
-            # The message may be megabytes, so it is freed before the wait for the next one.
-            del message
-            # Let other tasks run: `receive` does not yield while messages are buffered.
-            await asyncio.sleep(0)
+            upstream.error = None
+            upstream.answered.set()
+            await feed.follow(link)
 
 
-def _handle(message: bytes, upstream: _Upstream) -> bool:
-    """Handle a CometBFT node's message: the confirmation of a subscription, an event, or an error. Return False for an
-    error, after which the caller closes the WebSocket."""
-    result = result_of(message, "1")
-    if result is None:
-        if not upstream.answered.is_set():
-            upstream.error = json_field(message, "error") or NO_NODE
-        return False
-    # Any result confirms the subscription, because the node's first event may overtake its confirmation.
-    upstream.error = None
-    upstream.answered.set()
-    if memoryview(result) != _CONFIRMED:
-        _publish(memoryview(result), upstream)
-    return True
-
-
-def _publish(event: memoryview, upstream: _Upstream) -> None:
+def _publish(upstream: _Upstream, event: bytes | memoryview) -> None:
     """Send an event to all subscribers of a query.
 
     An event repeats the id of the client's `subscribe` call, so it is encoded once per distinct id. Each encoded copy

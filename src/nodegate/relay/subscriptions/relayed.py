@@ -1,7 +1,7 @@
 """What the subscriptions share that a node serves itself: CometBFT's (`queries`), GraphQL's, and those of kind files (`declared`).
 
-Their notifications cannot be fetched later. So when a node's WebSocket ends, its subscribers' connections are closed
-too. The daemon ends a node's WebSockets when the node leaves service (`nodegate.haproxy.runtime.release`)."""
+They move to another node when theirs leaves service (`handover`). If notifications may have been missed and cannot be
+fetched, the subscribers' connections are closed."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.reads import MAX_ATTEMPTS
 from nodegate.relay.subscriptions.channel import NO_MEMORY
 from nodegate.relay.subscriptions.connection import Connection
+from nodegate.relay.subscriptions.handover import Spares
 from nodegate.relay.subscriptions.sources import Socket, Sources
 
 MAX_SOCKETS = 500
@@ -49,6 +50,7 @@ class Limits:
 
     def __init__(self) -> None:
         self.sockets = 0
+        self.spares = Spares()
         self._by_client: Counter[str] = Counter()
         self._own_sockets: Counter[str] = Counter()
         """By client, the WebSockets that serve only one of its connections. They outlast their subscriptions."""
@@ -89,13 +91,16 @@ def reserve_event(connection: Connection, memory: Reservation, size: int) -> boo
     return False
 
 
-async def connect_to_node(nodes: Sources, client: str) -> Socket:
+async def connect_to_node(nodes: Sources, client: str, leaving: Socket | None = None) -> Socket:
     """Open a WebSocket to the sticky node of the client with this address, or else to a trusted node. Raises
-    aiohttp.ClientError and OSError."""
+    aiohttp.ClientError and OSError.
+
+    - `leaving`: a WebSocket to a node that must not be chosen."""
     attempts: list[Callable[[], Awaitable[Socket]]] = [partial(nodes.connect_as, client, MAX_EVENT_BYTES)]
     if not nodes.needs_panel:
         attempts += (partial(nodes.open_socket, turn, MAX_EVENT_BYTES) for turn in range(MAX_ATTEMPTS))
     for attempt in attempts:
         with suppress(aiohttp.ClientError, OSError):
-            return await asyncio.wait_for(attempt(), SUBSCRIBE_TIMEOUT)
+            socket = await asyncio.wait_for(attempt(), SUBSCRIBE_TIMEOUT)
+            return socket if leaving is None else await nodes.unless_same(leaving, socket)
     raise ConnectionError(f"no node of pool {nodes.pool} accepts a WebSocket")

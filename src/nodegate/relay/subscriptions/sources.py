@@ -105,6 +105,46 @@ class Sources(NodeClient):
         await socket.open(lambda node: self.connect(servers[node], max_bytes))
         return socket
 
+    def is_leaving(self, socket: Socket) -> bool:
+        """True if a WebSocket leads to a node that is out of service."""
+        members = self.members()
+        if isinstance(socket, PanelSocket):
+            return not socket.nodes <= members.servers.keys()
+        return members.is_out(self.server_of(socket))
+
+    def server_of(self, socket: Socket) -> str:
+        """The name of the server to which a WebSocket leads; empty if unknown, or if it combines several."""
+        return "" if isinstance(socket, PanelSocket) else self.socket_servers.get(socket, "")
+
+    def other_turn(self, server: str, turn: int) -> int | None:
+        """Choose the round-robin index of a trusted node other than this server; None if there is none. Consecutive
+        values of `turn` choose each of them."""
+        servers = self.members().servers
+        others = [index for index, node in enumerate(self.rotation()) if servers.get(node) != server]
+        return others[turn % len(others)] if others else None
+
+    async def open_other(self, socket: Socket, turn: int, max_bytes: int = MAX_MESSAGE_BYTES) -> Socket:
+        """Open a WebSocket like `open_socket`, to succeed `socket`. It leads to the same node only if that node's
+        WebSocket has ended. Raises aiohttp.ClientError and OSError."""
+        other = self.other_turn(self.server_of(socket), turn)
+        return await self.unless_same(
+            socket, await self.open_socket(turn if other is None else other, max_bytes)
+        )
+
+    async def unless_same(self, old: Socket, new: Socket) -> Socket:
+        """Return `new`. If HAProxy has led it to the node to which `old` is still open, close it and raise OSError."""
+        server = self.server_of(old)
+        if server and server == self.server_of(new) and not old.closed:
+            await new.close()
+            raise ConnectionError(f"pool {self.pool} has no other node for a WebSocket")
+        return new
+
+    def has_other(self, socket: Socket) -> bool:
+        """True if a WebSocket to one node can be compared with another trusted node's. A panel needs no comparison,
+        because it tolerates a silent member."""
+        server = self.server_of(socket)
+        return bool(server) and self.other_turn(server, 0) is not None
+
     async def call(self, method: str, params: list[Any], turn: int) -> tuple[int, Any]:
         if not self.needs_panel:
             return await super().call(method, params, turn)

@@ -19,7 +19,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.lanes import LaneConfig, Topology
 from nodegate.common.settings import Settings
-from nodegate.haproxy.runtime.release import StreamReleaser
+from nodegate.haproxy.runtime.release import HANDOVER_TIMEOUT, StreamReleaser
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.dataplane.haproxy_double import HaproxyDouble
 
@@ -158,11 +158,12 @@ async def test_websockets_end_at_once_unless_their_node_is_drained_which_gives_t
     assert await rig.ended(routing(OUT), health_with("lag")) == ["0x1", "0x2"]
     assert rig.sockets == {"a": 2}
     drained = routing(a_server("a", ServerState.DRAIN))
-    assert await rig.ended(drained, health_with(), T0) == ["0x2"]  # the relay's
+    assert await rig.ended(drained, health_with(), T0) == []
+    assert await rig.ended(drained, health_with(), T0 + HANDOVER_TIMEOUT) == ["0x2"]  # the relay's
     assert await rig.ended(drained, health_with(), T0 + 59.9) == ["0x2"]
     assert await rig.ended(drained, health_with(), T0 + 60) == ["0x1", "0x2"]
     await rig.ended(routing(a_server("a")), health_with(), T0 + 61)
-    assert await rig.ended(drained, health_with(), T0 + 62) == ["0x2"]  # it is drained again
+    assert await rig.ended(drained, health_with(), T0 + 62) == []  # it is drained again
 
 
 async def test_streams_are_not_listed_if_no_ejected_server_has_any(rig: Rig) -> None:

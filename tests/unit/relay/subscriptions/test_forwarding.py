@@ -12,7 +12,7 @@ from aiohttp import web
 
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.relay.members import Members
-from nodegate.relay.subscriptions import forwarding
+from nodegate.relay.subscriptions import forwarding, handover
 from nodegate.relay.subscriptions.feed import Feed, Subscription
 from nodegate.relay.subscriptions.forwarding import Forwarder
 from nodegate.relay.subscriptions.sources import Sources
@@ -71,7 +71,7 @@ class Pool:
 async def pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pool]:
     monkeypatch.setattr(forwarding, "SUBSCRIBE_TIMEOUT", 60)
     monkeypatch.setattr(forwarding, "SEARCH_SECONDS", 60)
-    monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 0.01)
+    monkeypatch.setattr(handover, "CHECK_INTERVAL", 0.01)
     pool = Pool(tmp_path / "reads")
     server = web.Server(pool.serve)
     async with (

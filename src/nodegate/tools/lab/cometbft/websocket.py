@@ -1,4 +1,4 @@
-"""WebSockets of simulated CometBFT nodes: calls, and subscriptions to `tm.event='NewBlock'` and `tm.event='Tx'`.
+"""WebSockets of simulated CometBFT nodes: calls, and subscriptions to `tm.event='NewBlock'`, `'NewBlockHeader'` and `'Tx'`.
 Other queries are accepted, but match nothing."""
 
 from __future__ import annotations
@@ -107,10 +107,12 @@ class CometSession:
 
     def _event(self, query: str, height: int) -> dict[str, Any] | None:
         match = _EVENT_TYPE.fullmatch(query)
-        if match is None or match[1] not in {"NewBlock", "Tx"}:
+        if match is None or match[1] not in {"NewBlock", "NewBlockHeader", "Tx"}:
             return None
         events = {"tm.event": [match[1]]}
         value = self._node.block(height, self._server.now())
+        if match[1] == "NewBlockHeader":
+            value = {"header": value["block"]["header"]}
         if match[1] == "Tx":
             events |= {"tx.hash": [transaction_hash(transaction_of(height))], "tx.height": [str(height)]}
             value = {"TxResult": {"height": str(height), "tx": value["block"]["data"]["txs"][0]}}

@@ -1,0 +1,81 @@
+"""How far the subscribers of a CometBFT query have got, and which blocks they would miss at another node. Pure."""
+
+from __future__ import annotations
+
+from nodegate.relay.subscriptions.query_events import ORDERED_TYPES, TX, Position, Query, end_of
+
+EXECUTION_SECONDS = 5.0
+"""Seconds after which a node has sent the events of a block that it has reported. It reports a block before it has
+executed it."""
+
+
+class Progress:
+    """The delivered events of one query. The node's height stands in for events while the query matches none."""
+
+    def __init__(self, query: Query) -> None:
+        self._query = query
+        self.position: Position | None = None
+        """All events up to here have been delivered, or are older than the subscription."""
+        self._is_at_start = False
+        """True while the position is only the node's first height, whose events may still come."""
+        self._reported = 0
+        """The last block whose events the node should have sent, judging by its height."""
+        self._height = 0
+        self._height_at = 0.0
+
+    def add(self, position: Position) -> None:
+        """Record a delivered event."""
+        types = self._query.ordered_types
+        if types and types[-1] != TX and ORDERED_TYPES[position.rank] == types[-1]:
+            position = end_of(position.height)
+        if self.position is None or position > self.position or self._is_at_start:
+            self.position = position
+        self._is_at_start = False
+
+    def add_block(self, height: int) -> None:
+        """Record that all events up to the end of a block have been delivered."""
+        self._is_at_start = False
+        self.position = max(end_of(height), self.position or end_of(height))
+
+    def report(self, height: int, now: float) -> None:
+        """Record the height that the node has reported on the subscription's WebSocket."""
+        if self.position is None:
+            self.position = end_of(height)
+            self._is_at_start = True
+        if height != self._height:
+            self._height, self._height_at = height, now
+        is_executed = now - self._height_at >= EXECUTION_SECONDS
+        self._reported = max(self._reported, height if is_executed else height - 1)
+
+    def is_new(self, position: Position) -> bool:
+        return self.position is None or position > self.position
+
+    def is_skipped(self, position: Position) -> bool:
+        """True if the node has passed this event, which another node has sent, without sending it."""
+        return self.is_new(position) and position.height <= self._reported
+
+    def distrust_reports(self) -> None:
+        """Forget the node's heights, because it has skipped an event."""
+        self._reported = 0
+
+    def missing(self, first: Position | None, height: int | None) -> range | None:
+        """Return the blocks whose events may be missed at the next node; None if that is not known yet.
+
+        - `first`: the position of that node's first event.
+        - `height`: the height that it has reported after the subscription."""
+        if self.position is None:
+            return None
+        if first is not None and not self.is_new(first):
+            return range(0)
+        ends = [] if height is None else [height]
+        if first is not None:
+            starts_block = (
+                ORDERED_TYPES[first.rank] in self._query.ordered_types[:1] and not first.transaction
+            )
+            ends.append(first.height - starts_block)
+        if not ends:
+            return None
+        start = self.position.height + (self.position == end_of(self.position.height))
+        if not self._query.matches_every_block and not (first and self.is_skipped(first)):
+            start = max(start, self._reported + 1)
+        return range(start, min(ends) + 1)
