@@ -12,6 +12,7 @@ The nodes' side, once per pool:
 - `follower` polls the nodes for new blocks, and listens to one of them through `node_socket`.
 - `sources` chooses the nodes to ask. `chain` derives new blocks and reorgs from their heads.
 - `block_logs` fetches a block's logs, and checks with `evidence` that they are complete.
+- `receipts` fetches and publishes a block's receipts.
 - `log_index` makes the same check node by node, so that eth_getLogs can be routed.
 - `feed` delivers each notification to the subscribers of its topic (`topics`).
 

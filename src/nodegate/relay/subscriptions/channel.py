@@ -29,8 +29,8 @@ MAX_BACKLOG_BYTES = 2**20
 consumer."""
 
 MAX_BURST_BYTES = 32 * 2**20
-"""The most bytes of queued notifications for a WebSocket with non-EVM subscriptions, such as CometBFT's. It is higher
-than the usual limit, because those nodes send all events of a block at once."""
+"""The most bytes of queued notifications for a WebSocket with receipts or non-EVM subscriptions, such as CometBFT's.
+It is higher than the usual limit, because all of a block's come at once."""
 
 SEND_TIMEOUT = 60.0
 """Seconds for which a client's write buffer may stay full before the client is dropped."""

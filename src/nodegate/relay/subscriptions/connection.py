@@ -93,6 +93,8 @@ class Connection:
     held: dict[str, list[bytes]] = field(default_factory=dict)
     """The notifications that wait until the client has the response to its subscribe call. Each key is a string that
     will occur in that response, such as the subscription id."""
+    has_receipts: bool = False
+    """Whether the connection has subscribed to receipts, which can be megabytes for one block."""
     dropped: bool = False
     _drop_when_idle: Callable[[], None] | None = None
     api_key: str = ""
@@ -127,7 +129,7 @@ class Connection:
                 self.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
         elif self.api_key and not self._count_notification(subscription):
             self.drop(EXHAUSTED)
-        elif self.queries or self.declared:
+        elif self.queries or self.declared or self.has_receipts:
             self._channel.notify(frame, MAX_BURST_BYTES)
         else:
             self._channel.notify(frame)

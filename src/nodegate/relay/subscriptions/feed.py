@@ -12,7 +12,14 @@ import msgspec
 from nodegate.relay.jsonrpc import notification, to_bytes
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.subscriptions.chain import Block
-from nodegate.relay.subscriptions.topics import HEADS, UPSTREAM_TOPICS, IndexKey, Topic, index_keys_of
+from nodegate.relay.subscriptions.topics import (
+    HEADS,
+    RECEIPTS,
+    UPSTREAM_TOPICS,
+    IndexKey,
+    Topic,
+    index_keys_of,
+)
 
 MAX_FILTER_ITEMS = 10_000
 """The most changes that a filter may collect between two polls. A filter that exceeds it is discarded."""
@@ -138,6 +145,7 @@ class Feed:
         self._logs: dict[IndexKey, set[Topic]] = {}
         # The number of subscriptions to heads and logs that each client has.
         self._clients: Counter[str] = Counter()
+        self.receipt_topics: set[Topic] = set()
 
     @property
     def notified_clients(self) -> Collection[str]:
@@ -165,6 +173,8 @@ class Feed:
     def add(self, subscriber: Subscriber) -> None:
         topic = subscriber.topic
         self._subscribers.setdefault(topic, set()).add(subscriber)
+        if topic.name == RECEIPTS:
+            self.receipt_topics.add(topic)
         if isinstance(subscriber, Subscription) and topic.shows_blocks:
             self._clients[subscriber.client] += 1
         for key in topic.logs.index_keys if topic.logs else ():
@@ -180,6 +190,7 @@ class Feed:
         if self._subscribers[topic]:
             return
         del self._subscribers[topic]
+        self.receipt_topics.discard(topic)
         for key in topic.logs.index_keys if topic.logs else ():
             self._logs[key].discard(topic)
             if not self._logs[key]:

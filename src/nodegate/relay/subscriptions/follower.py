@@ -33,8 +33,9 @@ from nodegate.relay.subscriptions.forwarding import Forwarder
 from nodegate.relay.subscriptions.log_index import LogIndex
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
 from nodegate.relay.subscriptions.prefetch import LogPrefetcher, blocks_at
+from nodegate.relay.subscriptions.receipts import ReceiptPublisher
 from nodegate.relay.subscriptions.sources import Sources
-from nodegate.relay.subscriptions.topics import HEADS, LOGS, Topic
+from nodegate.relay.subscriptions.topics import HEADS, LOGS, RECEIPTS, Topic
 from nodegate.relay.tasks import cancel_all
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -85,6 +86,7 @@ class Follower:
         self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._forwarder = Forwarder(self.reads, self.feed)
+        self._receipts = ReceiptPublisher(self.reads, self.feed, LOGS_RETRY_DELAYS)
         self._path = path
         # The round-robin index of the node that was polled last.
         self._turn = 0
@@ -111,7 +113,7 @@ class Follower:
         self._retained: dict[str, bytes | None] = {}
         self._reservation = budget.reserve(f"pool {pool}")
         runs = (self._watch, self._socket.run, self._poller.run, self._publish_due_logs, self._review_logs)
-        self._tasks = [asyncio.create_task(keep_running(run)) for run in runs]
+        self._tasks = [asyncio.create_task(keep_running(run)) for run in (*runs, self._receipts.run)]
 
     async def ready(self) -> None:
         """Fetch the head, so that all later blocks are published. Raises Unavailable if no node reports it."""
@@ -127,6 +129,8 @@ class Follower:
         necessary. Return False if no node supports the topic."""
         if topic.is_forwarded:
             return await self._forwarder.offers(topic)
+        if topic.name == RECEIPTS and not await self._receipts.is_offered(self.chain.head):
+            return False
         return (
             self._poller.delivers(topic)
             or await self._socket.offers(topic)
@@ -276,6 +280,7 @@ class Follower:
             self._due += [(False, block) for block in change.removed]
             self._due += [(True, block) for block in change.added]
             self._logs_due.set()
+            self._receipts.add(change)
             return bool(change.added)
 
     async def _trace_reorg(self, change: Change, turn: int) -> Change:

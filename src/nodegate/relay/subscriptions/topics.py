@@ -17,6 +17,9 @@ _TOPIC = re.compile(r"0x[0-9a-f]{64}")
 _TYPE_NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 MAX_TOPICS = 4
 
+MAX_TRANSACTION_HASHES = 200
+"""The most transactions whose receipts one subscription may name, as in geth."""
+
 MAX_ARGUMENT_CHARS = 65_536
 """The longest arguments, in characters of JSON, for a subscription type that the relay only forwards to a node."""
 
@@ -151,7 +154,8 @@ HEADS = "newHeads"
 LOGS = "logs"
 PENDING = "newPendingTransactions"
 SYNCING = "syncing"
-ALL = (HEADS, LOGS, PENDING, SYNCING)
+RECEIPTS = "transactionReceipts"
+ALL = (HEADS, LOGS, PENDING, SYNCING, RECEIPTS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +167,8 @@ class Topic:
     """The criteria of a log subscription; None for other types."""
     full: bool = False
     """Whether a subscription to pending transactions gets whole transactions instead of hashes."""
+    hashes: frozenset[str] = frozenset()
+    """The transactions whose receipts a subscription to receipts gets; empty for all."""
     arguments: str = "[]"
     """For a subscription type that the relay only passes through, such as `newFlashblocks`: eth_subscribe's parameters
     after the type's name, as a JSON array."""
@@ -173,7 +179,7 @@ class Topic:
 
     @property
     def shows_blocks(self) -> bool:
-        return self.name in (HEADS, LOGS)
+        return self.name in (HEADS, LOGS, RECEIPTS)
 
     @property
     def params(self) -> list[object]:
@@ -196,6 +202,8 @@ def parse_topic(params: object) -> Topic:
         return Topic(LOGS, logs=parse_filter(more))
     if name == PENDING:
         return Topic(PENDING, full=more is True)
+    if name == RECEIPTS:
+        return Topic(RECEIPTS, hashes=_parse_hashes(more))
     # This must be a tuple and not a set, because the client may have sent an unhashable value as the name.
     if name in (HEADS, SYNCING):
         return Topic(name)
@@ -205,6 +213,23 @@ def parse_topic(params: object) -> Topic:
     if len(arguments) > MAX_ARGUMENT_CHARS:
         raise Malformed(f"the arguments of {name} are longer than {MAX_ARGUMENT_CHARS} characters")
     return Topic(name, arguments=arguments)
+
+
+def _parse_hashes(document: object) -> frozenset[str]:
+    """Parse the argument of `transactionReceipts`. Raises Malformed."""
+    if document is None:
+        return frozenset()
+    if not isinstance(document, dict):
+        raise Malformed("invalid argument: the filter is not an object")
+    # Like geth, this ignores the case of the field's name.
+    hashes = next((each for name, each in document.items() if name.lower() == "transactionhashes"), None)
+    if hashes is None:
+        return frozenset()
+    if not isinstance(hashes, list) or None in hashes or len(hashes) > MAX_TRANSACTION_HASHES:
+        raise Malformed(
+            f"invalid argument: transactionHashes is not a list of at most {MAX_TRANSACTION_HASHES} hashes"
+        )
+    return _parse_values(hashes, _TOPIC, "transaction hash")
 
 
 def memory_of(params: object) -> int:
@@ -218,6 +243,10 @@ def memory_of(params: object) -> int:
     criteria = params[1]
     if not isinstance(criteria, dict):
         return BASE_BYTES
+    if params[0] == RECEIPTS:
+        return BASE_BYTES + VALUE_BYTES * sum(
+            len(each) for each in criteria.values() if isinstance(each, list)
+        )
     topics = criteria.get("topics")
     positions = [criteria.get("address")]
     if isinstance(topics, list):
@@ -233,5 +262,5 @@ def subscription_id(pool: str, topic: Topic, number: int) -> str:
     - `number`: distinguishes one connection's subscriptions to the same topic, counting from 0."""
     logs = topic.logs or LogFilter()
     parts = [pool, topic.name, topic.full, topic.arguments, number, logs.from_block, logs.to_block]
-    parts += [sorted(logs.addresses), [sorted(each) for each in logs.topics]]
+    parts += [sorted(logs.addresses), [sorted(each) for each in logs.topics], sorted(topic.hashes)]
     return "0x" + blake2b(repr(parts).encode(), digest_size=16).hexdigest()

@@ -15,7 +15,7 @@ from aiohttp import WSMsgType, web
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS, SERVER_ERROR
-from nodegate.relay.subscriptions.topics import HEADS, LOGS, Topic, parse_topic
+from nodegate.relay.subscriptions.topics import HEADS, LOGS, RECEIPTS, Topic, parse_topic
 from nodegate.tools.lab.cometbft.node import CometNode
 from nodegate.tools.lab.cometbft.websocket import CometSession
 from nodegate.tools.lab.evm.node import EvmNode
@@ -94,7 +94,7 @@ class _Session:
             topic = parse_topic(call.get("params"))
         except Malformed as error:
             return rpc_error_response(call.get("id"), INVALID_PARAMS, str(error))
-        if topic.is_forwarded:
+        if topic.is_forwarded or topic.name == RECEIPTS:
             message = f'no "{topic.name}" subscription in eth namespace'
             return rpc_error_response(call.get("id"), INVALID_PARAMS, message)
         name = f"0x{token_hex(16)}"
