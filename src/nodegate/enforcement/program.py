@@ -294,7 +294,10 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "hash_lookup": name in policy.hash_lookups,
         "cost": method.cost.base,
         "items": [(argument(path), units) for path, units in method.cost.per_item.items()],
-        "prices": [(argument(path), units) for path, units in method.cost.per_value.items()],
+        "prices": [
+            (argument(path), units, *_clamp(method.args.get(path)).values())
+            for path, units in method.cost.per_value.items()
+        ],
         "any": [argument(path) for path in method.any_of],
         "any_say": _hex(describe_any_of(name, method.any_of)),
         "open": method.unknown_args == "allow",
@@ -417,12 +420,27 @@ def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
     return {
         "say": _hex(describe_arg(f"{method}: {format_arg_path(path)}", rule)),
         **rule.model_dump(
-            exclude={"type", "min_length", "max_length", "pattern", "one_of", "items", "encoding"}
+            exclude={
+                "type",
+                "min_length",
+                "max_length",
+                "pattern",
+                "one_of",
+                "items",
+                "encoding",
+                "clamped_at",
+            }
         ),
+        **_clamp(rule),
         "one_of": None if rule.one_of is None else [_hex(option) for option in rule.one_of],
         "items": None if rule.items is None else _item(rule.items),
         **_item(rule),
     }
+
+
+def _clamp(rule: ArgRule | None) -> dict[str, int]:
+    """Empty unless the key is set, so that other policies keep the versions that they have in earlier releases."""
+    return {} if rule is None or rule.clamped_at is None else {"clamped_at": rule.clamped_at}
 
 
 def _item(rule: ItemRule) -> dict[str, Any]:

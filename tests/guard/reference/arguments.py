@@ -287,9 +287,10 @@ def _type_fits(wanted: str, value: Value) -> bool:
 
 
 def _number_fits(rule: ArgRule, value: Value) -> bool:
-    if rule.min is None and rule.max is None:
+    if rule.min is None and rule.max is None and rule.clamped_at is None:
         return True
-    number = {"duration": duration, "decimal": decimal}.get(rule.type, _number)(value)
+    parse = {"duration": duration, "decimal": decimal}.get(rule.type, _number)
+    number = parse(value) if rule.clamped_at is None else _count(value)
     if number is None:
         return rule.type == "block" and isinstance(value, bytes) and value in TAGS
     return (rule.min is None or number >= rule.min) and (rule.max is None or number <= rule.max)
@@ -343,6 +344,15 @@ def _number(value: Value) -> int | None:
     return value if isinstance(value, int) and not isinstance(value, bool) else None
 
 
+def _count(value: Value) -> int | None:
+    if not isinstance(value, bytes):
+        return _number(value)
+    if (match := re.fullmatch(rb"0[xX]([0-9a-fA-F]+)|[0-9]+", value)) is None:
+        return None
+    number = int(match[1], 16) if match[1] else int(value)
+    return min(number, 2**53) if number < 2**64 else None
+
+
 def _blocks(name: str, method: Method, root: Value, heights: Heights) -> int:
     """The blocks that the call spans; 0 when the method has no range rule."""
     rule = method.range
@@ -382,5 +392,8 @@ def _cost(method: Method, root: Value, blocks: int) -> int:
         value = find(root, path)
         total += units * (len(value) if isinstance(value, list) else value is not None)
     for path, units in method.cost.per_value.items():
-        total += units * min(max(_number(find(root, path)) or 0, 0), MAX_FACTOR)
+        value = find(root, path)
+        clamp = method.args[path].clamped_at if path in method.args else None
+        number = (_number(value) or 0) if clamp is None else min(_count(value) or 0, clamp)
+        total += units * min(max(number, 0), MAX_FACTOR)
     return total + (blocks // method.cost.per_blocks if method.cost.per_blocks is not None else 0)

@@ -185,14 +185,14 @@ async def test_a_key_for_some_methods_opens_neither_in_a_batch_nor_on_a_websocke
         assert validate_request(policy.model_copy(update={"methods": closed}), sent).rule == "key-method"
 
 
-@pytest.mark.parametrize("count", ['"1024"', '"\\u0030x400"', "1e3", "1024.0", "1025", "-1", "null"])
+@pytest.mark.parametrize("count", ['"1_024"', '"\\u0030x400"', "1e3", "1024.0", '"-1"', "-1", "null"])
 async def test_no_spelling_of_a_number_makes_a_call_cheaper(count: str) -> None:
     body = f'{{"jsonrpc":"2.0","id":1,"method":"eth_feeHistory","params":[{count},"latest",[]]}}'.encode()
     async with PolicyRig(kind="evm") as rig:
         node = await rig.serve()
         assert rule(await rig.ask(body)) in {"arg-value", "arg-missing"}
         assert node.requests == []
-        for number in (b'"0x400"', b"1024"):
+        for number in (b'"0x400"', b"1024", b'"1024"', b"1025", b'"0Xffffffffffffffff"'):
             assert (await rig.ask(body.replace(count.encode(), number))).status == 200
             assert (await rig.last_line())["cost"] == 1029
 

@@ -169,11 +169,11 @@ def _error_table(policy: Policy) -> Iterable[RawFinding]:
 
 
 def _is_number(rule: ArgRule | None) -> bool:
-    """True if the policy treats an argument as a number: it has a numeric type, or the type `any` with a `min` or
-    `max`."""
+    """True if the policy treats an argument as a number: it has a numeric type, or the type `any` with a `min`,
+    `max` or `clamped_at`."""
     if rule is None:
         return False
-    bounded = rule.min is not None or rule.max is not None
+    bounded = rule.min is not None or rule.max is not None or rule.clamped_at is not None
     return rule.type in _NUMBERS or (rule.type == "any" and bounded)
 
 

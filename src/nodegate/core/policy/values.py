@@ -180,6 +180,9 @@ class ArgRule(ItemRule):
     max: int | None = Field(None, ge=-MAX_INTEGER, le=MAX_INTEGER)
     """Maximum of an integer or a quantity, or of a duration in seconds. If the argument's `type` is `any`, setting this
     also limits it to integers and quantities."""
+    clamped_at: int | None = Field(None, ge=0, le=MAX_INTEGER)
+    """The argument is a count, and the node treats a greater one as this. So does `cost.per_value`. The count may be
+    an integer, a quantity or a string of decimal digits."""
     one_of: tuple[Glob, ...] | None = None
     """The only strings that are allowed."""
     fields: tuple[FieldName, ...] | None = None

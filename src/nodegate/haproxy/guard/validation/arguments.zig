@@ -57,7 +57,7 @@ fn matchesArg(self: *const Validator, rule: *const policies.Arg, value: *const V
         const item = &rule.item;
         if (item.type != .any and item.type != .array) return false;
         if (item.shortest != null or item.longest != null or item.atoms != null) return false;
-        if (rule.min != null or rule.max != null) return false;
+        if (rule.min != null or rule.max != null or rule.clamped_at != null) return false;
         if ((rule.min_items orelse 0) > 1 or (rule.max_items orelse 1) < 1) return false;
         return if (rule.items) |*items| compare.matchesItem(items, value) else true;
     }
@@ -161,7 +161,8 @@ pub fn price(self: *Validator, method: *const Method, root: ?*const Value, ignor
     }
     for (method.prices) |each| {
         const value = try self.lookup(root, each.path) orelse continue;
-        total += each.units * std.math.clamp(compare.numberOf(value) orelse 0, 0, max_factor);
+        const number = if (each.clamped_at != null) compare.countOf(value) else compare.numberOf(value);
+        total += each.units * std.math.clamp(number orelse 0, 0, @min(each.clamped_at orelse max_factor, max_factor));
     }
     if (method.range) |*range| {
         if (range.units) |units| total += @divFloor(blocks, units);

@@ -164,6 +164,16 @@ pub fn numberOf(value: *const Value) ?i64 {
     return if (value.kind == .integer) value.number else quantity(value);
 }
 
+/// Parse a count as geth does: an integer, or a string of hex or decimal digits, of 64 bits. One over 2**53 becomes that.
+pub fn countOf(value: *const Value) ?i64 {
+    if (value.kind != .string) return if (value.kind == .integer) value.number else null;
+    const is_hex = std.ascii.startsWithIgnoreCase(value.text, "0x");
+    const digits = if (is_hex) value.text[2..] else value.text;
+    for (digits) |char| if (!std.ascii.isHex(char)) return null;
+    const number = std.fmt.parseUnsigned(u64, digits, if (is_hex) 16 else 10) catch return null;
+    return @intCast(@min(number, json.max_integer));
+}
+
 pub fn matchesItem(rule: *const policies.Item, value: *const Value) bool {
     const has_type = switch (rule.type) {
         .any => true,
@@ -191,8 +201,8 @@ pub fn matchesItem(rule: *const policies.Item, value: *const Value) bool {
 }
 
 pub fn isInRange(rule: *const policies.Arg, value: *const Value) bool {
-    if (rule.min == null and rule.max == null) return true;
-    const found = switch (rule.item.type) {
+    if (rule.min == null and rule.max == null and rule.clamped_at == null) return true;
+    const found = if (rule.clamped_at != null) countOf(value) else switch (rule.item.type) {
         .duration => duration(value),
         .decimal => decimalOf(value),
         else => numberOf(value),

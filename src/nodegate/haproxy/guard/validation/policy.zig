@@ -31,6 +31,7 @@ pub const Arg = struct {
     forbidden: bool,
     min: ?i64,
     max: ?i64,
+    clamped_at: ?i64,
     one_of: ?[]const []const u8,
     fields: ?[]const []const u8,
     min_items: ?i64,
@@ -39,7 +40,7 @@ pub const Arg = struct {
     items: ?Item,
     item: Item,
 };
-pub const Price = struct { path: Path, units: i64 };
+pub const Price = struct { path: Path, units: i64, clamped_at: ?i64 };
 /// The condition that the argument at `path` has one of the JSON values in `one_of`.
 pub const Condition = struct { path: Path, one_of: ?[]const []const u8 };
 pub const Range = struct { start: Path, end: Path, unless: ?Path, max: i64, split: ?i64, units: ?i64, say: []const u8 };
@@ -382,6 +383,7 @@ const Reader = struct {
     /// has to load such a policy.
     const defaults = .{
         .ban_after = 0,
+        .clamped_at = null,
         .has_rate_limit = true,
         .null_is_missing = null,
         .resend = false,
@@ -464,6 +466,7 @@ const Reader = struct {
         if (T == Price) return .{
             .path = try self.as(Path, try self.item(value, 0)),
             .units = try self.as(i64, try self.item(value, 1)),
+            .clamped_at = if (value.count > 2) try self.as(i64, try self.item(value, 2)) else null,
         };
         if (T == Segment) return .{
             .is = if (self.require(value, "is")) |is| try self.decodeHex(is) else |_| null,
