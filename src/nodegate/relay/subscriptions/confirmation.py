@@ -32,9 +32,6 @@ class Ballot(NamedTuple):
     """The result as canonical JSON, with only the fields that all node software returns alike."""
 
 
-canonical = compact
-
-
 def ballot_of(response: bytes, *, is_list: bool) -> Ballot | None:
     """Convert a node's response for comparison with other nodes'. Return None if it has no result.
 

@@ -15,10 +15,11 @@ from typing import Any, NamedTuple
 import aiohttp
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.nodes.kinds.differences import compact
 from nodegate.relay.jsonrpc import encode_call, json_field, json_object, to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.chain import Block, parse_block
-from nodegate.relay.subscriptions.confirmation import MAX_REMEMBERED, Tally, canonical
+from nodegate.relay.subscriptions.confirmation import MAX_REMEMBERED, Tally
 from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.handover import MAX_HELD_BYTES, Cause, Handover, SocketLink, Spares
 from nodegate.relay.subscriptions.panel_socket import MAX_LOST
@@ -403,7 +404,7 @@ class PendingPoller:
         if changes and (comparison := self._comparisons.get(topic)):
             comparison.silence.end(asyncio.get_running_loop().time())
         for transaction in changes if filters.tally is None else changes[:MAX_REMEMBERED]:
-            if filters.tally is None or filters.tally.confirms(node, canonical(transaction)):
+            if filters.tally is None or filters.tally.confirms(node, compact(transaction)):
                 self._feed.publish(topic, to_bytes(transaction))
             # Let other tasks run, because each transaction may go to thousands of clients.
             await asyncio.sleep(0)

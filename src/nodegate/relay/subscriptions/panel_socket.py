@@ -13,7 +13,8 @@ import aiohttp
 from aiohttp import ClientWebSocketResponse, WSMessage, WSMsgType
 
 from nodegate.common.model.trust import Trust
-from nodegate.relay.subscriptions.confirmation import Tally, canonical
+from nodegate.nodes.kinds.differences import compact
+from nodegate.relay.subscriptions.confirmation import Tally
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_LOST = 1
@@ -116,7 +117,7 @@ class PanelSocket:
             if not self._trust().has_vote(node):
                 return
             with suppress(AttributeError, LookupError, RecursionError, TypeError, ValueError):
-                text = canonical(_renamed(json.loads(message.data), names))
+                text = compact(_renamed(json.loads(message.data), names))
                 if self._tally.confirms(node, text):
                     await self._messages.put(WSMessage(WSMsgType.TEXT, text, None))
             # Let other tasks run: `receive` does not yield while messages are buffered.
