@@ -75,7 +75,9 @@ async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> 
             calls = [evm_call(method, recent), {**evm_call("eth_getTransactionByHash", recent), "id": 2}]
             assert all(each["result"] for batch in await posted(clients, calls) for each in batch)
             calls = [evm_call(method, recent), {**evm_call(method, digest), "id": 2}]
-            assert all("error" in batch[1] for batch in await posted(clients, calls))
+            assert all(
+                batch[0].get("result") and "error" in batch[1] for batch in await posted(clients, calls)
+            )
             block = (await posted(clients[:1], evm_call("eth_getBlockByNumber", hex(old), False)))[0][
                 "result"
             ]

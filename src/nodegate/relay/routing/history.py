@@ -26,6 +26,7 @@ from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.jsonrpc import is_error
 from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items
+from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.routing import faults, floors, heads, iri_transactions, steps
 from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext, Unavailable
@@ -243,12 +244,26 @@ async def find_old_item(ctx: RoutingContext) -> Instruction | None:
         return None
     nodes = faults.candidates(ctx)
     if not nodes or not faults.may_retry(ctx, RetryReason.BEHIND):
-        return steps.refuse(NO_HISTORY)
+        return await refuse_lacking_calls(ctx, RetryReason.BEHIND)
     # Prefer a least-pruned node. If none is left, prefer one that is ahead, because the item may be in a block that has
     # just arrived.
     ahead = ctx.referral.alternatives.split()
     best = max(nodes, key=lambda node: (node.has(Flag.LEAST_PRUNED), str(node.id) in ahead))
     return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(best.server), NO_HISTORY))
+
+
+async def refuse_lacking_calls(ctx: RoutingContext, reason: RetryReason) -> Instruction:
+    """Give the client an error for the calls whose data no usable node has. A batch's other calls keep their results,
+    because the executor (the relay's retry loop) repeats each failed call alone."""
+    referral = ctx.referral
+    if len(ctx.gateway.calls_in(referral)) <= 1:
+        return steps.refuse(NO_HISTORY)
+    if not referral.has_executor:
+        return await steps.hand_over(ctx, reason) or steps.refuse(NO_HISTORY)
+    # The executor checks the beginning of a response only after a retry.
+    if has_retried_calls(ctx.attempts):
+        return Instruction()
+    return await steps.take(ctx, Step(reason, Advice(referral.server), NO_HISTORY))
 
 
 async def await_history(ctx: RoutingContext) -> Instruction | None:

@@ -18,7 +18,6 @@ from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Instruction
 from nodegate.nodes.kinds.beacon.blobs import BLOCK_PATHS, RETAINED_SLOTS, commitments_in, is_empty_list
 from nodegate.relay.requests.results.gaps import NO_HISTORY
-from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
 from nodegate.relay.routing import faults, history, steps
 from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext, Unavailable
 from nodegate.relay.routing.ports import NodeRequest
@@ -43,17 +42,10 @@ def may_lack_state(ctx: RoutingContext) -> bool:
     return any(height is not None and height < head for height in heights)
 
 
-async def find_state(ctx: RoutingContext) -> Instruction | None:
-    """Retry a call for pruned state. Raises Unavailable if no node is left: the response may look like a result."""
-    if instruction := await _retry(ctx, _OLD_STATE, RetryReason.PRUNED, NO_HISTORY):
-        return instruction
-    if len(ctx.gateway.calls_in(ctx.referral)) > 1:
-        # The batch's other calls keep their results if the executor (the relay's retry loop) repeats this one alone.
-        if ctx.referral.has_executor and has_retried_calls(ctx.attempts):
-            return None
-        if not ctx.referral.has_executor and (instruction := await steps.hand_over(ctx, RetryReason.PRUNED)):
-            return instruction
-    raise Unavailable(NO_HISTORY)
+async def find_state(ctx: RoutingContext) -> Instruction:
+    """Retry a call for pruned state. Refuse it if no node is left, because the response may look like a result."""
+    retry = await _retry(ctx, _OLD_STATE, RetryReason.PRUNED, NO_HISTORY)
+    return retry or await history.refuse_lacking_calls(ctx, RetryReason.PRUNED)
 
 
 async def find_blobs(ctx: RoutingContext, fault: RetryReason) -> Instruction | None:
