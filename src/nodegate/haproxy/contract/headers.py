@@ -224,6 +224,3 @@ the persistent cache for it."""
 
 UNITS = "x-nodegate-units"
 """To the relay: the client's cost units in the last 10 s, which determine its place in the queues."""
-
-GRPC_RESPONSE_HEADERS = (ACCOUNT, CHARGED, PRUNED, SOURCE, SUBSCRIPTION_LIMIT)
-"""The internal headers of the response to a gRPC call from the relay. Clients must not get them."""

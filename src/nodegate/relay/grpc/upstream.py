@@ -9,11 +9,11 @@ from typing import Self
 from nodegate.common.model.responses import NO_SNIFFING
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.errors import GRPC_CODES
+from nodegate.haproxy.contract.grpc import GRPC_RESPONSE_HEADERS
 from nodegate.haproxy.contract.headers import (
     ACCOUNT,
     ANSWERED,
     CHARGED,
-    GRPC_RESPONSE_HEADERS,
     PRUNED,
     SOURCE,
     SUBSCRIPTION_LIMIT,

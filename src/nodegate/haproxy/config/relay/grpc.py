@@ -44,13 +44,13 @@ from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.decision import Outcome, Part, RefusalField
 from nodegate.haproxy.contract.errors import Style
+from nodegate.haproxy.contract.grpc import GRPC_RESPONSE_HEADERS
 from nodegate.haproxy.contract.headers import (
     ACCOUNT,
     CALL,
     CLIENT,
     CLIENT_NETWORK,
     GRPC,
-    GRPC_RESPONSE_HEADERS,
     HISTORY_RETRY,
     PICK,
     PRUNED,
