@@ -46,7 +46,13 @@ from nodegate.haproxy.contract.url_calls import Encoding
 SMALL_BODY_BYTES = 6144
 """A body of this size fits into the buffer beside the largest head."""
 
-_NEWER_KEYS: dict[str, Any] = {"epoch_cache": True, "changes_in_epoch": True, "partial": {"ids"}}
+_NEWER_KEYS: dict[str, Any] = {
+    "epoch_cache": True,
+    "changes_in_epoch": True,
+    "partial": {"ids"},
+    "blobs": True,
+    "args": {"__all__": {"clamped_at"}},
+}
 """The keys of a method that 0.8.0 lacks. They count towards a policy's version only through the program, where they have
 an effect, because gateways of that release forward clients only between equal versions."""
 
