@@ -126,7 +126,7 @@ async def send(rig: PolicyRig, call: Call) -> Response:
 
 
 async def report_heights(rig: PolicyRig, height: int) -> None:
-    """Tell the guard that probes have found all nodes at this height."""
+    """Report to the guard that probes have found all nodes at this height."""
     nodes = tuple(NodeHeight(server=server(node), height=height, preferred=True) for node in rig.nodes)
     await rig.driver.running()
     await rig.driver.set_node_heights({"main": PoolHeights(height=height, block_time=None, nodes=nodes)})

@@ -128,7 +128,7 @@ def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> 
 
 
 def with_receipts_fallbacks(wanted: Routing, lanes: Lanes, facts: ReconcileFacts) -> Routing:
-    """Tell HAProxy which lane can serve a pool's old logs while the nodes with its longest index of transactions are down."""
+    """Add to HAProxy's map which lane can serve a pool's old logs while the nodes with its longest index of transactions are down."""
     if HOLDINGS not in wanted.maps:
         return wanted
     entries = dict(wanted.maps[HOLDINGS])

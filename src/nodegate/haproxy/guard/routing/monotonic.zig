@@ -49,8 +49,8 @@ const max_leave_interval_ms = 10_000;
 /// Milliseconds after a write during which the client's reads wait for its node rather than go to another. After this
 /// long, the write is in a block.
 const write_hold_ms = 10_000;
-/// Like `write_hold_ms`, for a write that changes no state until it is in a block. After this long, gossip has brought it
-/// to the other nodes, so they see no gap before the client's next nonce.
+/// Like `write_hold_ms`, for a write that changes no state until it is in a block. After this long, gossip has brought
+/// it to the other nodes, so they see no gap before the client's next nonce.
 const gossip_ms = 2000;
 /// Milliseconds for which a client counts as having no sticky session, after one of its requests was balanced at
 /// random. The guard must remember this for the head cache, which treats such clients differently but runs before load
@@ -317,8 +317,8 @@ const Options = packed struct(OptionBits) {
     /// node's older response is accepted, since the third party may have invented the block. See
     /// relay/routing/preference.py.
     leaves_third_party: bool = false,
-    /// The request is a write. Only its error is discarded if its node is behind the client, and it is never refused for
-    /// lack of a node that has caught up.
+    /// The request is a write. Only its error is discarded if its node is behind the client, and it is never refused
+    /// for lack of a node that has caught up.
     is_write: bool = false,
     /// The request does not wait for the node that took the client's last write. That is so for EVM's reads: they see a
     /// transaction only once it is in a block, or else stay with its node anyway.
@@ -602,7 +602,8 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     // Two kinds of client wait for their usual node to catch up instead of being diverted. One has just sent a write,
     // which other nodes may not know yet. The other is served by a third party: requests are diverted only to trusted
     // nodes, and these few would end up with all the clients.
-    const needs_home = ticket.followsWrite(client, now) or (ticket.options().is_sticky and !pool.trust.includes(home_id));
+    const has_third_party = ticket.options().is_sticky and !pool.trust.includes(home_id);
+    const needs_home = ticket.followsWrite(client, now) or has_third_party;
     // A write does not wait for the relay's probes if a node is known to suit it.
     const is_probe_due = !ticket.options().is_write and now -| pool.asked_at >= ask_interval_ms;
     const must_ask = all_have_it or needs_home or is_probe_due;
