@@ -86,6 +86,36 @@ async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> 
                 assert all(each.get("result") for each in found), found[0]
 
 
+async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_find() -> None:
+    async with calm_lab() as lab:
+        backup, *own = await lab.start(3, "evm")
+        for node in own:
+            await lab.fault(node.id, "pruned-index", milestones=30)
+        toml = QUICK + declared([backup]) + "tier = 2\n"
+        async with serving(own, "first_indexed", toml=toml) as (gateway, clients):
+            await gateway.until_history(backup.id, lane="receipts")
+
+            async def finders(depth: int) -> set[str]:
+                height = backup.simulated.height(lab.now()) - depth
+                body = evm_call("eth_getTransactionReceipt", f"0x{height * LOGS_PER_BLOCK:064x}")
+                found = set()
+                for client in clients:
+                    async with client.post("/", json=body, headers={"Cache-Control": "no-cache"}) as response:
+                        assert (await response.json())["result"]["blockNumber"] == hex(height)
+                        found.add(response.headers["x-nodegate-node"])
+                return found
+
+            assert backup.id not in await finders(3)
+            assert await finders(60) == {backup.id}
+
+            await lab.fault(backup.id, "hang")
+            recent = f"0x{(own[0].simulated.height(lab.now()) - 3) * LOGS_PER_BLOCK:064x}"
+            calls = [{**evm_call("eth_getTransactionReceipt", recent), "id": number} for number in (1, 2)]
+            fresh = aiohttp.TCPConnector(local_addr=("127.0.2.1", 0))
+            async with aiohttp.ClientSession(gateway.url, connector=fresh) as client, asyncio.timeout(3):
+                assert all(each.get("result") for each in (await posted([client], calls))[0])
+
+
 def store_query(height: int, call_id: int = 1, **params: object) -> dict[str, object]:
     return call(
         "abci_query", call_id, **{"path": "/store/bank/key", "data": "01", "height": str(height), **params}

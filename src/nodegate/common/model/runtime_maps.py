@@ -26,6 +26,9 @@ RECEIPTS_FALLBACK = ":receipts"
 """Suffix of its key `POOL`: the value is a lane whose nodes have all receipts and logs, but not the longest index of
 transactions (`nodegate.haproxy.config.retries.pruned`)."""
 
+INDEX_IN_BACKUPS = ":index-in-backups"
+"""Suffix of its key `POOL`: the entry exists if only backups have the longest index of transactions."""
+
 UNSCREENED = "unscreened"
 """The ids of the own nodes and providers in pools with third parties (`nodegate.haproxy.config.backend.screening`)."""
 

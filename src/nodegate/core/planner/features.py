@@ -39,7 +39,13 @@ from nodegate.common.model.lanes import (
     Lanes,
     backend_name,
 )
-from nodegate.common.model.runtime_maps import HOLDINGS, ISSUERS, RECEIPTS_FALLBACK, issuer_key
+from nodegate.common.model.runtime_maps import (
+    HOLDINGS,
+    INDEX_IN_BACKUPS,
+    ISSUERS,
+    RECEIPTS_FALLBACK,
+    issuer_key,
+)
 from nodegate.common.model.validators import VALIDATORS_FEATURE
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.holdings import (
@@ -128,14 +134,23 @@ def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> 
 
 
 def with_receipts_fallbacks(wanted: Routing, lanes: Lanes, facts: ReconcileFacts) -> Routing:
-    """Add to HAProxy's map which lane can serve a pool's old logs while the nodes with its longest index of transactions are down."""
+    """Add to HAProxy's map which lane can serve a pool's receipts and logs in place of the nodes with the longest index."""
     if HOLDINGS not in wanted.maps:
         return wanted
     entries = dict(wanted.maps[HOLDINGS])
     for pool, own in lanes.items():
         if RECEIPTS_LANE in own and (lane := _receipts_fallback(pool, facts)):
             entries[pool + RECEIPTS_FALLBACK] = lane
+            if _is_index_in_backups(pool, facts):
+                entries[pool + INDEX_IN_BACKUPS] = lane
     return replace(wanted, maps={**wanted.maps, HOLDINGS: dict(sorted(entries.items()))})
+
+
+def _is_index_in_backups(pool: str, facts: ReconcileFacts) -> bool:
+    nodes = [node for node in facts.index.pools[pool] if _keeps_history(node, facts)]
+    longest = nodes_with_history(OLD_RECEIPTS, nodes, backend_name(pool, RECEIPTS_LANE), facts)
+    first_tier = min(node.tier for node in nodes)
+    return all(node.tier > first_tier for node in nodes if node.id in longest)
 
 
 def _receipts_fallback(pool: str, facts: ReconcileFacts) -> str | None:

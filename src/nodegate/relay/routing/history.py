@@ -243,12 +243,17 @@ async def find_old_item(ctx: RoutingContext) -> Instruction | None:
     if ctx.query.has(HISTORY, *asked):
         return None
     nodes = faults.candidates(ctx)
+    # The least-pruned nodes may all be backups or volunteers' archives, which get no ordinary retries.
+    nodes += [
+        node for node in ctx.members.values() if node.has(Flag.IN_HISTORY) and not ctx.has_failed(node.server)
+    ]
     if not nodes or not faults.may_retry(ctx, RetryReason.BEHIND):
         return await refuse_lacking_calls(ctx, RetryReason.BEHIND)
     # Prefer a least-pruned node. If none is left, prefer one that is ahead, because the item may be in a block that has
     # just arrived.
     ahead = ctx.referral.alternatives.split()
     best = max(nodes, key=lambda node: (node.has(Flag.LEAST_PRUNED), str(node.id) in ahead))
+    ctx.invited = best.server
     return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(best.server), NO_HISTORY))
 
 

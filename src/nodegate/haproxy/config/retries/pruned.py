@@ -1,5 +1,5 @@
 """Routes lookups by hash in a pool where some nodes are pruned. This applies to node kinds that are defined in a file,
-and to EVM transactions while the least-pruned nodes are down.
+and to EVM transactions if the other nodes lack only their index, or while the least-pruned nodes are down.
 
 A hash does not reveal its item's age, and most items are recent. So a lookup starts at the client's sticky node, and
 the relay retries a "not found" at a least-pruned node. While the least-pruned nodes are down, pruned nodes still serve
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, RECEIPTS_LANE, backend_name
-from nodegate.common.model.runtime_maps import HOLDINGS, RECEIPTS_FALLBACK
+from nodegate.common.model.runtime_maps import HOLDINGS, INDEX_IN_BACKUPS, RECEIPTS_FALLBACK
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -80,23 +80,32 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Rules that divert all calls for old receipts and logs while the nodes with the longest index of transactions are
-    down. The daemon names the lane, whose nodes lack only that index. So only their "not found" must be refused."""
+    """Rules that divert calls for receipts and logs from the nodes with the longest index of transactions, which
+    may be one slow node or a paid backup. The daemon names the lane, whose nodes lack only that index. So only their
+    "not found" must be retried.
+
+    That may go unnoticed deep in a batch's response. So a batch is diverted only if the nodes with the longest index are
+    down or backups."""
     for pool in gateway.pools:
         lanes = gateway.guarded.lanes(pool)
         if not _has_fallback(gateway, pool) or RECEIPTS_LANE not in lanes:
             continue
-        is_stranded = (
+        is_for_receipts = (
             *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
             *if_lane(RECEIPTS_LANE),
             *if_equals(Var.POOL, pool),
-            *cond(f"nbsrv({backend_name(pool, RECEIPTS_LANE)})", "eq", 0),
             *unless_found(Var.PICK),
         )
         fallback = f"str({pool}{RECEIPTS_FALLBACK}),map_str({map_reference(HOLDINGS)})"
+        reasons = (
+            cond(from_guard(Part.BATCH_SIZE), "-m", "int", "eq", 1),
+            cond(f"nbsrv({backend_name(pool, RECEIPTS_LANE)})", "eq", 0),
+            cond(f"str({pool}{INDEX_IN_BACKUPS}),map_str({map_reference(HOLDINGS)})", "-m", "found"),
+        )
         for lane in filter(lanes.__contains__, (BLOCKS_LANE, HEAVY_LANE)):
             is_named = cond(fallback, "-m", "str", lane)
-            yield from lane_rules(gateway, backend_name(pool), lane, *is_stranded, *is_named)
+            for reason in reasons:
+                yield from lane_rules(gateway, backend_name(pool), lane, *is_for_receipts, *is_named, *reason)
 
 
 def _has_fallback(gateway: GatewaySpec, pool: str) -> bool:
