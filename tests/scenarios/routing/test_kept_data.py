@@ -74,6 +74,8 @@ async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> 
             assert all(each["result"] for each in await posted(clients, evm_call(method, recent)))
             calls = [evm_call(method, recent), {**evm_call("eth_getTransactionByHash", recent), "id": 2}]
             assert all(each["result"] for batch in await posted(clients, calls) for each in batch)
+            for _ in range(4):  # such small batches then bypass the relay
+                await posted(clients, calls)
             calls = [evm_call(method, recent), {**evm_call(method, digest), "id": 2}]
             assert all(
                 batch[0].get("result") and "error" in batch[1] for batch in await posted(clients, calls)
@@ -114,6 +116,30 @@ async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_fi
             fresh = aiohttp.TCPConnector(local_addr=("127.0.2.1", 0))
             async with aiohttp.ClientSession(gateway.url, connector=fresh) as client, asyncio.timeout(3):
                 assert all(each.get("result") for each in (await posted([client], calls))[0])
+
+
+async def test_a_quorum_for_a_receipt_needs_the_whole_index_only_for_a_null() -> None:
+    async with calm_lab() as lab:
+        complete, *pruned = nodes = await lab.start(3, "evm")
+        for node in pruned:
+            await lab.fault(node.id, "pruned-index", milestones=30)
+        policy = 'kind = "evm"\n[methods.eth_getTransactionReceipt]\nquorum = 2\n'
+        async with serving(nodes, "first_indexed", policy=policy) as (gateway, clients):
+            await gateway.until_history(complete.id, lane="receipts")
+
+            async def outcomes(depth: int) -> set[str]:
+                height = complete.simulated.height(lab.now()) - depth
+                body = evm_call("eth_getTransactionReceipt", f"0x{height * LOGS_PER_BLOCK:064x}")
+                found = await posted(clients, body)
+                return {
+                    "error" if "error" in each else "found" if each["result"] else "null" for each in found
+                }
+
+            assert (await outcomes(3), await outcomes(60), await outcomes(-500)) == (
+                {"found"},
+                {"error"},
+                {"null"},
+            )
 
 
 def store_query(height: int, call_id: int = 1, **params: object) -> dict[str, object]:

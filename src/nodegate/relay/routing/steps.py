@@ -88,7 +88,9 @@ async def hand_over(ctx: RoutingContext, reason: RetryReason) -> Instruction | N
     """Send the request to the same node again through the executor (the relay's retry loop), which can retry a batch's
     failed calls one by one. Return None to keep the current response."""
     ctx.discard(reason)
-    response = await execute(ctx, Advice(ctx.referral.server))
+    # A request that HAProxy has diverted returns to its original lane, or its "not found" would count.
+    origin = ctx.referral.history_lane if ctx.referral.lacks_old_item else ""
+    response = await execute(ctx, Advice(ctx.referral.server, origin))
     return _respond(ctx, response) if response and response.body is not None and is_result(response) else None
 
 

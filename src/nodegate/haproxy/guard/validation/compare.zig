@@ -164,7 +164,8 @@ pub fn numberOf(value: *const Value) ?i64 {
     return if (value.kind == .integer) value.number else quantity(value);
 }
 
-/// Parse a count as geth does: an integer, or a string of hex or decimal digits, of 64 bits. One over 2**53 becomes that.
+/// Parse a count as geth does: an integer, or a string of hex or decimal digits, of 64 bits. The result is at
+/// most 2**53.
 pub fn countOf(value: *const Value) ?i64 {
     if (value.kind != .string) return if (value.kind == .integer) value.number else null;
     const is_hex = std.ascii.startsWithIgnoreCase(value.text, "0x");

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,6 +14,7 @@ from pathlib import Path
 
 from nodegate.common.model import BlockRef
 from nodegate.common.model.holdings import STATE_INDEX, nodes_that_have
+from nodegate.common.model.lanes import HEAVY_LANE, RECEIPTS_LANE
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
@@ -65,6 +67,11 @@ _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
 """The HTTP statuses with which a node's response counts as a vote in a quorum read. 500 is included, because Bitcoin
 nodes use it for ordinary errors, such as an invalid parameter."""
 
+_TRANSACTION_LOOKUPS = ("eth_getTransactionByHash", "eth_getTransactionReceipt")
+"""A pruned node returns their results whole or not at all."""
+
+_NULL_RESULT = re.compile(rb'"result"\s*:\s*null')
+
 _EVM_METHODS = ("eth_", "debug_", "trace_")
 
 
@@ -77,6 +84,10 @@ class _Round:
     members: Members
     differences: Differences
     query: Query | None = None
+    keepers: Collection[str] | None = None
+    """The picks of the least-pruned nodes, if other nodes vote on a call for receipts or logs too."""
+    is_lookup: bool = False
+    """The call's method is one of `_TRANSACTION_LOOKUPS`."""
     doubtful: list[tuple[str, str, str, HttpResponse]] = field(default_factory=list)
     """The votes of nodes that may have pruned the requested data, as (node id, header that selects the node, vote,
     response). Each counts only once a node that keeps the data has voted the same."""
@@ -123,6 +134,12 @@ class _Round:
     def sides(self) -> str:
         groups = sorted(map(sorted, self.groups.values()), key=lambda nodes: (-len(nodes), nodes))
         return " against ".join(", ".join(nodes) for nodes in groups)
+
+    def may_be_pruned(self, pick: str, start: bytes) -> bool:
+        """True if a response that begins with `start` may lack what the least-pruned nodes have."""
+        if self.keepers is None or pick in self.keepers:
+            return False
+        return not self.is_lookup or _NULL_RESULT.search(start) is not None
 
     def add(self, node: str, pick: str, vote: str, response: HttpResponse) -> None:
         # A node's second vote is ignored. It can get the call twice, because HAProxy redispatches a call whose chosen
@@ -195,8 +212,13 @@ async def _decide(
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
     query = sender.results and sender.results.query(decision.call.method, call.params)
-    new_round = partial(_Round, needed, members, differences, query)
+    keepers = await _too_few_keepers(sender, lanes, decision, needed) if is_evm else None
+    if keepers is not None:
+        decision = decision.in_lane(HEAVY_LANE)
+    is_lookup = decision.call.method in _TRANSACTION_LOOKUPS
+    new_round = partial(_Round, needed, members, differences, query, keepers, is_lookup)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
+    picks += [pick for pick in keepers or () if pick not in picks]
     # The nodes for a quorum read are chosen at random, so all may be pruned. If the call may need old data, add nodes
     # that are known to keep it.
     if query:
@@ -241,6 +263,15 @@ def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> 
     if common is None or (pinned := at_block(call, common.height)) is call:
         return None
     return pinned, [pick for pick, head in heads.items() if head.height >= common.height]
+
+
+async def _too_few_keepers(sender: Sender, lanes: Lanes, decision: Decision, needed: int) -> list[str] | None:
+    """Return the picks of the nodes with the oldest receipts, if a call needs these and they are too few for a quorum.
+    Most hashes are recent, so the other nodes then vote too."""
+    if decision.call.lane != RECEIPTS_LANE:
+        return None
+    keepers = await lanes.picks(sender, decision, random.randrange(1000))
+    return keepers if len(keepers) < needed else None
 
 
 async def _picks(sender: Sender, lanes: Lanes, decision: Decision, members: Members, count: int) -> list[str]:
@@ -346,7 +377,7 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
         gaps = await sender.results.doubts.cleared(
             votes.query, votes.query.gaps(server, response.status, text, found), text, fetch
         )
-    if gaps.node_has_data:
+    if gaps.node_has_data and not votes.may_be_pruned(pick, start):
         votes.add(node, pick, vote, response)
     else:
         votes.doubtful.append((node, pick, vote, response))

@@ -91,7 +91,7 @@ async def _send_copies(
             responses.append(response)
             if response.status == HTTPStatus.OK and not accepted.done():
                 accepted.set_result(response)
-    if not accepted.done() and not all(map(_has_failed, responses)):
+    if HTTPStatus.BAD_REQUEST <= min(each.status for each in responses) < HTTPStatus.INTERNAL_SERVER_ERROR:
         responses.append(await send(None))
     return min(responses, key=lambda response: response.status)
 
