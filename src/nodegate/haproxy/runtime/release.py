@@ -77,13 +77,15 @@ class StreamReleaser:
         streams = await asyncio.to_thread(parse_streams, reply, out.keys())
         version = read_info(info).version
         moved = frozenset(self._moved)
+        served = {pool_and_lane(server.backend)[0] for server in routing.servers.values() if server.is_up}
         commands = []
         long_lived: Counter[str] = Counter()
         for stream in streams:
             server = out[stream.backend, stream.server]
             if stream.long_lived:
                 long_lived[server.node_id] += 1
-                if self._should_close(stream, server, now):
+                has_successor = pool_and_lane(server.backend)[0] in served
+                if self._should_close(stream, server, now, has_successor=has_successor):
                     commands.append(end_stream(stream))
             # A request is moved off a hung node only once. If the request itself makes nodes hang, it thus takes down
             # two at most.
@@ -128,12 +130,17 @@ class StreamReleaser:
             return move_request(stream, version)
         return None
 
-    def _should_close(self, stream: Stream, server: Server, now: Instant) -> bool:
+    def _should_close(self, stream: Stream, server: Server, now: Instant, *, has_successor: bool) -> bool:
         """Whether to close a long-lived stream to an out-of-service node now. Only streams to a draining node may
-        stay for a while."""
+        stay for a while.
+
+        - `has_successor`: whether the pool has a node in service, to which the relay can move its subscriptions."""
         since = self._drained.get(key_of(server))
-        timeout = HANDOVER_TIMEOUT if stream.internal else self._pool_of(server).drain_timeout
-        return since is None or now - since >= timeout
+        if since is None:
+            return True
+        if not stream.internal:
+            return now - since >= self._pool_of(server).drain_timeout
+        return not has_successor or now - since >= HANDOVER_TIMEOUT
 
     def _pool_of(self, server: Server) -> PoolSettings:
         return self._settings.pool(pool_and_lane(server.backend)[0])

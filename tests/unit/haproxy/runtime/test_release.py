@@ -157,13 +157,19 @@ async def test_websockets_end_at_once_unless_their_node_is_drained_which_gives_t
     )
     assert await rig.ended(routing(OUT), health_with("lag")) == ["0x1", "0x2"]
     assert rig.sockets == {"a": 2}
-    drained = routing(a_server("a", ServerState.DRAIN))
+    drained = routing(a_server("a", ServerState.DRAIN), OTHER)
     assert await rig.ended(drained, health_with(), T0) == []
     assert await rig.ended(drained, health_with(), T0 + HANDOVER_TIMEOUT) == ["0x2"]  # the relay's
     assert await rig.ended(drained, health_with(), T0 + 59.9) == ["0x2"]
     assert await rig.ended(drained, health_with(), T0 + 60) == ["0x1", "0x2"]
     await rig.ended(routing(a_server("a")), health_with(), T0 + 61)
     assert await rig.ended(drained, health_with(), T0 + 62) == []  # it is drained again
+
+
+async def test_the_relays_websocket_ends_at_once_if_its_pool_has_no_other_node(rig: Rig) -> None:
+    rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_TUNNEL", frontend="reads")
+    servers = routing(a_server("a", ServerState.DRAIN), a_server("b", pool="once"))
+    assert await rig.ended(servers, health_with()) == ["0x1"]
 
 
 async def test_streams_are_not_listed_if_no_ejected_server_has_any(rig: Rig) -> None:
