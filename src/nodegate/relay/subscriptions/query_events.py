@@ -26,6 +26,8 @@ _OTHER_TYPES = (
     *("PendingTx", "ProposalBlockPart"),
 )
 
+_DISCARDED = b"node is not persisting"
+
 _TYPE_TAG = "tm.event"
 _TYPE_PREFIX = "tendermint/event/"
 
@@ -38,6 +40,10 @@ _COMPARISONS = {"=": operator.eq, "<": operator.lt, "<=": operator.le, ">": oper
 
 Tags = Mapping[str, Sequence[str]]
 """An event's attributes, each as `TYPE.KEY` with all its values."""
+
+
+class NotDerivable(Malformed):
+    """A node's responses will never yield a block's events, so waiting does not help."""
 
 
 class Position(NamedTuple):
@@ -161,18 +167,23 @@ def _test_of(condition: re.Match[str]) -> Callable[[str], bool]:
 
 
 def events_of(height: int, block: bytes, results: bytes) -> list[Event]:
-    """Derive a block's events from the responses to `block` and `block_results`. Raises Malformed, also for nodes
-    before CometBFT 0.38, whose events have another form."""
+    """Derive a block's events from the responses to `block` and `block_results`. Raises Malformed. That is NotDerivable
+    for nodes that discard their results, and for those before CometBFT 0.38, whose events have another form."""
     try:
-        return list(_events(height, json_field(block, "result"), json_field(results, "result")))
+        outcome = json_field(results, "result")
+        if outcome is None and _DISCARDED in results:
+            raise NotDerivable("the node discards the results of blocks")
+        if "begin_block_events" in outcome:
+            raise NotDerivable("the node is older than CometBFT 0.38")
+        return list(_events(height, json_field(block, "result"), outcome))
     except (AttributeError, LookupError, TypeError, ValueError) as error:
         raise Malformed(f"the events of block {height} cannot be derived: {error!r}") from error
 
 
 def _events(height: int, block: dict[str, Any], results: dict[str, Any]) -> Iterator[Event]:
     header = block["block"]["header"]
-    if int(header["height"]) != height or int(results["height"]) != height or "begin_block_events" in results:
-        raise ValueError("another block, or an older version")
+    if int(header["height"]) != height or int(results["height"]) != height:
+        raise ValueError("another block")
     transactions = block["block"]["data"]["txs"] or []
     outcomes = results["txs_results"] or []
     attributes = results.get("finalize_block_events")

@@ -21,7 +21,14 @@ from nodegate.relay.jsonrpc import encode_call, json_object
 from nodegate.relay.memory.budget import MemoryBudget, Reservation
 from nodegate.relay.reads import MAX_ATTEMPTS
 from nodegate.relay.subscriptions.handover import Cause, Handover, SocketLink, Spares
-from nodegate.relay.subscriptions.query_events import Event, Position, Query, events_of, position_of
+from nodegate.relay.subscriptions.query_events import (
+    Event,
+    NotDerivable,
+    Position,
+    Query,
+    events_of,
+    position_of,
+)
 from nodegate.relay.subscriptions.query_progress import Progress
 from nodegate.relay.subscriptions.relayed import MAX_EVENT_BYTES, NO_NODE, SUBSCRIBE_TIMEOUT
 from nodegate.relay.subscriptions.sources import Socket, Sources
@@ -70,15 +77,21 @@ class BlockEvents:
         self._cache: dict[tuple[str, int], list[Event]] = {}
 
     async def of(self, nodes: Sources, height: int, server: str) -> list[Event]:
-        """Return a block's events, preferably from this server. Raises Unavailable."""
+        """Return a block's events, preferably from this server. Raises Unavailable, or NotDerivable if every node
+        that is asked does."""
         async with self._locks.setdefault(nodes.pool, asyncio.Lock()):
             if (events := self._cache.get((nodes.pool, height))) is not None:
                 return events
             routes: list[int | str] = [server] if server and nodes.third_party_at(server) is None else []
             routes += range(min(MAX_ATTEMPTS, len(nodes.rotation()) or 1))
+            errors = []
             for route in routes:
-                with suppress(Malformed):
+                try:
                     return await self._fetch(nodes, height, route)
+                except Malformed as error:
+                    errors.append(error)
+        if all(isinstance(error, NotDerivable) for error in errors):
+            raise errors[0]
         raise Unavailable(f"no node of pool {nodes.pool} returns block {height} and its results")
 
     async def _fetch(self, nodes: Sources, height: int, route: int | str) -> list[Event]:
@@ -305,12 +318,17 @@ class QueryFeed(Handover[_Link]):
 
     async def _fetch(self, heights: range, link: _Link) -> bool:
         """Deliver the events of these blocks. Return False if some cannot be derived now."""
-        if not self._query.is_fetchable or len(heights) > MAX_FETCHED_BLOCKS or self.now() < self._fetch_at:
+        if not self._query.is_fetchable or len(heights) > MAX_FETCHED_BLOCKS:
+            self._give_up_recovery()
+            return False
+        if self.now() < self._fetch_at:
             return False
         for height in heights:
             try:
                 events = await self._blocks.of(self._nodes, height, self._nodes.server_of(link.socket))
-            except Unavailable:
+            except (Unavailable, NotDerivable) as error:
+                if isinstance(error, NotDerivable):
+                    self._give_up_recovery()
                 self._fetch_at = self.now() + FETCH_INTERVAL
                 return False
             for event in events:
@@ -321,6 +339,11 @@ class QueryFeed(Handover[_Link]):
             if self.current is not None:
                 self.current.repeats_until = self._progress.position
         return True
+
+    def _give_up_recovery(self) -> None:
+        """If the node is lost, end the feed now. Its subscribers miss all events until they have reconnected."""
+        if self.current is not None and self.current.reading.done():
+            self.recovery_seconds = 0.0
 
 
 def _content_of(event: bytes | memoryview) -> bytes:

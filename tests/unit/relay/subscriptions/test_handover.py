@@ -40,6 +40,7 @@ class Pool:
         self.tasks = BackgroundTasks()
         self.height = 0
         self.has_blocks = True
+        self.more_results: dict[str, object] = {}
         self.silent: set[str] = set()
         self.calls: Counter[str] = Counter()
         self.sockets: dict[web.WebSocketResponse, tuple[str, Any]] = {}
@@ -99,7 +100,7 @@ class Pool:
             case "block" if self.has_blocks:
                 return {"block_id": {}, "block": {"header": call["params"], "data": {"txs": []}}}
             case "block_results":
-                return {**call["params"], "txs_results": None}
+                return {**call["params"], "txs_results": None, **self.more_results}
             case "eth_newPendingTransactionFilter":
                 self.filters[name] = []
                 return "0x1"
@@ -205,6 +206,18 @@ async def test_a_silent_query_whose_missed_events_cannot_be_fetched_ends_without
     pool.silent.add("a")
     await pool.advance_until(lambda: pool.has_ended)
     assert pool.heard() == list(range(1, len(pool.heard()) + 1))
+
+
+async def test_a_lost_query_ends_without_delay_if_the_nodes_are_too_old_for_its_gap(
+    pool: Pool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(query_feed, "RECOVERY_SECONDS", 3600.0)
+    pool.more_results = {"begin_block_events": None}
+    await pool.subscribe("query")
+    await pool.advance_until(lambda: len(pool.heard()) > 3)
+    pool.height += 2
+    await next(iter(pool.sockets)).close()
+    await until(lambda: pool.has_ended)
 
 
 @pytest.mark.parametrize("kind", ["query", "forwarded", "pending", "polled"])

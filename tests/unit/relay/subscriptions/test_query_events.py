@@ -6,7 +6,15 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import Malformed
-from nodegate.relay.subscriptions.query_events import Event, Position, Query, end_of, events_of, position_of
+from nodegate.relay.subscriptions.query_events import (
+    Event,
+    NotDerivable,
+    Position,
+    Query,
+    end_of,
+    events_of,
+    position_of,
+)
 from nodegate.relay.subscriptions.query_progress import EXECUTION_SECONDS, Progress
 
 RECORDED = json.loads((Path(__file__).parents[3] / "data/cometbft-0.38.19-events.json").read_text())
@@ -30,6 +38,12 @@ def test_nothing_is_derived_from_another_block_an_older_version_or_incomplete_re
     for arguments in ({"height": 5}, {"begin_block_events": []}, {"txs_results": None}):
         with pytest.raises(Malformed):
             derived(**arguments)
+
+
+def test_a_node_that_discards_results_will_never_yield_events() -> None:
+    error = {"code": -32603, "data": "node is not persisting finalize block responses"}
+    with pytest.raises(NotDerivable):
+        events_of(4, b"{}", json.dumps({"error": error}).encode())
 
 
 @pytest.mark.parametrize(
