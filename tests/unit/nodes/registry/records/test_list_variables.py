@@ -177,3 +177,10 @@ def test_unnamed_upstreams_of_one_host_are_numbered_by_their_position():
     text = "projects:\n- upstreams:\n  - endpoint: $A\n  - endpoint: $B\n  - endpoint: $C\n"
     found = read_list(text, "erpc.yaml", environ={"A": f"{HOST}/eth", "C": f"{HOST}/base"})
     assert [node.node_id for node in found.nodes] == ["rpc.example.org-443-1", "rpc.example.org-443-3"]
+
+
+def test_an_upstream_keeps_its_id_when_a_variable_adds_another_of_its_host():
+    text = f"projects:\n- upstreams:\n  - endpoint: {HOST}/eth\n  - endpoint: $B\n"
+    for environ, more in (({}, []), ({"B": f"{HOST}/base"}, ["rpc.example.org-443-2"])):
+        found = read_list(text, "erpc.yaml", environ=environ)
+        assert [node.node_id for node in found.nodes] == ["rpc.example.org-443", *more]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from typing import Any
 
 from nodegate.common.errors import Fault
@@ -20,6 +20,7 @@ def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:
     upstreams = [(file, upstream) for file in files for upstream in file.upstreams]
     has_pools = len({str(variables.shown(each.chain)) for _, each in upstreams if each.chain}) > 1
     entries: dict[int, Entry] = {}
+    literal = set()
     unusable = []
     notes: list[Fault] = []
     for position, (file, upstream) in enumerate(upstreams, start=1):
@@ -42,6 +43,8 @@ def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:
             entry.value != fields for entry in entries.values()
         ):  # projects of eRPC repeat their upstreams
             entries[position] = Entry(fields, line, file.name)
+        if file is files[0] and set(variables.names_in(upstream.endpoint.url)) <= {access.reference}:
+            literal.add(position)
         if access.reference and variables.environ is not None and not variables.value_of(access.reference):
             message = (
                 f"the variable {access.reference} is not set here; the gateway needs it in its environment"
@@ -49,7 +52,8 @@ def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:
             if all(note.message != message for note in notes):
                 notes.append(Fault(file=file.name, line=line, key="", message=message))
     ignored = dict.fromkeys(str(name) for _, each in upstreams for name in each.rest if name != "ownership")
-    return Listing(_with_distinct_ids(entries), ignored, unusable=unusable, kind=files[0].kind, notes=notes)
+    distinct = _with_distinct_ids(entries, literal)
+    return Listing(distinct, ignored, unusable=unusable, kind=files[0].kind, notes=notes)
 
 
 def _fields(upstream: Upstream, variables: Variables, *, has_pools: bool) -> dict[str, Any]:
@@ -66,16 +70,21 @@ def _fields(upstream: Upstream, variables: Variables, *, has_pools: bool) -> dic
     return fields
 
 
-def _with_distinct_ids(entries: Mapping[int, Entry]) -> list[Entry]:
+def _with_distinct_ids(entries: Mapping[int, Entry], literal: Set[int]) -> list[Entry]:
     """Number the unnamed upstreams that share a host, such as a provider's for several chains.
 
-    The number is the upstream's position among all, so that none takes the id of another that is left out."""
+    The number is the upstream's position among all, so that none takes the id of another that is left out.
+
+    - `literal`: the positions of the main file's upstreams whose URL needs no expansion. A host's only such upstream has
+      no number, so that its id does not depend on which variables are set, or which includes are found."""
     ids = {position: _default_id(entry) for position, entry in entries.items()}
     counts = Counter(ids.values())
+    literal_counts = Counter(name for position, name in ids.items() if position in literal)
     distinct = []
     for position, entry in entries.items():
         name = ids[position]
-        if name and counts[name] > 1 and isinstance(entry.value, Mapping):
+        is_alone = (literal_counts if position in literal else counts)[name] == 1
+        if name and not is_alone and isinstance(entry.value, Mapping):
             distinct.append(entry._replace(value={**entry.value, "id": f"{name[:56]}-{position}"}))
         else:
             distinct.append(entry)
