@@ -12,6 +12,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.redaction import without_login
 from nodegate.common.settings import SourceSettings
 from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.nodes.registry.records.lists.fields import NOT_HTTP
 from nodegate.nodes.registry.records.lists.read import NodeList, read_list
 from nodegate.nodes.registry.records.node import document_of
 
@@ -72,8 +73,13 @@ class FileSource:
     def _check_losses(self, found: NodeList) -> None:
         """Raise Unavailable if nodes seem to be gone only because their entries can no longer be used."""
         last = self._last
-        if last is not None and len(found.left_out) > len(last.left_out):
+        if last is not None and _unusable_upstreams(found) > _unusable_upstreams(last):
             lost = {node.node_id for node in last.nodes} - {node.node_id for node in found.nodes}
             if lost:
                 raise Unavailable(f"would remove {', '.join(sorted(lost))}; {'; '.join(found.reasons())}")
         self._last = found
+
+
+def _unusable_upstreams(found: NodeList) -> int:
+    """Addresses of other protocols do not count, because they come and go in generated lists."""
+    return sum(each.reason != NOT_HTTP for each in found.left_out)

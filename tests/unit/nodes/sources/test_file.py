@@ -70,3 +70,13 @@ async def test_a_node_is_not_removed_because_its_entry_has_become_unusable(
             await anext(source.lists())
     path.write_text(erpc("http://a:1", "alchemy://abc"))
     assert len(await anext(source.lists())) == 1
+
+
+async def test_a_list_is_followed_while_its_websocket_addresses_change(
+    watched: tuple[Path, FileSource],
+) -> None:
+    path, source = watched
+    path.write_text("- {kind: evm, rpc: ['http://a:1', 'http://b:1']}")
+    assert len(await anext(source.lists())) == 2
+    path.write_text("- {kind: evm, rpc: ['http://a:1', 'http://c:1', 'ws://c:2']}")
+    assert [node["url"] for node in await anext(source.lists())] == ["http://a:1", "http://c:1"]
