@@ -69,6 +69,7 @@ _ORDERED_TOPICS = frozenset({b"head", b"block", b"finalized_checkpoint"})
 
 _TOPIC = re.compile(rb"(?:^|[\r\n])event: ?(\w{1,64})")
 _EVENT_END = re.compile(rb"\n\n|\r\r\n?|\n\r\n?")
+_LF_EVENT_END = re.compile(rb"\n\n")
 
 _FRAMING_HEADERS = ("connection", "content-length", "keep-alive", "transfer-encoding")
 
@@ -322,7 +323,9 @@ class _Events(Handover[_Link]):
 
 def split_events(text: bytes) -> list[bytes]:
     """Split complete server-sent events. The parts add up to `text`."""
-    ends = [match.end() for match in _EVENT_END.finditer(text)]
+    # A pattern that begins with a fixed string is found several times faster, and nodes seldom use CR.
+    pattern = _EVENT_END if b"\r" in text else _LF_EVENT_END
+    ends = [match.end() for match in pattern.finditer(text)]
     return [text[start:end] for start, end in pairwise([0, *ends, len(text)]) if start < end]
 
 
