@@ -48,7 +48,7 @@ FETCH_INTERVAL = 1.0
 
 STATUS_INTERVAL, PAID_STATUS_INTERVAL, MOVING_STATUS_INTERVAL = 10.0, 300.0, 0.5
 """Seconds without an event after which a node is asked for its height, which bounds the gap if it is lost. The second
-value applies in a pool with a paid provider, and the third during a move."""
+value applies in a pool with a paid provider or only providers, and the third during a move."""
 
 CACHE_SECONDS = 5.0
 """Seconds for which a block's derived events are kept for other queries of the lost node."""
@@ -231,7 +231,8 @@ class QueryFeed(Handover[_Link]):
         elif self._query.matches_every_block or not self._query.ordered_types:
             return
         else:
-            interval = PAID_STATUS_INTERVAL if self._nodes.members().is_paid else STATUS_INTERVAL
+            members = self._nodes.members()
+            interval = PAID_STATUS_INTERVAL if members.is_paid or members.spares_calls else STATUS_INTERVAL
         if self.now() - self._seen_at >= interval:
             self._seen_at = self.now()
             await current.ask_height()

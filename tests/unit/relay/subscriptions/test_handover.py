@@ -39,6 +39,7 @@ class Pool:
         self.reads.members = lambda: self.members
         self.tasks = BackgroundTasks()
         self.height = 0
+        self.query = "tm.event='NewBlockHeader'"
         self.has_blocks = True
         self.more_results: dict[str, object] = {}
         self.silent: set[str] = set()
@@ -142,7 +143,7 @@ class Pool:
         budget = MemoryBudget()
         feed = QueryFeed(
             self.reads,
-            "tm.event='NewBlockHeader'",
+            self.query,
             blocks=BlockEvents(budget),
             memory=budget.reserve("x"),
             spares=Spares(),
@@ -228,6 +229,18 @@ async def test_a_feed_that_is_quiet_everywhere_stays_at_its_node(pool: Pool, kin
     assert first <= pool.sockets.keys()
     assert "a" in pool.subscribed
     assert not pool.has_ended
+
+
+async def test_a_provider_is_not_polled_for_a_quiet_query(
+    pool: Pool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(query_feed, "STATUS_INTERVAL", 0.0)
+    pool.members = Members(servers={"a": "a"}, spares_calls=True)
+    pool.query = "tm.event='Tx'"
+    pool.silent.add("a")
+    await pool.subscribe("query")
+    await pool.advance_until(lambda: pool.height > 20)
+    assert pool.calls["a"] == 2, "the subscription, and its first height"
 
 
 @pytest.mark.parametrize("kind", ["query", "forwarded", "pending", "polled"])
