@@ -47,6 +47,9 @@ MAX_RECENT_COMPARISONS, MAX_COMPARISONS = 16, 4
 """The most second connections for comparing silent feeds: with those that have recently fallen silent, and without.
 They are few, because nodes limit their subscribers."""
 
+PAUSE_SECONDS = 5.0
+"""Seconds for which the comparisons leave their places at the nodes to new subscriptions."""
+
 
 class Cause(Enum):
     """Why subscriptions need another node."""
@@ -64,6 +67,8 @@ class Spares:
 
     def __init__(self) -> None:
         self.used = 0
+        self.paused_until = 0.0
+        """The event loop's time until which no silent feed is compared."""
 
 
 class Link(ABC):
@@ -189,6 +194,14 @@ class Handover(ABC, Generic[L]):
             self._news_at = self.now()
         return self._memory.try_grow(size + HELD_EVENT_BYTES)
 
+    async def make_room(self) -> bool:
+        """End all comparisons of silent feeds for a while, and wait for that. Return False if there are none."""
+        if not self._spares.used:
+            return False
+        self._spares.paused_until = self.now() + PAUSE_SECONDS
+        await asyncio.sleep(CHECK_INTERVAL + MOVING_INTERVAL)
+        return True
+
     @property
     def overlap_seconds(self) -> float:
         """For how long the next node has been subscribed."""
@@ -233,7 +246,8 @@ class Handover(ABC, Generic[L]):
             return Cause.LOST
         if current.is_leaving():
             return Cause.LEAVING
-        if self._silence.is_suspicious(self.now()) and self.is_compared():
+        now = self.now()
+        if now >= self._spares.paused_until and self._silence.is_suspicious(now) and self.is_compared():
             return Cause.SILENT
         return None
 

@@ -58,6 +58,9 @@ PARSED_FACTOR = 5
 
 _SUBSCRIBE_ID, _STATUS_ID = 1, 2
 
+_FULL = "max_subscription_clients"
+"""Part of the error of a node that has reached its limit on subscribers."""
+
 
 class _Response(msgspec.Struct):
     id: int | str | None = None
@@ -162,6 +165,12 @@ class QueryFeed(Handover[_Link]):
 
     async def subscribe(self, turns: count[int]) -> _Link | None:
         """Subscribe at the first node. If one refuses, as when it has reached its limit on subscribers, try the next."""
+        link = await self._find_node(turns)
+        if link is None and _FULL in str(self.error) and await self.make_room():
+            return await self._find_node(turns)
+        return link
+
+    async def _find_node(self, turns: count[int]) -> _Link | None:
         for _ in range(MAX_ATTEMPTS):
             with suppress(aiohttp.ClientError, OSError):
                 async with asyncio.timeout(SUBSCRIBE_TIMEOUT):

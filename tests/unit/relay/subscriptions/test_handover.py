@@ -40,6 +40,8 @@ class Pool:
         self.tasks = BackgroundTasks()
         self.height = 0
         self.query = "tm.event='NewBlockHeader'"
+        self.spares = Spares()
+        self.max_subscribers = 100
         self.has_blocks = True
         self.more_results: dict[str, object] = {}
         self.silent: set[str] = set()
@@ -85,6 +87,9 @@ class Pool:
         await socket.prepare(request)
         async for message in socket:
             call = message.json()
+            if call["method"] == "subscribe" and self.subscribed.count(name) >= self.max_subscribers:
+                await socket.send_json({"id": call["id"], "error": "max_subscription_clients 1 reached"})
+                continue
             result = self._result(name, call)
             if call["method"].endswith("subscribe") and call["params"] != ["newHeads"]:
                 self.sockets[socket] = name, call
@@ -113,7 +118,7 @@ class Pool:
         return None
 
     async def subscribe(self, kind: str) -> None:
-        await (self._subscribe_query() if kind == "query" else self._subscribe_topic(kind))
+        await (self.subscribe_query() if kind == "query" else self._subscribe_topic(kind))
         await until(lambda: self.subscribed == ["a"])
 
     async def _subscribe_topic(self, kind: str) -> None:
@@ -138,7 +143,7 @@ class Pool:
         finally:
             await forwarder.close()
 
-    async def _subscribe_query(self) -> None:
+    async def subscribe_query(self) -> None:
         events: list[Any] = []
         budget = MemoryBudget()
         feed = QueryFeed(
@@ -146,7 +151,7 @@ class Pool:
             self.query,
             blocks=BlockEvents(budget),
             memory=budget.reserve("x"),
-            spares=Spares(),
+            spares=self.spares,
             publish=lambda event: events.append(json.loads(bytes(event))),
             on_end=lambda: setattr(self, "has_ended", True),
         )
@@ -229,6 +234,14 @@ async def test_a_feed_that_is_quiet_everywhere_stays_at_its_node(pool: Pool, kin
     assert first <= pool.sockets.keys()
     assert "a" in pool.subscribed
     assert not pool.has_ended
+
+
+async def test_a_comparison_leaves_the_last_place_at_a_node_to_a_new_query(pool: Pool) -> None:
+    pool.max_subscribers = 1
+    await pool.subscribe("query")
+    await until(lambda: pool.subscribed == ["a", "b"])
+    await pool.subscribe_query()
+    assert pool.subscribed == ["a", "b"]
 
 
 async def test_a_provider_is_not_polled_for_a_quiet_query(
