@@ -212,9 +212,7 @@ async def _decide(
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
     query = sender.results and sender.results.query(decision.call.method, call.params)
-    keepers = await _too_few_keepers(sender, lanes, decision, needed) if is_evm else None
-    if keepers is not None:
-        decision = decision.in_lane(HEAVY_LANE)
+    decision, keepers = await _with_enough_voters(sender, lanes, decision, needed)
     is_lookup = decision.call.method in _TRANSACTION_LOOKUPS
     new_round = partial(_Round, needed, members, differences, query, keepers, is_lookup)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
@@ -265,13 +263,15 @@ def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> 
     return pinned, [pick for pick, head in heads.items() if head.height >= common.height]
 
 
-async def _too_few_keepers(sender: Sender, lanes: Lanes, decision: Decision, needed: int) -> list[str] | None:
-    """Return the picks of the nodes with the oldest receipts, if a call needs these and they are too few for a quorum.
-    Most hashes are recent, so the other nodes then vote too."""
-    if decision.call.lane != RECEIPTS_LANE:
-        return None
+async def _with_enough_voters(
+    sender: Sender, lanes: Lanes, decision: Decision, needed: int
+) -> tuple[Decision, list[str] | None]:
+    """Move an EVM call for old receipts to a lane with all nodes if too few keep them, because most hashes are recent.
+    The second result then has the picks of those that do."""
+    if decision.call.lane != RECEIPTS_LANE or not decision.call.method.startswith(_EVM_METHODS):
+        return decision, None
     keepers = await lanes.picks(sender, decision, random.randrange(1000))
-    return keepers if len(keepers) < needed else None
+    return (decision.in_lane(HEAVY_LANE), keepers) if len(keepers) < needed else (decision, None)
 
 
 async def _picks(sender: Sender, lanes: Lanes, decision: Decision, members: Members, count: int) -> list[str]:
