@@ -33,8 +33,8 @@ THREE_GATEWAYS: Bounds = {
 }
 """For as many. A killed gateway takes its requests in flight and its filters with it."""
 
-DISTANT_NODES: Bounds = {**ONE_GATEWAY}
-"""For about 22,000 calls."""
+DISTANT_NODES: Bounds = {**ONE_GATEWAY, Harm.AVOIDABLE_ERROR: 25, Harm.LOST_WITH_RELAY: 50}
+"""For about 22,000 calls. They take longer, so more are in flight when the relay is killed."""
 
 
 def exceeded(results: Sequence[Result], bounds: Bounds) -> list[str]:
