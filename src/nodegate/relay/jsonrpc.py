@@ -216,10 +216,6 @@ class CallFailed(Exception):
         self.headers = {"retry-after": retry_after} if retry_after else {}
 
 
-class NodeError(CallFailed):
-    """A call that the gateway has allowed has got a node's error."""
-
-
 def error_object(code: int, message: str) -> dict[str, Any]:
     return {"code": code, "message": message}
 

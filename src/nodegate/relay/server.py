@@ -34,7 +34,6 @@ from nodegate.haproxy.contract.headers import (
     POOL,
     REFERRAL,
     ROUTE,
-    RULE,
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
@@ -56,7 +55,6 @@ from nodegate.relay.jsonrpc import (
     OVER_BUDGET,
     Call,
     CallFailed,
-    NodeError,
     RawJson,
     encode_call,
     error,
@@ -444,8 +442,6 @@ class Server:
         if len(response.body) > MAX_PARSED_BYTES:
             raise CallFailed(OVER_BUDGET)
         document = json_object(response.body)
-        if document.get("error") and response.status == HTTPStatus.OK and RULE not in response.headers:
-            raise NodeError(document["error"])
         if document.get("error") or "result" not in document:
             raise CallFailed(document.get("error") or NO_RESPONSE)
         return document["result"]

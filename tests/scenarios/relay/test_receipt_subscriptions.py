@@ -36,16 +36,15 @@ async def test_receipts_outlive_their_node_and_follow_the_policy() -> None:
             for height in [await chain.mine(without=chain.peers[0]) for _ in range(3)]:
                 await expect(height)
 
-            key = await gateway.api("POST", "/api/v1/keys", {"name": "anna", "methods": ["eth_subscribe"]})
-            limited = await session.ws_connect(gateway.url, headers={"x-api-key": key["secret"]})
-            await limited.send_json(subscribe)
-            assert "key-method" in (await limited.receive_json(timeout=TEST_TIMEOUT))["error"]["message"]
+            async def response_under(rules: str) -> dict[str, object]:
+                policy = gateway.home / "own.toml"
+                policy.write_text(f'kind = "evm"\n[methods.eth_getBlockReceipts]\ndeny = true\n{rules}')
+                assert (await gateway.cli("policy", "apply", str(policy))).code == 0
+                other = await session.ws_connect(gateway.url)
+                await other.send_json(subscribe)
+                return await other.receive_json(timeout=TEST_TIMEOUT)
 
-            policy = gateway.home / "closed.toml"
-            policy.write_text('kind = "evm"\n[methods.eth_getBlockReceipts]\ndeny = true\n')
-            assert (await gateway.cli("policy", "apply", str(policy))).code == 0
-            other = await session.ws_connect(gateway.url)
-            await other.send_json(subscribe)
-            assert (
-                "eth_getBlockReceipts" in (await other.receive_json(timeout=TEST_TIMEOUT))["error"]["message"]
+            assert "arg-value" in str((await response_under(""))["error"])
+            assert "result" in await response_under(
+                '[methods.eth_subscribe.args]\n0.one_of = ["transactionReceipts"]'
             )

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
@@ -31,14 +31,12 @@ from nodegate.relay.jsonrpc import (
     Buffer,
     Call,
     CallFailed,
-    NodeError,
     RawJson,
     error,
     error_object,
     result,
 )
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.subscriptions import receipts
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.declared import DeclaredSubscriptions
 from nodegate.relay.subscriptions.feed import Charge, Filter, Position, Subscriber, Subscription
@@ -195,9 +193,6 @@ class SubscriptionCalls:
         connection = await _connection(caller)
         with self._charged_topic(caller, call.params) as (topic, charge):
             if topic.name == RECEIPTS:
-                # The client must be allowed to read receipts. The first block has none, so the call is cheap.
-                with suppress(NodeError):
-                    await caller.call(receipts.METHOD, ["earliest"])
                 connection.has_receipts = True
             follower = await self._ready(caller)
             if connection.dropped:
