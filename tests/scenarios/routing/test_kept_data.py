@@ -110,6 +110,14 @@ async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_fi
             assert backup.id not in await finders(3)
             assert await finders(60) == {backup.id}
 
+            await lab.fault(backup.id, "lag", milestones=1)
+            # Not a block: the lab's transaction hashes begin alike, so the guard would take them all for new.
+            await posted(clients, evm_call("eth_blockNumber"))
+            old = f"0x{(own[0].simulated.height(lab.now()) - 60) * LOGS_PER_BLOCK:064x}"
+            calls = [{**evm_call("eth_getTransactionByHash", old), "id": number} for number in (1, 2)]
+            responses = [each for batch in await posted(clients, calls) for each in batch]
+            assert all(each.get("result") or "error" in each for each in responses), responses
+
             await lab.fault(backup.id, "hang")
             recent = f"0x{(own[0].simulated.height(lab.now()) - 3) * LOGS_PER_BLOCK:064x}"
             calls = [{**evm_call("eth_getTransactionReceipt", recent), "id": number} for number in (1, 2)]

@@ -169,6 +169,9 @@ async def settle_branches(ctx: RoutingContext) -> Instruction:
         ctx.ticket = ctx.record.ticket
         if found and (is_first or ctx.record.nodes[finder].has_floor):
             return await steps.take(ctx, again)
+        # The others may have pruned the item, so their "not found" does not make it an orphan.
+        if ctx.referral.history_lane and ctx.responder.has(Flag.LEAST_PRUNED):
+            continue
         if (node := await floors.await_floor(ctx)) is None:
             return steps.refuse(floors.no_floor(ctx))
         other = await _position(ctx, node.server) or (0, False)
