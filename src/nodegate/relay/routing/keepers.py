@@ -64,7 +64,7 @@ async def find_blobs(ctx: RoutingContext, fault: RetryReason) -> Instruction | N
 
 async def _check_short_list(ctx: RoutingContext) -> Instruction | None:
     body = ctx.text if ctx.referral.text else b""
-    is_alone = len(ctx.holdings) == 1
+    is_alone = len(ctx.holdings or ctx.gateway.members(ctx.referral.pool).servers) == 1
     if is_alone or (ctx.referral.text and not body) or not is_empty_list(body):
         return None
     query = parse_qs(ctx.referral.target.partition("?")[2])
