@@ -1036,10 +1036,11 @@ async def test_a_client_leaves_a_provider_whose_backends_have_lagged_twice() -> 
 
 async def test_a_client_leaves_a_lagging_provider_only_for_a_node_with_what_state_has_revealed() -> None:
     async with at_a_provider() as pool:
+        # Sent before the provider lags, so that it gets the write, and then the reads of the pending nonce.
+        await pool.read("eth_sendRawTransaction", "0x02f8")
         await show_lag(pool)
         await show_lag(pool)
         pool.own.height = 9
-        await pool.read("eth_sendRawTransaction", "0x02f8")
         assert await pool.read("eth_getTransactionCount", ADDRESS, "pending") == "9a"
         calls = len(pool.own_node.requests)
         started = time.monotonic()
