@@ -75,6 +75,9 @@ SCENARIOS: dict[str, dict[tuple[str, str], str]] = {
         ("test_monotonic::test_a_client_leaves_a_lagging_provider_only_for_a_node", "'8a' == '9a'"): (
             "Wrong result: a write went to a provider that the client's reads had left for lagging."
         ),
+        ("test_routing::test_blobs_come_from_the_one_node_that_has_them_and_event_streams", "TimeoutError"): (
+            "Wrong result: it waits for the next node's copy of an event that the client already has."
+        ),
     },
 }
 """A release's scenarios that fail today. Each key is the beginning of `MODULE::NAME`, and a part of the failure's message."""

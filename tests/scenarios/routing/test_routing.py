@@ -221,7 +221,10 @@ async def test_a_call_with_feature_only_never_reaches_another_node() -> None:
 
 
 class Events(LoopbackServer):
-    """An event stream that stays open and silent after its first event."""
+    """An event stream that stays open and silent after its first event. Each stream's event is new, because the relay
+    drops one that the previous node has already sent."""
+
+    _slot = 0
 
     def _runner(self) -> web.BaseRunner:
         return web.ServerRunner(web.Server(self._handle, handler_cancellation=True), shutdown_timeout=0.1)
@@ -229,7 +232,8 @@ class Events(LoopbackServer):
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         response = web.StreamResponse(headers={"content-type": "text/event-stream"})
         await response.prepare(request)
-        await response.write(b"event: head\ndata: {}\n\n")
+        self._slot += 1
+        await response.write(b'event: head\ndata: {"slot": "%d"}\n\n' % self._slot)
         await asyncio.Event().wait()
         return response
 
