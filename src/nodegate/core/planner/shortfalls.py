@@ -36,26 +36,25 @@ def shortfalls_of_pools(
     shortfalls = {}
     for pool, own in heights.items():
         ranks = holdings.get(pool, {})
+        counted = {node: each for node, each in ranks.items() if each.claim is not Claim.UNCONFIRMED}
+        up = [node for node in counted if is_up(routing, pool, node)]
         head = own.head or 0
         if pool in readings and has_history_lane(lanes[pool]):
-            found = _by_holdings(pool, lanes[pool], readings[pool], ranks, routing, head)
+            found = _by_holdings(lanes[pool], readings[pool], counted, up, head)
         else:
             found = _by_lanes(pool, lanes.get(pool, ()), own, facts, routing)
-        shortfalls[pool] = _with_reaches(found, pool, readings.get(pool, {}), ranks, routing, head)
+        shortfalls[pool] = _with_reaches(found, readings.get(pool, {}), counted, up, head)
     return shortfalls
 
 
 def _with_reaches(
     found: Shortfall,
-    pool: str,
     readings: Mapping[str, Reading],
-    holdings: Mapping[str, Holdings],
-    routing: Routing,
+    counted: Mapping[str, Holdings],
+    up: Collection[str],
     head: int,
 ) -> Shortfall:
     """Add the old state and the blobs that a pool cannot serve, if its probes take samples of them."""
-    counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
-    up = [node for node in counted if is_up(routing, pool, node)]
     down = nodes_with_more(Need((Data.OLD_STATE, Data.BLOBS)), up, counted) if up else ()
     reaches = {
         "state": [each.state for each in _best(Data.OLD_STATE, readings, counted)],
@@ -73,16 +72,13 @@ def _with_reaches(
 
 
 def _by_holdings(
-    pool: str,
     lanes: Mapping[str, LaneConfig],
     readings: Mapping[str, Reading],
-    holdings: Mapping[str, Holdings],
-    routing: Routing,
+    counted: Mapping[str, Holdings],
+    up: Collection[str],
     head: int,
 ) -> Shortfall:
     """Return the data that a pool cannot serve, for a pool whose calls are retried on nodes with more history."""
-    counted = {node: own for node, own in holdings.items() if own.claim is not Claim.UNCONFIRMED}
-    up = [node for node in counted if is_up(routing, pool, node)]
     # Find the nodes that keep the most of each type of data. One of them may be a third party that claims more history
     # than the others can confirm, so the pool is credited only with the shortest history among them.
     best = {data: _best(data, readings, counted) for data in Data}
