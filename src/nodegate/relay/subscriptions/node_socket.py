@@ -176,13 +176,16 @@ class NodeSocket(Handover[_Link]):
         self._topics = link.topics
         self._state_changed.set()
 
+    @property
+    def _has_pending(self) -> bool:
+        return any(topic.name == PENDING for topic in self._topics.values())
+
     def is_wanted(self) -> bool:
         return self._feed.has_subscribers and self.missed < MAX_MISSED_BLOCKS and not self._unwanted
 
     def is_compared(self) -> bool:
         """Only pending transactions are compared. Missed heads show in the polls, and the sync status is a node's own."""
-        has_pending = any(topic.name == PENDING for topic in self._topics.values())
-        return has_pending and self.current is not None and self._reads.has_other(self.current.socket)
+        return self._has_pending and self.current is not None and self._reads.has_other(self.current.socket)
 
     async def tick(self, current: _Link) -> None:
         await current.subscribe({Topic(HEADS), *self._feed.upstream_topics})
@@ -196,8 +199,7 @@ class NodeSocket(Handover[_Link]):
         await link.subscribe(self._feed.upstream_topics)
         if cause is Cause.SILENT:
             return self.is_outrun
-        has_pending = any(topic.name == PENDING for topic in self._topics.values())
-        return cause is Cause.LOST or not has_pending or self._splice.is_settled(self.overlap_seconds)
+        return cause is Cause.LOST or not self._has_pending or self._splice.is_settled(self.overlap_seconds)
 
     def take_over(self, link: _Link) -> None:
         self._adopt(link)
