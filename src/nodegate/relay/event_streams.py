@@ -212,7 +212,7 @@ class _Link(Link):
                 self.reply.content.abandon()
 
 
-class _Events(Handover[_Link]):
+class _Events(Handover[_Link, bytes, bytes]):
     """Forwards the nodes' events to one client. Only complete events are sent, because a partial one would corrupt the
     first event from the next node."""
 
@@ -223,12 +223,11 @@ class _Events(Handover[_Link]):
         members: Callable[[], Members],
         new_reservation: Callable[[], Reservation],
     ) -> None:
-        super().__init__(new_reservation(), Spares())
+        super().__init__(new_reservation(), Spares(), Splice(is_ordered=_ORDERED_TOPICS.__contains__))
         self._write = write
         self._reopen = reopen
         self._members = members
         self._new_reservation = new_reservation
-        self._splice: Splice[bytes, bytes] = Splice(is_ordered=_ORDERED_TOPICS.__contains__)
         self._topics: set[bytes] = set()
         # The events that are due before any other, after a move.
         self._due: list[bytes] = []
@@ -237,8 +236,8 @@ class _Events(Handover[_Link]):
     async def copy(self, reply: Reply) -> Reply:
         """Forward this stream and those that continue it, until one ends. Return that one."""
         # If the previous node was lost, this one may be behind it, and send its last events again.
-        self._splice.begin(self.now())
-        self._splice.finish(self.now())
+        self.splice.begin(self.now())
+        self.splice.finish(self.now())
         link = _Link(self._members)
         link.reply = reply
         link.reading = asyncio.create_task(self._read(link))
@@ -247,7 +246,6 @@ class _Events(Handover[_Link]):
         return (self.current or link).reply or reply
 
     async def open_next(self, current: _Link, turn: int) -> _Link | None:
-        self._splice.begin(self.now())
         link = _Link(self._members)
         link.reading = asyncio.create_task(self._open(link, current.server))
         return link
@@ -258,13 +256,10 @@ class _Events(Handover[_Link]):
         # Nodes with different software encode an event differently, so their streams may never be seen to overlap.
         is_forced = cause is Cause.LOST or self.overlap_seconds >= MAX_OVERLAP_SECONDS
         # While a slow client holds the current stream up, its silence proves nothing.
-        return is_forced or (not self._writing.locked() and self._splice.is_settled(self.overlap_seconds))
+        return is_forced or (not self._writing.locked() and self.is_settled)
 
-    def take_over(self, link: _Link) -> None:
-        self._due += self._splice.finish(self.now())
-
-    def discard_held(self) -> None:
-        self._splice.abandon()
+    def take_over(self, link: _Link, due: list[bytes]) -> None:
+        self._due += due
 
     async def tick(self, current: _Link) -> None:
         if self._due:
@@ -297,12 +292,12 @@ class _Events(Handover[_Link]):
 
     def _admits(self, event: bytes) -> bool:
         topic = self._topic_of(event)
-        return topic is None or self._splice.admits(topic, _data_of(event), self.now())
+        return topic is None or self.splice.admits(topic, _data_of(event), self.now())
 
     def _hold(self, event: bytes) -> bool:
         topic = self._topic_of(event)
         return topic is None or self.note_held(
-            len(event), is_news=self._splice.hold(topic, _data_of(event), event)
+            len(event), is_news=self.splice.hold(topic, _data_of(event), event)
         )
 
     def _topic_of(self, event: bytes) -> bytes | None:

@@ -116,7 +116,7 @@ class _Link(SocketLink):
         await self.send({"jsonrpc": "2.0", "id": number, "method": method, "params": params})
 
 
-class _Upstream(Handover[_Link]):
+class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
     """The subscriptions of one client connection, which share a WebSocket to a node.
 
     - `on_end`: called when that WebSocket has ended, and no other continues it."""
@@ -129,7 +129,7 @@ class _Upstream(Handover[_Link]):
         nodes: Sources,
         on_end: Callable[[], None],
     ) -> None:
-        super().__init__(connection.budget.reserve(connection.client_id), limits.spares)
+        super().__init__(connection.budget.reserve(connection.client_id), limits.spares, Splice())
         self._connection = connection
         self._charge = charge
         self._limits = limits
@@ -144,7 +144,6 @@ class _Upstream(Handover[_Link]):
         self._numbers = count()
         self._pending: dict[int, _PendingCall] = {}
         self._subscriptions: dict[_Id, _Subscription] = {}
-        self._splice: Splice[_Subscription, tuple[_Subscription, bytes]] = Splice()
 
     async def run(self) -> None:
         async with self._nodes.session:
@@ -194,21 +193,16 @@ class _Upstream(Handover[_Link]):
     async def open_next(self, current: _Link, turn: int) -> _Link | None:
         if self._has_effects:
             return None
-        self._splice.begin(self.now())
         return await self._connect(current.socket)
 
     async def is_joined(self, link: _Link, cause: Cause) -> bool:
         if cause is Cause.LOST or self._has_effects or not await self._mirror(link) or self._pending:
             return False
-        overlaps = all(map(self._splice.overlaps, self._subscriptions.values()))
-        return overlaps or self._splice.is_settled(self.overlap_seconds)
+        return self.has_joined(self._subscriptions.values())
 
-    def take_over(self, link: _Link) -> None:
-        for subscription, text in self._splice.finish(self.now()):
+    def take_over(self, link: _Link, due: list[tuple[_Subscription, bytes]]) -> None:
+        for subscription, text in due:
             self._notify(link, subscription, text)
-
-    def discard_held(self) -> None:
-        self._splice.abandon()
 
     @property
     def _has_effects(self) -> bool:
@@ -267,7 +261,7 @@ class _Upstream(Handover[_Link]):
         """Forget a subscription, and return its id at the node."""
         del self._subscriptions[subscription.name]
         self._connection.declared.pop(subscription.confirmation, None)
-        self._splice.forget(subscription)
+        self.splice.forget(subscription)
         self._recount()
         name = next((name for name, each in link.subscriptions.items() if each is subscription), None)
         if name is not None:
@@ -320,9 +314,9 @@ class _Upstream(Handover[_Link]):
             text = _renamed(text, subscription.name)
         content = bytes(params.result) or text
         if link is not self.current:
-            is_news = self._splice.hold(subscription, content, (subscription, text))
+            is_news = self.splice.hold(subscription, content, (subscription, text))
             return self.note_held(len(text), is_news=is_news)
-        if self._splice.admits(subscription, content, self.now()):
+        if self.splice.admits(subscription, content, self.now()):
             self._notify(link, subscription, text)
         return True
 

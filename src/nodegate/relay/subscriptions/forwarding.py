@@ -41,18 +41,17 @@ class _Notification(msgspec.Struct):
 _NOTIFICATION = msgspec.json.Decoder(_Notification)
 
 
-class _Forwarded(Handover[SocketLink]):
+class _Forwarded(Handover[SocketLink, Topic, bytes]):
     """One topic's subscription at a node.
 
     - `on_end`: called when the subscription has ended."""
 
     def __init__(self, forwarder: Forwarder, topic: Topic, on_end: Callable[[], None]) -> None:
-        super().__init__(forwarder.budget.reserve(topic.name), forwarder.spares)
+        super().__init__(forwarder.budget.reserve(topic.name), forwarder.spares, Splice())
         self._reads = forwarder.reads
         self._feed = forwarder.feed
         self._topic = topic
         self._on_end = on_end
-        self._splice: Splice[Topic, bytes] = Splice()
 
     async def find_node(self) -> SocketLink | None:
         """Try one node after another until one accepts the subscription, because not every node supports types such as
@@ -61,22 +60,18 @@ class _Forwarded(Handover[SocketLink]):
         return await self._search(self._reads.open_socket, range(best, best + MAX_ATTEMPTS))
 
     async def open_next(self, current: SocketLink, turn: int) -> SocketLink | None:
-        self._splice.begin(self.now())
         others = min(MAX_ATTEMPTS, max(1, len(self._reads.rotation()) - (not current.is_leaving())))
         return await self._search(partial(self._reads.open_other, current.socket), range(turn, turn + others))
 
     async def is_joined(self, link: SocketLink, cause: Cause) -> bool:
         if cause is Cause.SILENT:
             return self.is_outrun
-        is_settled = cause is Cause.LEAVING and self._splice.is_settled(self.overlap_seconds)
-        return is_settled or self._splice.overlaps(self._topic)
+        is_settled = cause is Cause.LEAVING and self.is_settled
+        return is_settled or self.splice.overlaps(self._topic)
 
-    def take_over(self, link: SocketLink) -> None:
-        for result in self._splice.finish(self.now()):
+    def take_over(self, link: SocketLink, due: list[bytes]) -> None:
+        for result in due:
             self._publish(result)
-
-    def discard_held(self) -> None:
-        self._splice.abandon()
 
     def is_wanted(self) -> bool:
         return self._feed.has_topic(self._topic)
@@ -120,8 +115,8 @@ class _Forwarded(Handover[SocketLink]):
         except msgspec.DecodeError:
             return True
         if link is not self.current:
-            return self.note_held(len(result), is_news=self._splice.hold(self._topic, result, result))
-        if self._splice.admits(self._topic, result, self.now()):
+            return self.note_held(len(result), is_news=self.splice.hold(self._topic, result, result))
+        if self.splice.admits(self._topic, result, self.now()):
             self._publish(result)
         return True
 

@@ -108,7 +108,7 @@ class _Link(SocketLink):
         """The ids of the subscriptions that the node has."""
 
 
-class GraphqlSession(Handover[_Link]):
+class GraphqlSession(Handover[_Link, str, _Message]):
     """The subscriptions of one client's WebSocket.
 
     - `gateway`: the HTTP client for HAProxy.
@@ -125,7 +125,7 @@ class GraphqlSession(Handover[_Link]):
         limits: Limits,
         max_subscriptions: int,
     ) -> None:
-        super().__init__(connection.budget.reserve(connection.client_id), limits.spares)
+        super().__init__(connection.budget.reserve(connection.client_id), limits.spares, Splice())
         self._connection = connection
         self._gateway = gateway
         self._nodes = Sources(connection.pool, reads_socket)
@@ -137,7 +137,6 @@ class GraphqlSession(Handover[_Link]):
         self._stack = AsyncExitStack()
         self._stack.push_async_exit(self._nodes.session)
         self._event_memory = self._stack.enter_context(connection.budget.reserve(connection.client_id))
-        self._splice: Splice[str, _Message] = Splice()
         self._is_initialised = False
         self._numbers = count()
         self._subscriptions: dict[str, _Subscription] = {}
@@ -227,7 +226,7 @@ class GraphqlSession(Handover[_Link]):
 
     def _remove(self, number: str) -> None:
         del self._connection.declared[self._subscriptions.pop(number).name]
-        self._splice.forget(number)
+        self.splice.forget(number)
         self._limits.count(self._connection, -1)
         self._reserve(0)
 
@@ -286,7 +285,6 @@ class GraphqlSession(Handover[_Link]):
         if self._has_cursor:
             self.end()
             return None
-        self._splice.begin(self.now())
         return await self._connect(current.socket)
 
     async def is_joined(self, link: _Link, cause: Cause) -> bool:
@@ -294,15 +292,11 @@ class GraphqlSession(Handover[_Link]):
             raise ConnectionError("a subscription with a cursor cannot be repeated")
         if cause is Cause.LOST or not await self._mirror(link):
             return False
-        overlaps = all(map(self._splice.overlaps, self._subscriptions))
-        return overlaps or self._splice.is_settled(self.overlap_seconds)
+        return self.has_joined(self._subscriptions)
 
-    def take_over(self, link: _Link) -> None:
-        for message in self._splice.finish(self.now()):
+    def take_over(self, link: _Link, due: list[_Message]) -> None:
+        for message in due:
             self._pass_on(link, message)
-
-    def discard_held(self) -> None:
-        self._splice.abandon()
 
     def is_wanted(self) -> bool:
         return not self._connection.dropped
@@ -324,9 +318,9 @@ class GraphqlSession(Handover[_Link]):
             return True
         content = bytes(message.payload)
         if link is not self.current:
-            is_news = self._splice.hold(message.id, content, message)
+            is_news = self.splice.hold(message.id, content, message)
             return message.type == "next" and self.note_held(len(text), is_news=is_news)
-        if self._splice.admits(message.id, content, self.now()):
+        if self.splice.admits(message.id, content, self.now()):
             self._pass_on(link, message)
         return True
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from enum import Enum, auto
 from typing import Generic, TypeVar
@@ -20,7 +20,7 @@ import msgspec
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.subscriptions.silence import Silence
 from nodegate.relay.subscriptions.sources import Socket, Sources
-from nodegate.relay.subscriptions.splice import SETTLE_SECONDS
+from nodegate.relay.subscriptions.splice import SETTLE_SECONDS, Event, Key, Splice
 from nodegate.relay.tasks import cancel_all
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -126,18 +126,20 @@ class SocketLink(Link):
 L = TypeVar("L", bound=Link)
 
 
-class Handover(ABC, Generic[L]):
+class Handover(ABC, Generic[L, Key, Event]):
     """Keeps subscriptions at a node that is in service.
 
-    - `memory`: an empty reservation for the next node's held events."""
+    - `memory`: an empty reservation for the next node's held events.
+    - `splice`: joins the two nodes' streams. A subclass passes it each node's events."""
 
     recovery_seconds = 0.0
     """Seconds for which a next node is sought after the current one is lost; 0 if missed events cannot be fetched."""
 
-    def __init__(self, memory: Reservation, spares: Spares) -> None:
+    def __init__(self, memory: Reservation, spares: Spares, splice: Splice[Key, Event]) -> None:
         self.current: L | None = None
         self.next: L | None = None
         self.now = asyncio.get_running_loop().time
+        self.splice = splice
         self._memory = memory
         self._spares = spares
         self._silence = Silence(self.now())
@@ -163,11 +165,8 @@ class Handover(ABC, Generic[L]):
         """True if the next node can take over now. Raises aiohttp.ClientError and OSError."""
 
     @abstractmethod
-    def take_over(self, link: L) -> None:
-        """Deliver the held events of the node that has just become the current one."""
-
-    @abstractmethod
-    def discard_held(self) -> None: ...
+    def take_over(self, link: L, due: list[Event]) -> None:
+        """Deliver the held events (`due`) of the node that has just become the current one."""
 
     def is_wanted(self) -> bool:
         return True
@@ -206,6 +205,15 @@ class Handover(ABC, Generic[L]):
     def overlap_seconds(self) -> float:
         """For how long the next node has been subscribed."""
         return self.now() - self._opened_at
+
+    @property
+    def is_settled(self) -> bool:
+        """True if the next node has been subscribed for long enough to take over all streams."""
+        return self.splice.is_settled(self.overlap_seconds)
+
+    def has_joined(self, keys: Iterable[Key]) -> bool:
+        """True if the next node can continue these streams: each is seen to overlap, or all have settled."""
+        return all(map(self.splice.overlaps, keys)) or self.is_settled
 
     @property
     def is_outrun(self) -> bool:
@@ -296,6 +304,7 @@ class Handover(ABC, Generic[L]):
             self._retry_at = now + min(RETRY_DELAY * self._attempts, MAX_MOVE_SECONDS)
         self._spares.used += 1
         self._has_spare = True
+        self.splice.begin(now)
         self.next = await self.open_next(current, self._turn)
         self._opened_at = self.now()
         if self.next is None:
@@ -312,7 +321,7 @@ class Handover(ABC, Generic[L]):
         old.reading.cancel()
         self.current, self.next = new, None
         self._last_cause = None
-        self.take_over(new)
+        self.take_over(new, self.splice.finish(self.now()))
         self._release()
         await old.close()
 
@@ -325,7 +334,7 @@ class Handover(ABC, Generic[L]):
         if link is not None:
             link.reading.cancel()
         if self._has_spare:
-            self.discard_held()
+            self.splice.abandon()
             self._release()
         return link
 

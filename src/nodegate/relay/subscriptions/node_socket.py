@@ -90,15 +90,15 @@ def _confirm(topics: dict[str, Topic], requested: Mapping[int, Topic], response:
         topics[subscription] = requested[response["id"]]
 
 
-class NodeSocket(Handover[_Link]):
+class NodeSocket(Handover[_Link, Topic, tuple[Topic, bytes]]):
     """Keeps a WebSocket to one of a pool's nodes, and publishes its notifications.
 
     - `offer`: called with each head that the node pushes, and the node's round-robin index."""
 
     def __init__(self, reads: Sources, feed: Feed, offer: Callable[[Block, int], Awaitable[object]]) -> None:
-        super().__init__(MemoryBudget(MAX_HELD_BYTES).reserve(reads.pool), Spares())
+        memory = MemoryBudget(MAX_HELD_BYTES).reserve(reads.pool)
         # Each node hears of pending transactions in its own order.
-        self._splice: Splice[Topic, tuple[Topic, bytes]] = Splice(is_ordered=lambda _: False)
+        super().__init__(memory, Spares(), Splice(is_ordered=lambda _: False))
         # The number of polls that have found a new block since this WebSocket last pushed a head.
         self.missed = 0
         self._reads = reads
@@ -191,7 +191,6 @@ class NodeSocket(Handover[_Link]):
         await current.subscribe({Topic(HEADS), *self._feed.upstream_topics})
 
     async def open_next(self, current: _Link, turn: int) -> _Link | None:
-        self._splice.begin(self.now())
         socket = await self._reads.open_other(current.socket, turn)
         return self._link(socket, self._reads.other_turn(self._reads.server_of(current.socket), turn) or 0)
 
@@ -199,15 +198,12 @@ class NodeSocket(Handover[_Link]):
         await link.subscribe(self._feed.upstream_topics)
         if cause is Cause.SILENT:
             return self.is_outrun
-        return cause is Cause.LOST or not self._has_pending or self._splice.is_settled(self.overlap_seconds)
+        return cause is Cause.LOST or not self._has_pending or self.is_settled
 
-    def take_over(self, link: _Link) -> None:
+    def take_over(self, link: _Link, due: list[tuple[Topic, bytes]]) -> None:
         self._adopt(link)
-        for topic, payload in self._splice.finish(self.now()):
+        for topic, payload in due:
             self._publish(topic, payload)
-
-    def discard_held(self) -> None:
-        self._splice.abandon()
 
     def end(self) -> None:
         self._topics = {}
@@ -228,7 +224,7 @@ class NodeSocket(Handover[_Link]):
         if topic.name != PENDING:
             return True
         payload = to_bytes(document["params"]["result"])
-        return self.note_held(len(payload), is_news=self._splice.hold(topic, payload, (topic, payload)))
+        return self.note_held(len(payload), is_news=self.splice.hold(topic, payload, (topic, payload)))
 
     def _publish(self, topic: Topic, payload: bytes) -> None:
         if topic.name == PENDING:
@@ -247,7 +243,7 @@ class NodeSocket(Handover[_Link]):
             await self._offer(parse_block(payload), turn)
         elif topic in self._feed.upstream_topics:
             encoded = to_bytes(payload)
-            if topic.name != PENDING or self._splice.admits(topic, encoded, self.now()):
+            if topic.name != PENDING or self.splice.admits(topic, encoded, self.now()):
                 self._publish(topic, encoded)
         else:
             # No client wants this topic any more, but it may bring thousands of messages a second. Have the WebSocket

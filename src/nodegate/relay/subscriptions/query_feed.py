@@ -130,7 +130,7 @@ class _Link(SocketLink):
         await self.send({"jsonrpc": "2.0", "id": _STATUS_ID, "method": "status", "params": {}})
 
 
-class QueryFeed(Handover[_Link]):
+class QueryFeed(Handover[_Link, None, bytes]):
     """Delivers a query's events once and in order, from whichever node works.
 
     - `publish`: called with each event.
@@ -147,7 +147,7 @@ class QueryFeed(Handover[_Link]):
         publish: Callable[[bytes | memoryview], None],
         on_end: Callable[[], None],
     ) -> None:
-        super().__init__(memory, spares)
+        super().__init__(memory, spares, Splice())
         self.error: object = NO_NODE
         """The error with which a node has last refused the query."""
         self._nodes = nodes
@@ -157,7 +157,6 @@ class QueryFeed(Handover[_Link]):
         self._publish = publish
         self._on_end = on_end
         self._progress = Progress(self._query)
-        self._splice: Splice[None, bytes] = Splice()
         # The event loop's times: when the node's progress was last seen or requested, and of the next fetch.
         self._seen_at = self.now()
         self._fetch_at = 0.0
@@ -181,7 +180,6 @@ class QueryFeed(Handover[_Link]):
         return None
 
     async def open_next(self, current: _Link, turn: int) -> _Link | None:
-        self._splice.begin(self.now())
         if current.reading.done():
             await current.close()  # so that its node may be chosen again
         async with asyncio.timeout(SUBSCRIBE_TIMEOUT):
@@ -219,17 +217,14 @@ class QueryFeed(Handover[_Link]):
             return False
         return await self._fetch(missing, link)
 
-    def take_over(self, link: _Link) -> None:
+    def take_over(self, link: _Link, due: list[bytes]) -> None:
         link.repeats_until = self._progress.position
         for position, event in link.held:
             self._deliver(link, position, event)
         link.held.clear()
-        for event in self._splice.finish(self.now()):
+        for event in due:
             self._publish(event)
             self.note_event()
-
-    def discard_held(self) -> None:
-        self._splice.abandon()
 
     def is_compared(self) -> bool:
         return self.current is not None and self._nodes.has_other(self.current.socket)
@@ -256,8 +251,8 @@ class QueryFeed(Handover[_Link]):
         return any(self._progress.is_skipped(position) for position, _ in link.held)
 
     def _joins_by_content(self, cause: Cause) -> bool:
-        is_settled = cause is not Cause.LOST and self._splice.is_settled(self.overlap_seconds)
-        return is_settled or self._splice.overlaps(None)
+        is_settled = cause is not Cause.LOST and self.is_settled
+        return is_settled or self.splice.overlaps(None)
 
     async def _subscribe_at(self, link: _Link) -> _Link:
         """Subscribe, and wait for the confirmation. Raises aiohttp.ClientError and OSError, after closing the link."""
@@ -297,7 +292,7 @@ class QueryFeed(Handover[_Link]):
             return self._hold(link, position, bytes(event))
         if position is not None:
             self._deliver(link, position, event)
-        elif self._splice.admits(None, _content_of(event), self.now()):
+        elif self.splice.admits(None, _content_of(event), self.now()):
             self._publish(event)
             self.note_event()
         return True
@@ -311,7 +306,7 @@ class QueryFeed(Handover[_Link]):
 
     def _hold(self, link: _Link, position: Position | None, event: bytes) -> bool:
         if position is None:
-            return self.note_held(len(event), is_news=self._splice.hold(None, _content_of(event), event))
+            return self.note_held(len(event), is_news=self.splice.hold(None, _content_of(event), event))
         link.held.append((position, event))
         return self.note_held(len(event), is_news=self._progress.is_new(position))
 

@@ -1,6 +1,6 @@
 //! Caching for an epoch: results that outlive the head, such as IOTA's gas price, but never the chain's epoch.
 //!
-//! An epoch cannot end before it is due, so the cache need not be told of its end: it stops at that time,
+//! An epoch cannot end before it is due, so the cache need not be notified of its end: it stops at that time,
 //! and resumes when the daemon reports the next epoch. See docs/decisions/caching.md. Times are in ms.
 
 const node_heights = @import("../chain/node_heights.zig");
