@@ -133,36 +133,40 @@ def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> 
     return short_nodes(feature, [node for node in nodes if node.id in least_pruned], facts)
 
 
-def with_receipts_fallbacks(wanted: Routing, lanes: Lanes, facts: ReconcileFacts) -> Routing:
-    """Add to HAProxy's map which lane can serve a pool's receipts and logs in place of the nodes with the longest index."""
+def with_receipts_fallbacks(
+    wanted: Routing, eligible: Mapping[str, frozenset[str]], facts: ReconcileFacts
+) -> Routing:
+    """Add to HAProxy's map which lane can serve a pool's receipts and logs in place of the nodes with the longest index.
+
+    - `eligible`: the ids of the nodes that may serve each lane, by backend."""
     if HOLDINGS not in wanted.maps:
         return wanted
     entries = dict(wanted.maps[HOLDINGS])
-    for pool, own in lanes.items():
-        if RECEIPTS_LANE in own and (lane := _receipts_fallback(pool, facts)):
+    for pool, members in facts.index.pools.items():
+        if not (longest := eligible.get(backend_name(pool, RECEIPTS_LANE))):
+            continue
+        nodes = [node for node in members if _keeps_history(node, facts)]
+        with_blocks = eligible.get(backend_name(pool, BLOCKS_LANE), frozenset())
+        if lane := _receipts_fallback(nodes, with_blocks, facts):
             entries[pool + RECEIPTS_FALLBACK] = lane
-            if _is_index_in_backups(pool, facts):
+            first_tier = min(node.tier for node in nodes)
+            if all(node.tier > first_tier for node in nodes if node.id in longest):
                 entries[pool + INDEX_IN_BACKUPS] = lane
     return replace(wanted, maps={**wanted.maps, HOLDINGS: dict(sorted(entries.items()))})
 
 
-def _is_index_in_backups(pool: str, facts: ReconcileFacts) -> bool:
-    nodes = [node for node in facts.index.pools[pool] if _keeps_history(node, facts)]
-    longest = nodes_with_history(OLD_RECEIPTS, nodes, backend_name(pool, RECEIPTS_LANE), facts)
-    first_tier = min(node.tier for node in nodes)
-    return all(node.tier > first_tier for node in nodes if node.id in longest)
+def _receipts_fallback(
+    nodes: Sequence[Node], with_blocks: frozenset[str], facts: ReconcileFacts
+) -> str | None:
+    """Return a lane in which every node has as many receipts and logs as the best, although some have a shorter index.
 
-
-def _receipts_fallback(pool: str, facts: ReconcileFacts) -> str | None:
-    """Return a lane in which every node has as many receipts and logs as the best, although some have a shorter index."""
-    nodes = [node for node in facts.index.pools.get(pool, ()) if _keeps_history(node, facts)]
+    - `with_blocks`: the ids of the nodes in the lane for old blocks."""
     if not _short_nodes(OLD_RECEIPTS, nodes, facts):
         return None
     pruned = _confirmed({node.id: _pruned_height(OLD_RECEIPTS, node, facts) for node in nodes}, nodes, facts)
     complete = _least_pruned(pruned) - _with_gaps(OLD_RECEIPTS, nodes, facts)
     if complete == pruned.keys():
         return HEAVY_LANE
-    with_blocks = nodes_with_history(OLD_BLOCKS, nodes, backend_name(pool, BLOCKS_LANE), facts)
     return BLOCKS_LANE if with_blocks and with_blocks <= complete else None
 
 

@@ -55,8 +55,8 @@ def plan_changes(
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     lanes = topology.lanes
     holdings = holdings_of_pools(facts, readings_of_pools(facts, lanes, wanted), wanted)
-    wanted = with_receipts_fallbacks(wanted, lanes, facts)
-    plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, holdings)), facts)
     eligible = with_volunteer_archives(eligible_nodes(lanes, facts), holdings, wanted)
+    wanted = with_receipts_fallbacks(wanted, eligible, facts)
+    plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, holdings)), facts)
     plan = with_lanes(plan, facts, lanes, eligible, topology.with_trusted_backends)
     return with_upstreams(plan, facts, topology), settled
