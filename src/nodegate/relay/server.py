@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import time
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
@@ -138,7 +139,8 @@ class Server:
             HaproxyGateway(paths, self._gateway, self._budget, self._dispatcher.guards)
         )
         nodes = Nodes(paths.evidence_socket)
-        self._grpc = GrpcProxy(paths, self._budget, Whereabouts(nodes, self._dispatcher.guards.members.of))
+        whereabouts = Whereabouts(nodes, self._dispatcher.guards.members.of, time.monotonic)
+        self._grpc = GrpcProxy(paths, self._budget, whereabouts)
         self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
         self._admission = Admission(paths, self._admitted, self._recheck, self._dispatcher.guards.policy_of)
         self._auditor = Auditor(nodes, self._dispatcher.guards.members.of)

@@ -5,7 +5,6 @@ These are the rules of `routing/lookups.py` and `routing/heads.py`. They start h
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
@@ -53,9 +52,10 @@ _Table = OrderedDict[tuple[str, bytes], _Sighting]
 
 
 class Whereabouts:
-    def __init__(self, nodes: Nodes, members_of: Callable[[str], Members]) -> None:
+    def __init__(self, nodes: Nodes, members_of: Callable[[str], Members], now: Callable[[], float]) -> None:
         self._nodes = nodes
         self._members_of = members_of
+        self._now = now
         self._shown: _Table = OrderedDict()
         self._sent: _Table = OrderedDict()
         self._avoided: dict[tuple[str, str], float] = {}
@@ -63,12 +63,12 @@ class Whereabouts:
         self._rounds: defaultdict[str, HeadsRound] = defaultdict(HeadsRound)
 
     def note_sent(self, pool: str, digests: Sequence[bytes]) -> None:
-        self._note(self._sent, pool, digests, _Sighting("", time.monotonic() + SENT_SECONDS))
+        self._note(self._sent, pool, digests, _Sighting("", self._now() + SENT_SECONDS))
 
     def note_shown(self, pool: str, node: str, subjects: Sequence[bytes]) -> None:
         """A third party's claim is ignored, because it must not draw other nodes' clients."""
         if self._members_of(pool).trust.is_trusted(node):
-            self._note(self._shown, pool, subjects, _Sighting(node, time.monotonic() + SIGHTING_SECONDS))
+            self._note(self._shown, pool, subjects, _Sighting(node, self._now() + SIGHTING_SECONDS))
 
     def are_just_sent(self, pool: str, digests: Sequence[bytes]) -> bool:
         return bool(digests) and len(self._current(self._sent, pool, digests)) == len(digests)
@@ -95,7 +95,7 @@ class Whereabouts:
         if members.is_paid or nodes in ([], [lacking]):
             return None
         ask = partial(self._heights, pool, members, nodes)
-        heights = await self._rounds[pool].current(ask, time.monotonic, asyncio.sleep, HEADS_INTERVAL)
+        heights = await self._rounds[pool].current(ask, self._now, asyncio.sleep, HEADS_INTERVAL)
         best = max(heights, key=lambda node: (heights[node], node != lacking), default=None)
         return None if best is None or heights[best] <= height else self._responsive(pool).get(best)
 
@@ -107,14 +107,14 @@ class Whereabouts:
             async with asyncio.timeout(seconds + self._members_of(pool).allowance(server)):
                 return await call
         except TimeoutError:
-            now = time.monotonic()
+            now = self._now()
             self._avoided = {key: until for key, until in self._avoided.items() if until > now}
             self._avoided[pool, server] = now + AVOID_SECONDS
             return None
 
     def _responsive(self, pool: str) -> dict[str, str]:
         servers = self._members_of(pool).servers.items()
-        now = time.monotonic()
+        now = self._now()
         return {node: server for node, server in servers if self._avoided.get((pool, server), now) <= now}
 
     async def _heights(self, pool: str, members: Members, nodes: Sequence[str]) -> dict[str, int]:
@@ -137,9 +137,9 @@ class Whereabouts:
             if 0 < len(subject) <= _MAX_ID_BYTES:
                 table.pop((pool, subject), None)
                 table[pool, subject] = sighting
-        while table and (len(table) > MAX_SIGHTINGS or next(iter(table.values())).until < time.monotonic()):
+        while table and (len(table) > MAX_SIGHTINGS or next(iter(table.values())).until < self._now()):
             table.popitem(last=False)
 
     def _current(self, table: _Table, pool: str, subjects: Iterable[bytes]) -> list[_Sighting]:
         found = (table.get((pool, each)) for each in subjects)
-        return [each for each in found if each is not None and each.until >= time.monotonic()]
+        return [each for each in found if each is not None and each.until >= self._now()]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -99,7 +100,9 @@ async def haproxy() -> AsyncIterator[Haproxy]:
     loop = asyncio.get_running_loop()
     paths = haproxy.paths
     calls = GrpcProxy(
-        paths, haproxy.budget, Whereabouts(Nodes(paths.evidence_socket), lambda pool: Members())
+        paths,
+        haproxy.budget,
+        Whereabouts(Nodes(paths.evidence_socket), lambda pool: Members(), time.monotonic),
     )
     service = web.Server(calls.handle, handler_cancellation=True)
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket), force_close=True)
