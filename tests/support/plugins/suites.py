@@ -3,7 +3,7 @@
 - quick: the unit tests and a few scenarios. They need no root, no system packages and no npm packages.
 - extended: the gateway's other scenarios, and tests with the mark `extended`. It repeats the quick suite's properties with all
   their examples.
-- consistency: the checker's fault schedules and the upgrade under load, whose time limits need an otherwise idle machine.
+- consistency: the checker's fault schedules and the scenarios under load, whose time limits need an otherwise idle machine.
 - system: tests with the mark `system`, in whichever file.
 
 `selection.py` narrows a suite further.
@@ -48,6 +48,7 @@ CONSISTENCY = (
     "consistency/test_schedules.py",
     "consistency/volunteers/test_seeds.py",
     "released/test_upgrade.py",
+    "scenarios/trust/test_preference_errors.py",
 )
 
 
