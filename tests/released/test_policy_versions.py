@@ -15,7 +15,17 @@ from released.sources import sources_of
 
 pytestmark = pytest.mark.scenario
 
-KINDS = ("evm", "beacon", "iri", "hornet", "rebased", "rebased-grpc", "rebased-graphql")
+KINDS = (
+    "evm",
+    "beacon",
+    "iri",
+    "hornet",
+    "rebased",
+    "rebased-grpc",
+    "rebased-graphql",
+    "cometbft",
+    "bitcoin",
+)
 VERSIONS = """
 import json, sys
 from nodegate.enforcement.compiler import compile_policy

@@ -328,18 +328,10 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
             "units": method.cost.per_blocks,
             "say": _hex(describe_range(name, method.range.max)),
         }
+    if policy.head.url_calls:
+        part["url_arguments"] = url_arguments(method)  # for the relay
     if method.transaction_result:
         part["result_template"] = msgspec.json.encode(dict(method.transaction_result)).hex()
-    if method.path is not None:
-        part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
-    return part | _relay_settings(policy, name, method)
-
-
-def _relay_settings(policy: Policy, name: str, method: Method) -> dict[str, Any]:
-    """Return those of a method's compiled settings that the relay reads, and the guard ignores."""
-    part: dict[str, Any] = {}
-    if policy.head.url_calls:
-        part["url_arguments"] = url_arguments(method)
     if (
         method.partial
         or method.fill
@@ -349,14 +341,14 @@ def _relay_settings(policy: Policy, name: str, method: Method) -> dict[str, Any]
         or method.state_index
         or method.blobs
     ):
-        part["result_rules"] = msgspec.json.encode(result_rules(policy, method)).hex()
-    if name in policy.outage_lookups:
-        part["outage_lookup"] = True
+        part["result_rules"] = msgspec.json.encode(result_rules(policy, method)).hex()  # for the relay
     if method.subscription:
-        part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}
+        part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}  # for the relay
     if method.subscription and method.class_ == "write":
         # It is no field of `subscription`, because a relay of 0.8.0 refuses unknown ones there.
         part["subscription_writes"] = True
+    if method.path is not None:
+        part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
     return part
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -42,7 +42,6 @@ class Guards:
         """The settings of subscription methods, by policy and method."""
         self._result_rules: dict[str, dict[str, ResultRules]] = {}
         """The policies' settings for detecting and filling gaps in nodes' results, by policy and method."""
-        self._outage_lookups: dict[str, Collection[str]] = {}
 
     def for_policy(self, policy: str) -> Guard:
         """The guard for the named policy. Raises OSError, InvalidPolicy, and KeyError if there is no such policy."""
@@ -60,7 +59,6 @@ class Guards:
             self._subscriptions[policy] = {
                 name: Declaration(**keys, writes=name in writing) for name, keys in declared.items()
             }
-            self._outage_lookups[policy] = _method_values(parts, "outage_lookup").keys()
             rules = _method_values(parts, "result_rules")
             self._result_rules[policy] = {
                 name: msgspec.json.decode(bytes.fromhex(text), type=ResultRules)
@@ -85,12 +83,6 @@ class Guards:
         if self.for_pool(pool) is None:
             return {}
         return self._result_rules[self._entries[POOL_KEY + pool]]
-
-    def outage_lookups(self, pool: str) -> Collection[str]:
-        """Return a pool's lookups whose result a pruned node returns whole or not at all (`Policy.outage_lookups`)."""
-        if self.for_pool(pool) is None:
-            return ()
-        return self._outage_lookups[self._entries[POOL_KEY + pool]]
 
     def for_pool(self, pool: str) -> Guard | None:
         """Return the guard for a pool's policy. Return None if the pool has no policy, or if HAProxy's map of policies

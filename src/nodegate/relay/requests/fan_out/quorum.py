@@ -67,6 +67,10 @@ _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
 """The HTTP statuses with which a node's response counts as a vote in a quorum read. 500 is included, because Bitcoin
 nodes use it for ordinary errors, such as an invalid parameter."""
 
+_TRANSACTION_LOOKUPS = ("eth_getTransactionByHash", "eth_getTransactionReceipt")
+"""A pruned node returns their results whole or not at all. The compiled policy cannot list them, because a new key would
+change its version, and gateways of 0.8.0 forward clients only between equal versions."""
+
 _NULL_RESULT = re.compile(rb'"result"\s*:\s*null')
 
 _EVM_METHODS = ("eth_", "debug_", "trace_")
@@ -84,7 +88,7 @@ class _Round:
     keepers: Collection[str] | None = None
     """The picks of the least-pruned nodes, if other nodes vote on a call for receipts or logs too."""
     is_lookup: bool = False
-    """Whether a pruned node returns the call's result whole or not at all."""
+    """The call's method is one of `_TRANSACTION_LOOKUPS`."""
     doubtful: list[tuple[str, str, str, HttpResponse]] = field(default_factory=list)
     """The votes of nodes that may have pruned the requested data, as (node id, header that selects the node, vote,
     response). Each counts only once a node that keeps the data has voted the same."""
@@ -210,9 +214,7 @@ async def _decide(
         decision = _no_older_than(decision, floor, at_latest=at_latest)
     query = sender.results and sender.results.query(decision.call.method, call.params)
     decision, keepers = await _with_enough_voters(sender, lanes, decision, needed)
-    is_lookup = sender.guards is not None and decision.call.method in sender.guards.outage_lookups(
-        sender.pool
-    )
+    is_lookup = decision.call.method in _TRANSACTION_LOOKUPS
     new_round = partial(_Round, needed, members, differences, query, keepers, is_lookup)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
     picks += [pick for pick in keepers or () if pick not in picks]
