@@ -53,8 +53,12 @@ class Reach:
 
 
 def newer_reach(latest: Reach | None, earlier: Reach | None) -> Reach | None:
-    """The `latest` reach, unless it is missing, unfinished or inconclusive, and the `earlier` one was not."""
-    return earlier if _is_settled(earlier) and not _is_settled(latest) else latest
+    """The `latest` reach, unless it is unfinished or inconclusive, and the `earlier` one was not.
+
+    A missing one replaces nothing, because the probes that a gateway of 0.8.0 shares have none."""
+    if latest is None or (_is_settled(earlier) and not _is_settled(latest)):
+        return earlier
+    return latest
 
 
 def _is_settled(reach: Reach | None) -> bool:

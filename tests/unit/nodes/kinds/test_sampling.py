@@ -100,3 +100,11 @@ def test_a_result_stands_until_the_next_search_has_one(latest: Reach | None) -> 
         for reach in (known, latest)
     )
     assert later.after(earlier).reading == Reading(blobs=known)
+
+
+def test_a_probe_without_samples_does_not_erase_an_inconclusive_search() -> None:
+    earlier, later = (
+        Observation(node_id="a", at=Instant(0), duration=Seconds(0), outcome=Reading(state=reach))
+        for reach in (Reach(), None)
+    )
+    assert later.after(earlier).reading == Reading(state=Reach())
