@@ -15,6 +15,7 @@ from nodegate.tools.lab.beacon.node import versioned_hash
 from nodegate.tools.lab.evm.node import LOGS_PER_BLOCK
 from nodegate.tools.lab.server import NodeServer
 from support import until
+from support.daemon.relay_outage import cut_off_relay
 from support.gateway import QUICK, Gateway, calm_lab, declared, ids
 from support.nodes.cometbft import call, response_to
 
@@ -51,6 +52,11 @@ async def posted(clients: Clients, body: object) -> list[Any]:
 
 def evm_call(method: str, *params: object) -> dict[str, object]:
     return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+
+
+def receipt_at(height: int, call_id: int = 1) -> dict[str, object]:
+    """The call for the receipt of a block's first transaction."""
+    return evm_call("eth_getTransactionReceipt", f"0x{height * LOGS_PER_BLOCK:064x}") | {"id": call_id}
 
 
 async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> None:
@@ -99,7 +105,7 @@ async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_fi
 
             async def finders(depth: int) -> set[str]:
                 height = backup.simulated.height(lab.now()) - depth
-                body = evm_call("eth_getTransactionReceipt", f"0x{height * LOGS_PER_BLOCK:064x}")
+                body = receipt_at(height)
                 found = set()
                 for client in clients:
                     async with client.post("/", json=body, headers={"Cache-Control": "no-cache"}) as response:
@@ -126,6 +132,45 @@ async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_fi
                 assert all(each.get("result") for each in (await posted([client], calls))[0])
 
 
+async def test_recent_receipts_do_not_depend_on_the_node_with_the_whole_index() -> None:
+    async with calm_lab() as lab:
+        complete, *pruned = await lab.start(4, "evm")
+        for node in pruned:
+            await lab.fault(node.id, "pruned-index", milestones=30)
+        toml = QUICK + declared([complete]) + "weight = 1\n"
+        async with serving(pruned, "first_indexed", toml=toml) as (gateway, clients):
+            await gateway.until_history(complete.id, lane="receipts")
+            head = complete.simulated.height(lab.now())
+            batch = [receipt_at(head - depth, depth) for depth in (3, 4, 60)]
+            for _ in range(5):  # such small batches then bypass the relay
+                assert all(each.get("result") for found in await posted(clients, batch) for each in found)
+
+            await lab.fault(complete.id, "hang")
+            async with asyncio.timeout(3):
+                assert all(each.get("result") for found in await posted(clients, batch[:2]) for each in found)
+
+
+async def test_old_receipts_are_found_while_the_relay_is_down() -> None:
+    async with calm_lab() as lab:
+        complete, *pruned = await lab.start(3, "evm")
+        for node in pruned:
+            await lab.fault(node.id, "pruned-index", milestones=30)
+        async with serving([complete, *pruned], "first_indexed") as (gateway, clients):
+            await gateway.until_history(complete.id, lane="receipts")
+            await cut_off_relay(gateway)
+            head = complete.simulated.height(lab.now())
+            old, recent, unknown = (receipt_at(head - depth, depth) for depth in (60, 3, -500))
+            assert all(each.get("result") for each in await posted(clients, old))
+            assert all(each.get("result") for found in await posted(clients, [recent, old]) for each in found)
+            assert [each.get("result", each) for each in await posted(clients, unknown)] == [None] * len(
+                clients
+            )
+
+            await lab.fault(complete.id, "refuse")
+            assert all("error" in each for each in await posted(clients, old))
+            assert all(each.get("result") for each in await posted(clients, recent))
+
+
 async def test_a_quorum_for_a_receipt_needs_the_whole_index_only_for_a_null() -> None:
     async with calm_lab() as lab:
         complete, *pruned = nodes = await lab.start(3, "evm")
@@ -137,7 +182,7 @@ async def test_a_quorum_for_a_receipt_needs_the_whole_index_only_for_a_null() ->
 
             async def outcomes(depth: int) -> set[str]:
                 height = complete.simulated.height(lab.now()) - depth
-                body = evm_call("eth_getTransactionReceipt", f"0x{height * LOGS_PER_BLOCK:064x}")
+                body = receipt_at(height)
                 found = await posted(clients, body)
                 return {
                     "error" if "error" in each else "found" if each["result"] else "null" for each in found

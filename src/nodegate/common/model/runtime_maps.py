@@ -26,8 +26,8 @@ RECEIPTS_FALLBACK = ":receipts"
 """Suffix of its key `POOL`: the value is a lane whose nodes have all receipts and logs, but not the longest index of
 transactions (`nodegate.haproxy.config.retries.pruned`)."""
 
-INDEX_IN_BACKUPS = ":index-in-backups"
-"""Suffix of its key `POOL`: the entry exists if only backups have the longest index of transactions."""
+FALLBACK_FIRST = ":fallback-first"
+"""Suffix of its key `POOL`: the entry exists if calls start in that lane even while a node with the longest index is up."""
 
 UNSCREENED = "unscreened"
 """The ids of the own nodes and providers in pools with third parties (`nodegate.haproxy.config.backend.screening`)."""

@@ -40,8 +40,8 @@ from nodegate.common.model.lanes import (
     backend_name,
 )
 from nodegate.common.model.runtime_maps import (
+    FALLBACK_FIRST,
     HOLDINGS,
-    INDEX_IN_BACKUPS,
     ISSUERS,
     RECEIPTS_FALLBACK,
     issuer_key,
@@ -149,10 +149,15 @@ def with_receipts_fallbacks(
         with_blocks = eligible.get(backend_name(pool, BLOCKS_LANE), frozenset())
         if lane := _receipts_fallback(nodes, with_blocks, facts):
             entries[pool + RECEIPTS_FALLBACK] = lane
-            first_tier = min(node.tier for node in nodes)
-            if all(node.tier > first_tier for node in nodes if node.id in longest):
-                entries[pool + INDEX_IN_BACKUPS] = lane
+            if any(_lacks_only_transactions(node, facts) for node in nodes if node.id not in longest):
+                entries[pool + FALLBACK_FIRST] = lane
     return replace(wanted, maps={**wanted.maps, HOLDINGS: dict(sorted(entries.items()))})
+
+
+def _lacks_only_transactions(node: Node, facts: ReconcileFacts) -> bool:
+    """True if samples or the operator have shown a short index of transactions. Recent receipts must then not depend on
+    the few nodes with a longer one. A node that reports its own limits lacks old logs' index too, so it is avoided."""
+    return bool(reach_of(OLD_RECEIPTS, node, facts).lost) and not _unindexed_height(OLD_RECEIPTS, node, facts)
 
 
 def _receipts_fallback(

@@ -31,7 +31,9 @@ from nodegate.common.model import (
     Status,
 )
 from nodegate.common.model.lanes import HISTORY_FEATURES, OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneConfig
-from nodegate.core.planner.features import heights_of_pools, nodes_with_history
+from nodegate.common.model.reach import Reach
+from nodegate.common.model.runtime_maps import FALLBACK_FIRST, HOLDINGS, RECEIPTS_FALLBACK
+from nodegate.core.planner.features import heights_of_pools, nodes_with_history, with_receipts_fallbacks
 from support.daemon.planning import facts_of
 
 LANE = "pool_main:archive"
@@ -187,6 +189,33 @@ def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
     assert with_past(OLD_RECEIPTS, nodes, seen, "pool_main:receipts", running) == {"b"}
     heights = guard_heights(nodes[:1], seen, running)["main"]
     assert heights == Heights(head=HEAD, receipts=Retention(5000, 5000), final=HEAD - 60)
+
+
+@pytest.mark.parametrize(
+    ("short", "keys"),
+    [
+        (Reading(transactions=Reach(kept=1000, lost=1010)), {RECEIPTS_FALLBACK, FALLBACK_FIRST}),
+        (Reading(transactions=Reach.since(9000, HEAD)), {RECEIPTS_FALLBACK, FALLBACK_FIRST}),
+        (Reading(transactions=Reach.since(9000, HEAD), first_indexed=9000), {RECEIPTS_FALLBACK}),
+    ],
+    ids=["sampled", "declared", "reported"],
+)
+def test_receipts_start_at_the_longest_index_only_if_the_other_nodes_report_theirs(
+    short: Reading, keys: set[str]
+) -> None:
+    readings = {"a": Reading(transactions=Reach(kept=HEAD)), "b": short}
+    nodes = [Node(id=name, url="http://192.0.2.1", kind="evm") for name in readings]
+    seen = {
+        name: Observation(node_id=name, at=Instant(0.0), duration=Seconds(0.0), outcome=reading)
+        for name, reading in readings.items()
+    }
+    health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD)})
+    wanted = with_receipts_fallbacks(
+        Routing(config_hash="s", maps={HOLDINGS: {}}),
+        {"pool_main:receipts": frozenset("a")},
+        facts_of(nodes, health=health, observations=seen),
+    )
+    assert wanted.maps[HOLDINGS] == {f"main{key}": "heavy" for key in keys}
 
 
 def routed(lane: str, consensus: Consensus, **pruned: int) -> tuple[set[str], Heights]:

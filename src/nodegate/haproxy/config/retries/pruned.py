@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, RECEIPTS_LANE, backend_name
-from nodegate.common.model.runtime_maps import HOLDINGS, INDEX_IN_BACKUPS, RECEIPTS_FALLBACK
+from nodegate.common.model.runtime_maps import FALLBACK_FIRST, HOLDINGS, RECEIPTS_FALLBACK
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -35,7 +35,6 @@ from nodegate.haproxy.contract.variables import Var
 _LANES = (BLOCKS_LANE, RECEIPTS_LANE)
 
 _IS_BY_HASH = cond(guard_flag(DecisionField.NEWEST_BLOCK), "-m", "str", f"{ANY_BLOCK:016}")
-_IS_SINGLE = cond(from_guard(Part.BATCH_SIZE), "-m", "int", "eq", 1)
 
 
 def _methods(gateway: GatewaySpec, pool: str) -> tuple[str, ...]:
@@ -61,7 +60,7 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
             can_retry = False
             # The guard leaves these calls in their batch, whose other calls may get incomplete results. And nothing
             # retries the "not found" of a node that the relay has chosen, as for a quorum.
-            is_eligible = (*_IS_SINGLE, *unless_found(Var.PICK))
+            is_eligible = (*cond(from_guard(Part.BATCH_SIZE), "-m", "int", "eq", 1), *unless_found(Var.PICK))
         # The methods go into a named ACL, because HAProxy limits the number of words in a line.
         acl = f"hash_lookup:{pool}"
         yield from acl_lines(acl, from_guard(Part.METHOD), "str", methods)
@@ -85,8 +84,7 @@ def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
     may be one slow node or a paid backup. The daemon names the lane, whose nodes lack only that index. So only their
     "not found" must be retried.
 
-    That may go unnoticed deep in a batch's response, and a range of logs is slow without an index. So only single calls
-    by hash are diverted, unless the nodes with the longest index are down or backups."""
+    The calls are diverted if the daemon says so, or while the nodes with the longest index are down."""
     for pool in gateway.pools:
         lanes = gateway.guarded.lanes(pool)
         if not _has_fallback(gateway, pool) or RECEIPTS_LANE not in lanes:
@@ -99,9 +97,8 @@ def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
         )
         fallback = f"str({pool}{RECEIPTS_FALLBACK}),map_str({map_reference(HOLDINGS)})"
         reasons = (
-            (*_IS_BY_HASH, *_IS_SINGLE),
+            cond(f"str({pool}{FALLBACK_FIRST}),map_str({map_reference(HOLDINGS)})", "-m", "found"),
             cond(f"nbsrv({backend_name(pool, RECEIPTS_LANE)})", "eq", 0),
-            cond(f"str({pool}{INDEX_IN_BACKUPS}),map_str({map_reference(HOLDINGS)})", "-m", "found"),
         )
         for lane in filter(lanes.__contains__, (BLOCKS_LANE, HEAVY_LANE)):
             is_named = cond(fallback, "-m", "str", lane)

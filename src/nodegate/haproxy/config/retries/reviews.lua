@@ -156,13 +156,8 @@ do
     return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
   end
 
-  -- Handle a response that may lack old data while the relay is unavailable: retry at a trusted least-pruned node, or
-  -- else refuse it. IRI's responses are accepted, because IRI nodes do not report their history, so no node is known to
-  -- keep more.
-  local function history_without_relay(txn, referral)
-    local oldest = servers.balanced("pool_" .. referral.pool .. ":history")
-    local is_doubted = txn:get_var(Var.MAY_LACK) == referral.server and referral.form ~= "command"
-    if not is_doubted or referral.is_just_sent then return { action = "proceed" } end
+  -- Retry at a trusted one of the least-pruned servers (`oldest`), or else refuse the response.
+  local function retry_at_oldest(txn, referral, oldest)
     local _, tried = attempts.of(txn)
     for _, server in ipairs(referral.can_retry and oldest or {}) do
       if server.name ~= referral.server and not tried[server.name] and is_trusted(txn, server.id) then
@@ -170,6 +165,24 @@ do
       end
     end
     return { action = "repeat", refusal = NO_HISTORY }
+  end
+
+  -- Handle a response that may lack old data while the relay is unavailable. IRI's responses are accepted, because IRI
+  -- nodes do not report their history, so no node is known to keep more.
+  local function history_without_relay(txn, referral)
+    local is_doubted = txn:get_var(Var.MAY_LACK) == referral.server and referral.form ~= "command"
+    if not is_doubted or referral.is_just_sent then return { action = "proceed" } end
+    return retry_at_oldest(txn, referral, servers.balanced("pool_" .. referral.pool .. ":history"))
+  end
+
+  -- Handle the "not found" of a lookup that has left the least-pruned nodes' lane, while the relay is unavailable. It
+  -- counts only if it comes from one of those nodes, and no other node may be ahead.
+  local function old_item_without_relay(txn, referral)
+    local oldest = servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":" .. txn:get_var(Var.HISTORY_LANE))
+    for _, server in ipairs(referral.alternatives == "" and oldest or {}) do
+      if server.name == referral.server and is_trusted(txn, server.id) then return { action = "proceed" } end
+    end
+    return retry_at_oldest(txn, referral, oldest)
   end
 
   -- Choose the server for a retry after a node has not found an item, such as a transaction. Return the first trusted,
@@ -192,11 +205,12 @@ do
   local function review_without_relay(txn, lane, referral)
     local cause = referral.cause
     if cause == "history" and referral.pool then return history_without_relay(txn, referral) end
+    if cause == "lookup" and referral.lacks_old_item then return old_item_without_relay(txn, referral) end
     if cause == "older" then
       failover.close_lost_reads(txn)
       if not is_older(txn) then return { action = "proceed" } end
     end
-    local is_miss = cause == "lookup" and not referral.is_usable and not referral.lacks_old_item
+    local is_miss = cause == "lookup" and not referral.is_usable
     -- A stale response is normally retried at another node. It is refused instead if that node could silently return an
     -- incomplete result, because it has pruned old data or does not know the client's pending transactions.
     local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) and not reads_pending(txn)
@@ -216,7 +230,7 @@ do
     local is_unconfirmed_miss = is_miss and untried and #attempts.of(txn) < lane.retries
     -- A write's error reaches its client even from a node that lags.
     local is_stale = cause == "older" and not txn:get_var(Var.TRANSACTION)
-    local may_be_wrong = is_stale or cause == "range" or is_unconfirmed_miss or (cause == "lookup" and referral.lacks_old_item)
+    local may_be_wrong = is_stale or cause == "range" or is_unconfirmed_miss
     if not may_be_wrong then return { action = "proceed" } end
     return { action = "repeat", refusal = referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE }
   end

@@ -24,5 +24,5 @@ def test_lanes_of_the_only_pool_are_looked_for_by_name_those_that_take_the_most_
     named = [place for place in places if str(place).startswith("pool_main") and "%" not in str(place)]
     lanes = ("eth_sendRawTransactionSync", "write", "eth_getLogs", "heavy")
     # While the nodes with old blocks or receipts are down, these get lookups by hash, and calls for old receipts.
-    diverted = [f"pool_main:{lane}" for lane in ("heavy", "heavy", *["blocks"] * 3, *["heavy"] * 3)]
+    diverted = [f"pool_main:{lane}" for lane in ("heavy", "heavy", *["blocks"] * 2, *["heavy"] * 2)]
     assert named == ["pool_main", *diverted, *(f"pool_main:{lane}" for lane in lanes), "pool_main"]
