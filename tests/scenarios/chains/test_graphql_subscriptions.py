@@ -14,7 +14,7 @@ import pytest
 
 from support import until
 from support.clients.programs import needs_npm, output_of, running
-from support.gateway import QUICK, Gateway, ids
+from support.gateway import Gateway, ids
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_npm("graphql-ws")]
 
@@ -31,7 +31,7 @@ async def pool(policy: str = "") -> AsyncIterator[tuple[Gateway, aiohttp.ClientS
             for number, url in enumerate(urls)
         ]
         async with (
-            Gateway(nodes, toml=QUICK + "drain_timeout = 0.5\n", policy=KIND + policy) as gateway,
+            Gateway(nodes, policy=KIND + policy) as gateway,
             aiohttp.ClientSession(gateway.url) as session,
         ):
             await gateway.until_serving(*ids(nodes))

@@ -211,13 +211,14 @@ class OldWorkers:
         worker.listed_at = -inf
 
     def _has_expired(self, worker: _OldWorker, path: StreamPath, now: float) -> bool:
+        pool, _ = pool_and_lane(path.backend)
+        drained_seconds = now - worker.drained_at.get(path, inf)
+        if self._access is not None and drained_seconds >= self._access.settings.pool(pool).drain_timeout:
+            return True
         if path.frontend == FRONTEND:
-            return now - worker.drained_at.get(path, inf) >= HANDOVER_TIMEOUT
+            return drained_seconds >= HANDOVER_TIMEOUT
         if self._access is None:
             return worker.is_retired
-        pool, _ = pool_and_lane(path.backend)
-        if now - worker.drained_at.get(path, inf) >= self._access.settings.pool(pool).drain_timeout:
-            return True
         old = self._admitted_by.get(worker.pid)
         return worker.is_retired and (old is None or not self._access.keeps_pool(old, pool))
 

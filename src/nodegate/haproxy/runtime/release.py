@@ -7,7 +7,7 @@ hours. What is closed depends on why the node is out:
 |---|---|---|
 | does not respond | fail over, if they may be retried | closed |
 | down for another reason | complete | closed |
-| drained or removed | complete | closed after the pool's `drain_timeout`; the relay's own after `HANDOVER_TIMEOUT` |"""
+| drained or removed | complete | closed after the pool's `drain_timeout`; the relay's own by `HANDOVER_TIMEOUT` |"""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ MAX_REMEMBERED_MOVES = 2000
 because the lanes' concurrency limits seldom allow more requests in flight at one node."""
 
 HANDOVER_TIMEOUT = 20.0
-"""Seconds for which the relay's own WebSockets to a drained node stay open. The relay closes each one itself as soon as
+"""The most seconds for which the relay's own WebSockets to a drained node stay open. The relay closes each as soon as
 another node continues its subscriptions (`nodegate.relay.subscriptions.handover`)."""
 
 
@@ -138,9 +138,9 @@ class StreamReleaser:
         since = self._drained.get(key_of(server))
         if since is None:
             return True
-        if not stream.internal:
-            return now - since >= self._pool_of(server).drain_timeout
-        return not has_successor or now - since >= HANDOVER_TIMEOUT
+        if stream.internal and (not has_successor or now - since >= HANDOVER_TIMEOUT):
+            return True
+        return now - since >= self._pool_of(server).drain_timeout
 
     def _pool_of(self, server: Server) -> PoolSettings:
         return self._settings.pool(pool_and_lane(server.backend)[0])

@@ -24,7 +24,9 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.dataplane.haproxy_double import HaproxyDouble
 
 T0 = Instant(1000.0)
-SETTINGS = Settings.model_validate({"pools": {"main": {"drain_timeout": 60}, "once": {"retries": 0}}})
+SETTINGS = Settings.model_validate(
+    {"pools": {"main": {"drain_timeout": 60}, "once": {"retries": 0}, "hasty": {"drain_timeout": 2}}}
+)
 HANGS = (FailureKind.TIMEOUT,)
 TOPOLOGY = Topology(
     config_hash="",
@@ -170,6 +172,13 @@ async def test_the_relays_websocket_ends_at_once_if_its_pool_has_no_other_node(r
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_TUNNEL", frontend="reads")
     servers = routing(a_server("a", ServerState.DRAIN), a_server("b", pool="once"))
     assert await rig.ended(servers, health_with()) == ["0x1"]
+
+
+async def test_a_short_drain_timeout_also_ends_the_relays_websocket(rig: Rig) -> None:
+    rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_TUNNEL", pool="hasty", frontend="reads")
+    servers = routing(a_server("a", ServerState.DRAIN, pool="hasty"), a_server("b", pool="hasty"))
+    assert await rig.ended(servers, health_with(), T0) == []
+    assert await rig.ended(servers, health_with(), T0 + 2) == ["0x1"]
 
 
 async def test_streams_are_not_listed_if_no_ejected_server_has_any(rig: Rig) -> None:
