@@ -72,9 +72,6 @@ SCENARIOS: dict[str, dict[tuple[str, str], str]] = {
         ("test_cometbft::test_subscribers_share_a_node_and_are_disconnected", "TimeoutError"): (
             "It waits for subscribers to be disconnected when their node fails. Another node now continues their events."
         ),
-        ("test_monotonic::test_a_client_leaves_a_lagging_provider_only_for_a_node", "'8a' == '9a'"): (
-            "Wrong result: a write went to a provider that the client's reads had left for lagging."
-        ),
         ("test_routing::test_blobs_come_from_the_one_node_that_has_them_and_event_streams", "TimeoutError"): (
             "Wrong result: it waits for the next node's copy of an event that the client already has."
         ),
