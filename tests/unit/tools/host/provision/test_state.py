@@ -426,6 +426,7 @@ def test_peers_that_left_the_fleet_file_are_removed_from_hornets_own_file(state,
         return state.dropped_peers({"neighbours": {"unit": "/hornet.service", "peers": peers}})
 
     assert (dropped([a, b]), dropped(None), dropped([])) == ([], [], ["12D3KooWA", "12D3KooWB"])
+    assert dropped([a, b.replace("15600", "15700")]) == ["12D3KooWB"]
     file = tmp_path / "peering.json"
     file.write_text(json.dumps({"peers": [{"multiAddress": a}, {"multiaddress": b}, {"multiAddress": own}]}))
     subprocess.run([sys.executable, FILES / "peering.py", file, *dropped([a])], check=True)

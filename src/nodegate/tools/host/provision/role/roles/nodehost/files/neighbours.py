@@ -41,14 +41,13 @@ def merge(wanted: Item, before: Record) -> set[str]:
 
 
 def dropped_peers(wanted: Item) -> list[str]:
-    """The identities of HORNET's peers that its unit names, but the fleet file no longer does. HORNET copies them into
-    peering.json when it starts, so a new unit alone would not remove them."""
+    """The identities of HORNET's peers that its unit names, but the fleet file no longer does, or at another address.
+    HORNET copies them into peering.json when it starts, and never replaces them there."""
     rule = wanted["neighbours"]
     if rule.get("peers") is None:
         return []
     named = ",".join(re.findall(r"--p2p\.peers=([^\s\"]+)", text_of(rule["unit"]))).split(",")
-    kept = {address.rpartition("/")[2] for address in rule["peers"]}
-    return sorted({address.rpartition("/")[2] for address in named if address} - kept)
+    return sorted({address.rpartition("/")[2] for address in set(named) - set(rule["peers"]) if address})
 
 
 def listed(path: str) -> list[str]:
