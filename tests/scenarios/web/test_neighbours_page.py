@@ -70,6 +70,7 @@ async def test_an_operator_adds_and_removes_a_neighbour_and_a_viewer_only_watche
                 await expect(card.get_by_role("button")).to_have_count(0)
                 await lab.stop()
                 await expect(card.get_by_role("alert")).to_contain_text("no current figures", timeout=20_000)
+                await expect(card.locator("tbody tr", has_text="unknown")).to_have_count(3)
 
 
 async def test_the_page_of_a_rebased_node_shows_the_peers_in_its_metrics():

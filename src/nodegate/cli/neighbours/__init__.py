@@ -23,7 +23,7 @@ from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.kinds import conventions_of
 from nodegate.nodes.neighbours.clients import Node, NotApplied, node
 from nodegate.nodes.neighbours.tracks import list_document
-from nodegate.nodes.neighbours.values import NodeKind, validate_token, validate_uris
+from nodegate.nodes.neighbours.values import NodeKind, has_moved, validate_token, validate_uris
 from nodegate.tools.host.neighbours import store
 from nodegate.tools.host.neighbours.files import KEYS, Edit, apply_edit
 from nodegate.tools.host.neighbours.watch import WatchOptions
@@ -124,6 +124,8 @@ def list_neighbours(*, node: NodeOptions, as_json: AsJson = False) -> None:
         output.print_json(list_document(node.node, found))
     elif found:
         output.console().print(table.list_table(found))
+        for guest in (one for one in found if one.is_guest):
+            output.note(f"{guest.name} was {guest.remark}")
     else:
         output.note("the node has no neighbours; add one with `nodegate neighbours add ADDRESS`")
 
@@ -140,7 +142,19 @@ def add_neighbours(
     """Add neighbours; with --file they survive a restart of the node."""
     validated = validate_uris(node.kind, uris, to_add=True)
     edit = Edit(add=validated, alias=alias)
-    _change("added", node, file, edit, lambda there: there.add(validated, alias), as_json=as_json)
+
+    async def add(there: Node) -> int:
+        before = await there.find(validated)
+        count = await there.add(validated, alias)
+        for uri, old in before.items():
+            if has_moved(old, uri):
+                output.note(f"{old.name} has moved from {old.address}")
+        for uri, new in (await there.find(validated)).items():
+            if not new.resolved:
+                output.note(f"the node lists {uri}, but {new.remark}")
+        return count
+
+    _change("added", node, file, edit, add, as_json=as_json)
 
 
 @neighbours.command("remove")
@@ -158,9 +172,15 @@ def remove_neighbours(
 ) -> None:
     """Remove neighbours; with --file they do not come back when the node restarts."""
     validated = validate_uris(node.kind, uris, to_add=False)
-    _change(
-        "removed", node, file, Edit(remove=validated), lambda there: there.remove(validated), as_json=as_json
-    )
+
+    async def remove(there: Node) -> int:
+        guests = [one for one in (await there.find(validated)).values() if one.is_guest]
+        count = await there.remove(validated)
+        for guest in guests:
+            output.note(f"{guest.name} was not added here, and can connect again")
+        return count
+
+    _change("removed", node, file, Edit(remove=validated), remove, as_json=as_json)
 
 
 @neighbours.command("watch")

@@ -12,6 +12,7 @@ from nodegate.cli.common.output import cell, table
 from nodegate.core.views.formats import span
 from nodegate.nodes.neighbours.tracks import SPARKS, State, Track, cut_off, sparkline
 from nodegate.nodes.neighbours.values import COUNTERS, Counters, Neighbour
+from nodegate.tools.host.neighbours.watch import PollResult
 
 SHOWN = ("all", "new", "invalid", "stale", "known", "sent")
 STYLES: Mapping[State, str] = {State.LIVE: "green", State.QUIET: "yellow", State.DEAD: "bold red"}
@@ -33,11 +34,12 @@ def list_table(found: Sequence[Neighbour]) -> Table:
     return table(("NEIGHBOUR", *relation, "CONNECTED", *names), rows, right=names)
 
 
-def watch_view(
-    node: str, rows: Sequence[Track], *, events: Sequence[str], trouble: str, width: int = 100
-) -> RenderableType:
+def watch_view(node: str, seen: PollResult, *, events: Sequence[str], width: int = 100) -> RenderableType:
     """The live view: a summary, each neighbour's rates per minute, and recent events. The sparkline gets the part
     of the terminal's `width`, in columns, that the numbers leave."""
+    rows = seen.rows
+    if not seen.is_current:
+        return Group(Text(node, "bold"), Text(cell(seen.trouble).plain, "bold red"), *map(cell, events))
     states = [row.state for row in rows]
     head = Text.assemble(
         (node, "bold"),
@@ -45,11 +47,13 @@ def watch_view(
         (f"{states.count(State.DEAD)} dead", STYLES[State.DEAD] if State.DEAD in states else ""),
     )
     parts: list[RenderableType] = [head]
-    if trouble:
-        parts.append(Text(cell(trouble).plain, "bold red"))
+    if seen.trouble:
+        parts.append(Text(cell(seen.trouble).plain, "bold red"))
     if cut_off(rows):
         parts.append(
-            Text("all are silent: the node is cut off, or its network is stalled; none is removed", "red")
+            Text(
+                "none has anything new: the node is cut off, or its network is quiet; none is removed", "red"
+            )
         )
     sparks = max(6, min(SPARKS, width - 72))
     names = _present(SHOWN, [row.neighbour.counters for row in rows])
@@ -65,6 +69,7 @@ def watch_view(
         rates = _numbers(row.per_minute, names)
         shown.append((row.neighbour.name, Text(state, style), silent, *rates, Text(activity, style)))
     parts.append(table(("NEIGHBOUR", "STATE", "SILENT", *names, "NEWS"), shown, right=names))
+    parts += [cell(f"{row.neighbour.name}: {row.neighbour.remark}") for row in rows if row.neighbour.remark]
     return Group(*parts, *map(cell, events))
 
 

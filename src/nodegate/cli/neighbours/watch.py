@@ -138,9 +138,7 @@ def run(
 
             def show(seen: PollResult) -> None:
                 latest.extend(f"{time.strftime('%H:%M:%S')} {line}" for line in _events(seen))
-                view = table.watch_view(
-                    node.url, seen.rows, events=tuple(latest), trouble=seen.trouble, width=screen.width
-                )
+                view = table.watch_view(node.url, seen, events=tuple(latest), width=screen.width)
                 live.update(view, refresh=True)
 
             return asyncio.run(watch(show))

@@ -11,9 +11,17 @@ from urllib.parse import quote, urlsplit
 
 from nodegate.common.addresses import bracketed, host_port
 from nodegate.common.dialing import resolve
-from nodegate.common.errors import Malformed, NotFound, Refused
+from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused
 from nodegate.nodes.neighbours.api import DIRECT, TIMEOUT, Access, Api
-from nodegate.nodes.neighbours.values import Counters, Neighbour, NodeKind, peer_identity
+from nodegate.nodes.neighbours.values import (
+    UNRESOLVED,
+    Counters,
+    Neighbour,
+    NodeKind,
+    has_moved,
+    peer_address,
+    peer_identity,
+)
 
 VERIFY_ATTEMPTS = 10
 VERIFY_INTERVAL = 0.2
@@ -32,6 +40,10 @@ class Node(Api, ABC):
     @abstractmethod
     async def neighbours(self) -> tuple[Neighbour, ...]:
         """List the current neighbours."""
+
+    @abstractmethod
+    async def find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
+        """The listed neighbours that these `uris` name, by URI."""
 
     async def add(self, uris: Sequence[str], alias: str = "") -> int:
         """Add neighbours and return how many were new. Only HORNET supports an alias. Also raises NotApplied."""
@@ -62,9 +74,9 @@ class Node(Api, ABC):
                 wrong = [uri for uri in wrong if (uri in configured) != present]
         return wrong
 
-    @abstractmethod
     async def _configured(self, uris: Sequence[str]) -> set[str]:
         """Those of `uris` that are among the node's own neighbours."""
+        return {uri for uri, one in (await self.find(uris)).items() if not one.is_guest}
 
     @abstractmethod
     async def _add(self, uris: Sequence[str], alias: str) -> None: ...
@@ -114,9 +126,7 @@ class Iri(Node):
     why_not_added = (
         "IRI takes at most MAX_NEIGHBORS (default 5), and since 1.7 only tcp://; its log has the reason"
     )
-    why_not_removed = (
-        "IRI cannot remove a neighbour whose name does not resolve; it stays until the node restarts"
-    )
+    why_not_removed = UNRESOLVED
 
     def __init__(self, url: str, *, timeout: float = TIMEOUT, access: Access = DIRECT) -> None:
         super().__init__(url, headers={"X-IOTA-API-Version": "1"}, timeout=timeout, access=access)
@@ -128,11 +138,16 @@ class Iri(Node):
             raise Malformed(f"{self.url} {message}")
         return tuple(self._neighbour(one) for one in found)
 
-    async def _configured(self, uris: Sequence[str]) -> set[str]:
+    async def find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
         neighbours = await self.neighbours()
-        listed = {one.uri.lower() for one in neighbours}
-        listed |= {f"{urlsplit(one.uri).scheme}://{one.address}" for one in neighbours}
-        return {uri for uri in uris if uri.lower() in listed or listed & await _iri_aliases(uri)}
+        listed = {f"{urlsplit(one.uri).scheme}://{one.address}": one for one in neighbours}
+        listed |= {one.uri.lower(): one for one in neighbours}
+        found = {}
+        for uri in uris:
+            spellings = {uri.lower()} if uri.lower() in listed else await _iri_aliases(uri)
+            if matches := sorted(spellings & listed.keys()):
+                found[uri] = listed[matches[0]]
+        return found
 
     async def _add(self, uris: Sequence[str], alias: str) -> None:
         # The count includes neighbours that were there already.
@@ -218,10 +233,28 @@ class Hornet(Node):
         self._path = path
         return neighbours
 
-    async def _configured(self, uris: Sequence[str]) -> set[str]:
-        # Other relations are peers that connected to it, or that it discovered. It forgets those when it restarts.
-        known = {one.uri for one in await self.neighbours() if one.relation == "known"}
-        return {uri for uri in uris if peer_identity(uri) in known}
+    async def find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
+        listed = {one.uri: one for one in await self.neighbours()}
+        return {uri: listed[peer_identity(uri)] for uri in uris if peer_identity(uri) in listed}
+
+    async def add(self, uris: Sequence[str], alias: str = "") -> int:
+        """Also give a peer that has moved its new address, and count it as new."""
+        moved = {uri: old for uri, old in (await self.find(uris)).items() if has_moved(old, uri)}
+        for uri, old in moved.items():
+            await self._move(old, uri, alias or old.alias)
+        return len(moved) + await super().add(uris, alias)
+
+    async def _move(self, old: Neighbour, uri: str, alias: str) -> None:
+        """Remove a peer and add it again, because HORNET never replaces an address that it has stored."""
+        await self.remove([old.uri])
+        try:
+            await super().add([uri], alias)
+        except NodegateError as error:
+            try:
+                await super().add([peer_address(old)], old.alias)
+            except NodegateError:
+                raise type(error)(f"{error}. The peer is removed; it was {peer_address(old)}") from error
+            raise
 
     async def _add(self, uris: Sequence[str], alias: str) -> None:
         for uri in uris:

@@ -1,14 +1,17 @@
 """Neighbour history: rates, idle times and dead neighbour detection. Pure: each reading carries its time.
 
-`quiet` is the time since a neighbour's last new transaction, and decides whether it is shown as dead. `behind` is
-the part of that time in which other neighbours did deliver. If all are silent, the node is isolated or the network
-has stalled, and no neighbour is to blame. So only neighbours that are `behind` for the grace period are removed.
+`quiet` is the time since a neighbour's last new transaction. `behind` is the part of that time in which other
+neighbours did deliver, and `mute` is the time since it has sent anything at all. A neighbour is dead if either lasts for
+the grace period. Being quiet is not enough, because on a quiet network, IRI's neighbours send only old transactions.
+
+If all are silent, the node is isolated or the network has stalled, and no neighbour is to blame. So only neighbours
+that are `behind` for the grace period are removed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from itertools import pairwise
 from typing import Any
@@ -33,8 +36,8 @@ class State(StrEnum):
     """A neighbour's activity state."""
 
     LIVE = "live"  # delivered something new between the last two readings
-    QUIET = "quiet"  # nothing new lately, and not for the grace period yet
-    DEAD = "dead"  # nothing new for the grace period
+    QUIET = "quiet"  # nothing new lately, but not dead
+    DEAD = "dead"  # behind or mute for the grace period
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,6 +49,9 @@ class Track:
     state: State = State.LIVE
     quiet: Seconds = NONE
     behind: Seconds = NONE
+    mute: Seconds = NONE
+    is_overdue: bool = False
+    """Whether it has been quiet for the grace period."""
 
     @property
     def news(self) -> tuple[int, ...]:
@@ -70,12 +76,20 @@ class Track:
         }
 
 
-def _state(quiet: Seconds, grace: Seconds) -> State:
-    if quiet >= grace:
-        return State.DEAD
-    if quiet > 0:
-        return State.QUIET
-    return State.LIVE
+def _continued(
+    old: Track, one: Neighbour, at: Instant, *, gap: Seconds, grace: Seconds, has_news: bool
+) -> Track:
+    """Add a reading to a neighbour's track. `has_news` is true if any neighbour has delivered a new transaction."""
+    earlier = old.neighbour.counters
+    kept = () if _went_back(earlier, one.counters) else old.samples[1 - MAX_SAMPLES :]
+    track = Track(neighbour=one, samples=(*kept, (at, one.counters)))
+    if _new_transactions(earlier, one.counters) > 0:
+        return track
+    quiet = Seconds(old.quiet + gap)
+    behind = Seconds(old.behind + gap) if has_news else old.behind
+    mute = NONE if one.counters.get("all", 0) > earlier.get("all", 0) else Seconds(old.mute + gap)
+    state = State.DEAD if max(behind, mute) >= grace else State.QUIET
+    return replace(track, state=state, quiet=quiet, behind=behind, mute=mute, is_overdue=quiet >= grace)
 
 
 def observed(
@@ -101,28 +115,12 @@ def observed(
     delivered = {uri for uri, (earlier, now) in known.items() if _new_transactions(earlier, now) > 0}
     if len(went_back) == len(known):
         tracks = {}
-    found = []
-    for one in neighbours:
-        sample = (at, one.counters)
-        old = tracks.get(one.uri)
-        if old is None:
-            found.append(Track(neighbour=one, samples=(sample,)))
-            continue
-        kept = old.samples[1 - MAX_SAMPLES :]
-        if one.uri in went_back:
-            kept = ()
-        silent = one.uri not in delivered
-        quiet = Seconds(old.quiet + gap if silent else 0.0)
-        behind = Seconds(0.0)
-        if silent and delivered:
-            behind = Seconds(old.behind + gap)
-        elif silent:
-            behind = old.behind
-        track = Track(
-            neighbour=one, samples=(*kept, sample), state=_state(quiet, grace), quiet=quiet, behind=behind
-        )
-        found.append(track)
-    return tuple(found)
+    return tuple(
+        _continued(tracks[one.uri], one, at, gap=gap, grace=grace, has_news=bool(delivered))
+        if one.uri in tracks
+        else Track(neighbour=one, samples=((at, one.counters),))
+        for one in neighbours
+    )
 
 
 def removable(found: Sequence[Track], *, grace: Seconds, keep: int) -> tuple[Track, ...]:
@@ -132,8 +130,8 @@ def removable(found: Sequence[Track], *, grace: Seconds, keep: int) -> tuple[Tra
 
 
 def cut_off(found: Sequence[Track]) -> bool:
-    """True if all neighbours are dead, which points to the node or the network."""
-    return bool(found) and all(row.state is State.DEAD for row in found)
+    """True if no neighbour has had anything new for the grace period, which points to the node or the network."""
+    return bool(found) and all(row.is_overdue for row in found)
 
 
 def turned(before: Sequence[Track], after: Sequence[Track]) -> tuple[Track, ...]:

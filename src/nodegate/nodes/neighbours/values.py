@@ -43,10 +43,27 @@ class Neighbour:
     resolved: bool = True
     alias: str = ""
 
+    @property
+    def is_guest(self) -> bool:
+        """True for a HORNET peer that no operator has added. The node does not store it, and never calls it back."""
+        return self.relation not in {"", "known"}
+
+    @property
+    def remark(self) -> str:
+        """What an operator should know beside the neighbour's name; empty for an ordinary one."""
+        if not self.resolved:
+            return "its name does not resolve"
+        if self.relation == "autopeered":
+            return "not added here: found by autopeering"
+        return "not added here: it connected by itself" if self.is_guest else ""
+
+
+UNRESOLVED = "IRI cannot remove a neighbour whose name does not resolve; it stays until the node restarts"
 
 SCHEMES = ("tcp", "udp")
 """IRI up to 1.6 knows both, later ones only tcp."""
 _MULTI = re.compile(r"/(?:ip4|ip6|dns|dns4|dns6|dnsaddr)/[^/\s]+/tcp/([0-9]{1,5})/p2p/([A-Za-z0-9]{20,120})")
+_WITHOUT_PORT = re.compile(r"(?:tcp|udp)://[\w.-]+")
 _IDENTITY = re.compile(r"[A-Za-z0-9]{20,120}")
 
 
@@ -64,6 +81,16 @@ def validate_iri_uri(text: str) -> str:
     if any(not char.isprintable() or char in " ,;\"'\\$`" for char in text):
         raise ValueError(f"{text!r} has characters that no address has; {example}")
     return text
+
+
+def _validate_listed_iri_uri(text: str) -> str:
+    """Like `validate_iri_uri`, for an address that may be copied from the node's list."""
+    if _WITHOUT_PORT.fullmatch(text):
+        raise ValueError(
+            f"{text!r} has no port: write tcp://HOST:PORT. The list shows none if the name does not resolve; "
+            "such a neighbour stays until IRI restarts, and can only be removed from a file"
+        )
+    return validate_iri_uri(text)
 
 
 def validate_peer_address(text: str) -> str:
@@ -84,11 +111,21 @@ def peer_identity(text: str) -> str:
     return identity
 
 
+def peer_address(peer: Neighbour) -> str:
+    """The multi-address under which HORNET lists a peer, with its identity."""
+    return f"{peer.address.partition('/p2p/')[0]}/p2p/{peer.uri}"
+
+
+def has_moved(listed: Neighbour, uri: str) -> bool:
+    """True if `uri` gives another address to a HORNET peer that an operator has added."""
+    return listed.relation == "known" and peer_address(listed) != uri
+
+
 def validate_uris(
     kind: NodeKind, uris: Sequence[str], *, to_add: bool, origin: str = "command line"
 ) -> tuple[str, ...]:
     """Validate and deduplicate addresses for the node. Raises BadDocument listing all invalid ones."""
-    check: Callable[[str], str] = validate_iri_uri
+    check: Callable[[str], str] = validate_iri_uri if to_add else _validate_listed_iri_uri
     if kind is NodeKind.HORNET:
         check = validate_peer_address if to_add else peer_identity
     good = []

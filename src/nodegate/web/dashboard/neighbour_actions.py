@@ -5,12 +5,19 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.model import Node, Snapshot
 from nodegate.context import GatewayContext
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.nodes.neighbours import clients, own
-from nodegate.nodes.neighbours.values import Neighbour, NodeKind, survives_restart, validate_uris
+from nodegate.nodes.neighbours.values import (
+    UNRESOLVED,
+    NodeKind,
+    has_moved,
+    peer_address,
+    survives_restart,
+    validate_uris,
+)
 from nodegate.web.api.intents import require_node
 from nodegate.web.dashboard.actions import ActionResult
 
@@ -32,44 +39,48 @@ def is_lasting(snapshot: Snapshot, node: Node) -> bool:
 
 
 async def add(context: GatewayContext, node_id: str, address: str, alias: str = "") -> ActionResult:
-    """Add a neighbour. Raises NotFound, BadDocument, and like the node's client."""
+    """Add a neighbour, or give a HORNET peer its new address. Raises NotFound, BadDocument, and like the node's client."""
     node = require_node(context.snapshot().nodes, node_id)
     async with client_of(context, node) as client:
-        uris = validate_uris(NodeKind(node.kind), [address.strip()], to_add=True, origin="address")
-        async with _audited_if_unknown(context, Kind.NEIGHBOUR_ADDED, node, uris[0]):
-            is_new = await client.add(uris, alias)
+        (uri,) = validate_uris(NodeKind(node.kind), [address.strip()], to_add=True, origin="address")
+        async with _audited_if_unknown(context, Kind.NEIGHBOUR_ADDED, node, uri):
+            before = (await client.find([uri])).get(uri)
+            is_new = await client.add([uri], alias)
+            after = (await client.find([uri])).get(uri)
     if not is_new:
-        return ActionResult(text=f"{uris[0]} is already a neighbour of {node.id}")
-    return ActionResult(
-        text=_record(context, Kind.NEIGHBOUR_ADDED, node, uris[0]),
-        undo=lambda context: remove(context, node_id, uris[0]),
-    )
+        return ActionResult(text=f"{uri} is already a neighbour of {node.id}")
+    text = _record(context, Kind.NEIGHBOUR_ADDED, node, uri)
+    if before is not None and has_moved(before, uri):
+        return ActionResult(text=f"{text}, in place of {before.address}")
+    if after is not None and not after.resolved:
+        return ActionResult(text=f"{text}, but {after.remark}")
+    return ActionResult(text=text, undo=lambda context: remove(context, node_id, uri))
 
 
 async def remove(context: GatewayContext, node_id: str, address: str) -> ActionResult:
-    """Remove a neighbour. Raises like `add`."""
+    """Remove a neighbour. Raises like `add`, and Refused if its name does not resolve."""
     node = require_node(context.snapshot().nodes, node_id)
     async with client_of(context, node) as client:
         kind = NodeKind(node.kind)
+        listed = {each.uri: each for each in await client.neighbours()}
+        if address in listed and not listed[address].resolved:
+            raise Refused(f"{address}: {UNRESOLVED}")
         (uri,) = validate_uris(kind, [address], to_add=False, origin="address")
-        before = next((each for each in await client.neighbours() if each.uri == uri), None)
         async with _audited_if_unknown(context, Kind.NEIGHBOUR_REMOVED, node, uri):
             has_existed = await client.remove([uri])
     if not has_existed:
         return ActionResult(text=f"{uri} is no longer a neighbour of {node.id}")
-    text = _record(context, Kind.NEIGHBOUR_REMOVED, node, uri)
-    if before is None or (whole := _address_to_add(kind, before)) is None:
+    before = listed.get(uri)
+    text = _record(
+        context, Kind.NEIGHBOUR_REMOVED, node, uri, is_guest=before is not None and before.is_guest
+    )
+    if before is None or before.is_guest or not before.address:
         return ActionResult(text=text)
+    whole = before.uri if kind is NodeKind.IRI else peer_address(before)
+    # HORNET lists the connection's IP address for a peer that connected before it was added, and not the stored one.
+    if whole.startswith("/ip"):
+        return ActionResult(text=f"{text}. The node listed it as {whole}")
     return ActionResult(text=text, undo=lambda context: add(context, node_id, whole, before.alias))
-
-
-def _address_to_add(kind: NodeKind, neighbour: Neighbour) -> str | None:
-    """The address that restores a removed neighbour. None for a HORNET peer that no operator had added."""
-    if kind is NodeKind.IRI:
-        return neighbour.uri
-    if neighbour.relation != "known" or not neighbour.address:
-        return None
-    return f"{neighbour.address.partition('/p2p/')[0]}/p2p/{neighbour.uri}"
 
 
 def _description(kind: Kind, node: Node, uri: str) -> str:
@@ -77,10 +88,12 @@ def _description(kind: Kind, node: Node, uri: str) -> str:
     return f"{uri} was {change} the neighbours of {node.id}"
 
 
-def _record(context: GatewayContext, kind: Kind, node: Node, uri: str) -> str:
+def _record(context: GatewayContext, kind: Kind, node: Node, uri: str, *, is_guest: bool = False) -> str:
     """Write a change to the audit log, and return its description."""
-    lasts = is_lasting(context.snapshot(), node)
-    text = _description(kind, node, uri) + ("" if lasts else ", until the node restarts")
+    lasts = not is_guest and is_lasting(context.snapshot(), node)
+    text = _description(kind, node, uri)
+    if not lasts:
+        text += ", but can connect again" if is_guest else ", until the node restarts"
     context.audit(kind, f"node/{node.id}", text, pool=node.pool, neighbour=uri, survives_restart=lasts)
     return text
 

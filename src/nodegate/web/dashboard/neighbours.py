@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 
 from nicegui import ui
@@ -31,6 +32,10 @@ FORGOTTEN = (
     "IRI forgets each change when it restarts. For a lasting one, run `nodegate neighbours add` or `remove` "
     "with `--file` on the node's host."
 )
+GUEST = "It was not added here, so it can connect again, as long as its owner lists your node."
+STAYS = "IRI keeps it until it restarts"
+QUIET = "No neighbour has had anything new for {}. The network is quiet, or the node is cut off from it."
+QUIET_NETWORK_SECONDS = 60.0
 FIXED = "The node names only some of its peers. To change them, edit p2p-config.seed-peers in its fullnode.yaml, and restart it."
 
 _EXAMPLES = {NodeKind.IRI: "tcp://HOST:15600", NodeKind.HORNET: "/dns/HOST/tcp/15600/p2p/PEER_ID"}
@@ -50,27 +55,26 @@ def _state(track: Track) -> str:
     return "live" if any(track.news) else "unknown"
 
 
+def _detail(track: Track) -> str:
+    if track.neighbour.connected is False:
+        return "not connected: has its owner added your node?" if track.neighbour.resolved else STAYS
+    return f"nothing new for {span(track.quiet)}" if _is_quiet(track) else ""
+
+
+def _caption(track: Track) -> str:
+    neighbour = track.neighbour
+    address = "" if neighbour.address == neighbour.name else readable(neighbour.address)
+    return ", ".join(filter(None, (address, neighbour.remark)))
+
+
 def _rate(counter: str, track: Track) -> str:
     rate = track.per_minute.get(counter)
     return number(None if rate is None else round(rate))
 
 
 NEIGHBOURS = (
-    Column(
-        "name",
-        "Neighbour",
-        text=lambda track: readable(track.neighbour.name),
-        under=lambda track: (
-            readable(track.neighbour.address) if track.neighbour.address != track.neighbour.name else ""
-        ),
-    ),
-    Column(
-        "state",
-        "Activity",
-        "status",
-        text=_state,
-        under=lambda track: f"nothing new for {span(track.quiet)}" if _is_quiet(track) else "",
-    ),
+    Column("name", "Neighbour", text=lambda track: readable(track.neighbour.name), under=_caption),
+    Column("state", "Activity", "status", text=_state, under=_detail),
     *(
         Column(name, f"{label} per minute", "number", text=partial(_rate, name), extra=name != "new")
         for name, label in _RATES.items()
@@ -115,8 +119,9 @@ class _Neighbours:
         if frame.may_write:
             with self._grid.tools:
                 button("Add a neighbour", self._add)
+        self._network = note()
         self._lifetime = note()
-        self._poll = _polling(frame, node.id, self._read, POLL_INTERVAL)
+        self._poll = _polling(frame, node.id, self._read, self._forget, POLL_INTERVAL)
 
     async def _read(self, node: Node) -> None:
         context = self._frame.context
@@ -128,6 +133,17 @@ class _Neighbours:
         now = context.clock.now()
         self._tracks = tracks.observed(self._tracks, found, now, max_gap=MAX_GAP, grace=tracks.GRACE)
         self._grid.show(self._tracks)
+        quiet = min((track.quiet for track in self._tracks), default=tracks.NONE)
+        self._network.set_text(QUIET.format(span(quiet)) if quiet >= QUIET_NETWORK_SECONDS else "")
+
+    def _forget(self) -> None:
+        """Show the last known neighbours without their activity."""
+        self._network.set_text("")
+        if self._tracks:
+            self._grid.show(
+                Track(neighbour=replace(track.neighbour, connected=None), samples=track.samples[-1:])
+                for track in self._tracks
+            )
 
     async def _add(self) -> None:
         if not may_open_dialog(self._frame):
@@ -143,15 +159,17 @@ class _Neighbours:
             await self._frame.run(neighbour_actions.add, self._node_id, str(address.value), str(alias.value))
             await self._poll()
 
-    def _remove_button(self, track: Track) -> RowAction:
+    def _remove_button(self, track: Track) -> RowAction | None:
+        if not track.neighbour.resolved:
+            return None
         return RowAction("Remove", f"Remove {readable(track.neighbour.name)}", partial(self._remove, track))
 
     async def _remove(self, track: Track) -> None:
-        effect = f"The node then has {plural(len(self._tracks) - 1, 'neighbour')}. {self._lifetime.text}"
-        if await ask_confirmation(
-            self._frame, f"Remove {readable(track.neighbour.name)}?", effect, "Remove it"
-        ):
-            await self._frame.run(neighbour_actions.remove, self._node_id, track.neighbour.uri)
+        neighbour = track.neighbour
+        lifetime = GUEST if neighbour.is_guest else self._lifetime.text
+        effect = f"The node then has {plural(len(self._tracks) - 1, 'neighbour')}. {lifetime}"
+        if await ask_confirmation(self._frame, f"Remove {readable(neighbour.name)}?", effect, "Remove it"):
+            await self._frame.run(neighbour_actions.remove, self._node_id, neighbour.uri)
             await self._poll()
 
 
@@ -167,13 +185,23 @@ def _rebased_peers(frame: Frame, node_id: str) -> None:
         count.set_text(f"The node is connected to {plural(peers.count, 'peer')}.")
         grid.show(peers.named)
 
-    _polling(frame, node_id, read, METRICS_INTERVAL)
+    def forget() -> None:
+        count.set_text("")
+        grid.show(())
+
+    _polling(frame, node_id, read, forget, METRICS_INTERVAL)
 
 
 def _polling(
-    frame: Frame, node_id: str, read: Callable[[Node], Awaitable[None]], interval: float
+    frame: Frame,
+    node_id: str,
+    read: Callable[[Node], Awaitable[None]],
+    forget: Callable[[], None],
+    interval: float,
 ) -> Callable[[], Awaitable[None]]:
-    """Call `read` with the node's current record at each interval, and show its errors. Returns a single poll."""
+    """Call `read` with the node's current record at each interval. Returns a single poll.
+
+    After an error, that is shown, and `forget` removes the figures that would seem current."""
     errors = error_line()
 
     async def poll() -> None:
@@ -183,6 +211,7 @@ def _polling(
             await read(require_node(frame.context.snapshot().nodes, node_id))
         except NodegateError as error:
             errors.set_text(readable(f"There are no current figures: {error}"))
+            forget()
         else:
             errors.set_text("")
 

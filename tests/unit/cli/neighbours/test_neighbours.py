@@ -200,3 +200,35 @@ async def test_a_peer_that_has_only_connected_to_hornet_is_added(neighbours):
         assert "unknown" in (await neighbours("list", "--kind", "hornet", "--node", node.url)).out
         done = await neighbours("add", address_of(7), "--alias", "a", "--kind", "hornet", "--node", node.url)
         assert (done.code, [(peer.relation, peer.alias) for peer in node.peers]) == (0, [("known", "a")])
+
+
+@pytest.mark.parametrize("key", ["multiAddress", "multiaddress"], ids=["by hand", "by HORNET"])
+async def test_a_moved_peer_is_updated_in_the_node_and_in_its_file(neighbours, tmp_path, key):
+    moved = address_of(1).replace("/15600/", "/15700/")
+    file = tmp_path / "peering.json"
+    text = json.dumps({"peers": [{"alias": str(n), key: address_of(n)} for n in (1, 2)]}, indent=2)
+    file.write_text(text)
+    async with HornetNode(1) as node:
+        done = await neighbours("add", moved, "--kind", "hornet", "--node", node.url, "--file", str(file))
+        assert [peer.address for peer in node.peers] == [moved]
+    assert "peer-1 has moved from /ip4/192.0.2.1/tcp/15600" in done.err
+    assert file.read_text() == text.replace(address_of(1), moved)
+
+
+async def test_a_guest_is_named_as_one_when_listed_and_when_removed(neighbours):
+    async with HornetNode(1) as node:
+        node.accept(address_of(7))
+        hornet = ("--kind", "hornet", "--node", node.url)
+        assert (await neighbours("list", *hornet)).err.count("it connected by itself") == 1
+        assert "can connect again" in (await neighbours("remove", address_of(7), *hornet)).err
+        assert "can connect again" not in (await neighbours("remove", address_of(1), *hornet)).err
+
+
+async def test_a_mistyped_name_is_reported_when_added_and_when_removed_as_listed(neighbours):
+    async with lab() as running:
+        (node,) = await running.start(1)
+        added = await neighbours("add", "tcp://gone.invalid:15600", "--node", node.url)
+        removed = await neighbours("remove", "tcp://gone.invalid", "--node", node.url)
+    assert (added.code, removed.code) == (0, 3)
+    assert "does not resolve" in added.err
+    assert "stays until IRI restarts" in " ".join(removed.err.split())

@@ -10,7 +10,7 @@ from nodegate.cli.neighbours.table import watch_view
 from nodegate.cli.neighbours.watch import GatewayReporter, _json_line, _lines
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Instant, Seconds
-from nodegate.nodes.neighbours.tracks import State, Track
+from nodegate.nodes.neighbours.tracks import GRACE, State, Track
 from nodegate.nodes.neighbours.values import Neighbour
 from nodegate.tools.host.neighbours.watch import PollResult
 from support.daemon.daemon_double import TOKEN, DaemonDouble, an_iri, served
@@ -24,7 +24,9 @@ def track(
         uri=f"tcp://{name}:15600", name=name, address="", connected=connected, relation="", counters=counters
     )
     samples = ((Instant(0.0), {"all": 0, "new": 0}), (Instant(60.0), counters))
-    return Track(neighbour=neighbour, samples=samples, state=state, quiet=Seconds(quiet))
+    return Track(
+        neighbour=neighbour, samples=samples, state=state, quiet=Seconds(quiet), is_overdue=quiet >= GRACE
+    )
 
 
 LIVE = track("a")
@@ -35,10 +37,11 @@ def seen(*turned: Track, removed: tuple[str, ...] = (), trouble: str = "") -> Po
     return PollResult(rows=(LIVE, DEAD), turned=turned, removed=removed, trouble=trouble)
 
 
-def shown(*rows: Track, trouble: str = "") -> list[str]:
+def shown(*rows: Track, trouble: str = "", is_current: bool = True) -> list[str]:
+    result = PollResult(rows=rows, turned=(), removed=(), trouble=trouble, is_current=is_current)
     screen = Screen(width=120, highlight=False)
     with screen.capture() as capture:
-        screen.print(watch_view("http://node", rows, events=("08:00 b is dead",), trouble=trouble))
+        screen.print(watch_view("http://node", result, events=("08:00 b is dead",)))
     return [" ".join(line.split()) for line in capture.get().splitlines()]
 
 
@@ -56,6 +59,14 @@ def test_when_all_neighbours_are_silent_the_node_is_shown_as_cut_off() -> None:
     assert not any("cut off" in line for line in shown(LIVE, DEAD))
     assert any("cut off" in line for line in shown(DEAD))
     assert "no answer" in shown(LIVE, trouble="no answer")
+
+
+def test_a_stopped_node_has_no_live_neighbours() -> None:
+    assert shown(LIVE, trouble="no answer", is_current=False) == [
+        "http://node",
+        "no answer",
+        "08:00 b is dead",
+    ]
 
 
 def test_the_log_gets_each_event_and_each_error_once(capsys: pytest.CaptureFixture[str]) -> None:

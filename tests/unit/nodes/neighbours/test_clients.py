@@ -197,3 +197,12 @@ def test_whatever_a_neighbour_is_it_is_read_or_malformed(iri: dict[str, Any], ho
             continue
         assert one.uri
         assert all(value >= 0 for value in one.counters.values())
+
+
+async def test_a_peer_keeps_its_address_if_hornet_rejects_the_new_one() -> None:
+    async with HornetNode(1) as simulated:
+        there = Hornet(simulated.url)
+        with pytest.raises(Malformed, match="invalid multiAddress"):
+            await there.add([address_of(1).replace("192.0.2.1", "192.0.2.999")])
+        await there.close()
+        assert [(peer.address, peer.alias) for peer in simulated.peers] == [(address_of(1), "peer-1")]

@@ -186,3 +186,24 @@ def test_the_tracks_keep_their_invariants_for_any_readings(
         assert all(row.state is State.DEAD for row in gone)
         assert len(found) - len(gone) >= min(keep, len(found))
         assert all(len(track.samples) <= MAX_SAMPLES for track in tracks)
+
+
+def test_on_a_quiet_network_only_a_neighbour_that_sends_nothing_is_dead() -> None:
+    tracks: Tracks = ()
+    for poll in range(20):
+        found = (neighbour("a", 5, all=poll), neighbour("b", 5, all=poll), neighbour("mute", 5, all=7))
+        tracks = observed(tracks, found, Instant(10.0 * poll), max_gap=LONGEST, grace=GRACE)
+    assert states(tracks) == {"a": State.QUIET, "b": State.QUIET, "mute": State.DEAD}
+    assert cut_off(tracks)
+
+    found = (neighbour("a", 6, all=20), neighbour("b", 5, all=20), neighbour("mute", 5, all=7))
+    tracks = observed(tracks, found, Instant(200.0), max_gap=LONGEST, grace=GRACE)
+    assert states(tracks) == {"a": State.LIVE, "b": State.QUIET, "mute": State.DEAD}
+
+
+def test_a_neighbour_that_sends_only_old_transactions_on_a_busy_network_is_dead() -> None:
+    tracks: Tracks = ()
+    for poll in range(7):
+        found = (neighbour("a", poll, all=poll), neighbour("b", 5, all=poll))
+        tracks = observed(tracks, found, Instant(10.0 * poll), max_gap=LONGEST, grace=GRACE)
+    assert states(tracks) == {"a": State.LIVE, "b": State.DEAD}

@@ -30,6 +30,11 @@ def gateway_with(url, kind="iri", **fields):
     return context, events
 
 
+def named(index):
+    """The address of a lab's peer, with a host name."""
+    return address_of(index).replace(f"/ip4/192.0.2.{index}", "/dns/partner.example")
+
+
 async def listed(context):
     async with neighbour_actions.client_of(context, context.snapshot().nodes[0]) as client:
         return {each.uri: each for each in await client.neighbours()}
@@ -67,12 +72,53 @@ async def test_a_change_of_iri_and_its_undo_are_audited_as_temporary():
 async def test_a_removed_peer_of_hornet_returns_with_its_name(generation, jwt_file):
     async with HornetNode(generation=generation, jwt=TOKEN) as node:
         context, _ = gateway_with(node.url, "hornet", options=jwt_file)
-        peer_id = node.peers[0].id
+        await neighbour_actions.add(context, "a", named(9), "nine")
+        peer_id = node.peers[-1].id
         done = await neighbour_actions.remove(context, "a", peer_id)
         assert done.text == f"{peer_id} was removed from the neighbours of a"
         assert peer_id not in await listed(context)
         await done.undo(context)
-        assert (await listed(context))[peer_id].name == "peer-1"
+        assert (node.peers[-1].address, node.peers[-1].alias) == (named(9), "nine")
+
+
+async def test_undo_never_stores_the_address_of_a_peers_connection():
+    async with HornetNode(0) as node:
+        context, _ = gateway_with(node.url, "hornet")
+        node.accept(address_of(9))
+        await neighbour_actions.add(context, "a", named(9))
+        assert node.peers[0].stored == named(9)
+        done = await neighbour_actions.remove(context, "a", node.peers[0].id)
+    assert done.undo is None
+    assert done.text.endswith(f"The node listed it as {address_of(9)}")
+
+
+async def test_a_removed_guest_can_connect_again():
+    async with HornetNode(0) as node:
+        context, events = gateway_with(node.url, "hornet")
+        node.accept(address_of(9))
+        done = await neighbour_actions.remove(context, "a", node.peers[0].id)
+    assert done.undo is None
+    assert done.text == events[0].text
+    assert done.text.endswith("but can connect again")
+
+
+async def test_a_moved_peer_gets_its_new_address_and_keeps_its_name():
+    async with HornetNode(1) as node:
+        context, _ = gateway_with(node.url, "hornet")
+        done = await neighbour_actions.add(context, "a", named(1))
+        assert [(peer.address, peer.alias) for peer in node.peers] == [(named(1), "peer-1")]
+        assert done.text.endswith("in place of /ip4/192.0.2.1/tcp/15600")
+        assert done.undo is None
+        assert "already" in (await neighbour_actions.add(context, "a", named(1))).text
+
+
+async def test_a_name_that_does_not_resolve_is_reported_and_cannot_be_removed():
+    async with iri() as url:
+        context, _ = gateway_with(url)
+        done = await neighbour_actions.add(context, "a", "tcp://gone.invalid:15600")
+        assert (done.text.endswith("but its name does not resolve"), done.undo) == (True, None)
+        with pytest.raises(Refused, match="stays until the node restarts"):
+            await neighbour_actions.remove(context, "a", "tcp://gone.invalid")
 
 
 async def test_a_refusal_says_what_the_gateway_needs():

@@ -14,11 +14,11 @@ METRICS: Mapping[str, str] = {
     "nodegate_neighbours_up": "1 if the node responded to the last poll, else 0.",
     "nodegate_neighbours_look_age_seconds": "Time since the node last responded.",
     "nodegate_neighbours": "Neighbours by state: live, quiet or dead.",
-    "nodegate_neighbours_cut_off": "1 if all neighbours are dead, which points to the node or the network.",
+    "nodegate_neighbours_cut_off": "1 if no neighbour has had anything new for the grace period.",
     "nodegate_neighbours_removed": "Dead neighbours that were removed since the watch began.",
     "nodegate_neighbour_connected": "1 if the neighbour is connected, else 0; absent if not reported.",
     "nodegate_neighbour_quiet_seconds": "Time since the neighbour last delivered a new transaction.",
-    "nodegate_neighbour_dead": "1 if the neighbour has been quiet for the grace period, else 0.",
+    "nodegate_neighbour_dead": "1 if it has sent nothing, or only others had news, for the grace period.",
     "nodegate_neighbour_transactions": (
         "Transactions (messages, blocks) since it connected, by what: all, new, invalid, stale, known, sent, "
         "requested, dropped."

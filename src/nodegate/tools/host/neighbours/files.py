@@ -65,6 +65,7 @@ def apply_edit(name: str, text: str, edit: Edit, *, keys: Sequence[str] = KEYS) 
 def _with_peers(name: str, text: str, edit: Edit) -> str:
     """Edit peering.json. Raises BadDocument if the file is not HORNET's."""
     addresses = _in_peers(name, text)
+    text = _with_moved_peers(text, addresses, edit.add)
     kept = edit.kept(addresses)
     new = edit.new(addresses[index] for index in kept)
     if len(kept) == len(addresses) and not new:
@@ -76,6 +77,18 @@ def _with_peers(name: str, text: str, edit: Edit) -> str:
     entries = [text[slice(*existing[index])] for index in kept]
     array = _array(text, (begin, end), existing, entries, [_peer(uri, edit.alias) for uri in new])
     return text[:begin] + array + text[end:]
+
+
+def _with_moved_peers(text: str, addresses: Sequence[str], added: Sequence[str]) -> str:
+    """Replace the `addresses` of those peers in peering.json that are `added` with another one. Their aliases stay."""
+    wanted = {normalise_address(uri): uri for uri in added if "/p2p/" in uri}
+    for index, address in enumerate(addresses):
+        if (uri := wanted.get(normalise_address(address), address)) != address:
+            peers = spans(text, field_spans(text, text.index("{"))["peers"][0])
+            fields = field_spans(text, peers[index][0])
+            begin, end = fields[_address_key(fields)]
+            text = text[:begin] + json.dumps(uri) + text[end:]
+    return text
 
 
 def _in_peers(name: str, text: str) -> list[str]:
@@ -139,8 +152,13 @@ def _peer(uri: str, alias: str) -> dict[str, str]:
     return {"alias": alias, "multiAddress": uri}
 
 
+def _address_key(keys: Iterable[str]) -> str:
+    """The key of a peer's address. HORNET reads keys in any case, and writes them in lower case."""
+    return next((key for key in keys if key.lower() == "multiaddress"), "identity")
+
+
 def _address(peer: dict[str, Any]) -> str:
-    found = peer.get("multiAddress", peer.get("identity"))
+    found = peer.get(_address_key(peer))
     if not isinstance(found, str):
         return ""
     return found

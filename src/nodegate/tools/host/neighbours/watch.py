@@ -36,12 +36,13 @@ class WatchOptions:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PollResult:
     """The result of one poll: the current rows, the neighbours that died or recovered, and those removed.
-    `trouble` is the error message if polling or removal failed (the rows are then the last known ones)."""
+    `trouble` is the error message if polling or removal failed. After a failed poll, the rows are the last known ones."""
 
     rows: tuple[Track, ...]
     turned: tuple[Track, ...]
     removed: tuple[str, ...]
     trouble: str
+    is_current: bool = True
 
 
 class Watch:
@@ -95,7 +96,9 @@ class Watch:
             self.up = False
             if first and isinstance(error, Refused | NotFound):
                 raise
-            self._report(PollResult(rows=self.rows, turned=(), removed=(), trouble=str(error)))
+            self._report(
+                PollResult(rows=self.rows, turned=(), removed=(), trouble=str(error), is_current=False)
+            )
             return str(error)
         self.up = True
         self._answered = self._now()

@@ -9,6 +9,7 @@ import hmac
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import Any, Final, Literal
 from zlib import crc32
 
@@ -30,6 +31,8 @@ class Peer:
     since: float
     silent_at: float | None = None
     relation: str = "known"
+    stored: str = ""
+    """Its address in peering.json, if that is not the listed one."""
 
     @property
     def id(self) -> str:
@@ -97,14 +100,17 @@ class HornetNode(LoopbackServer):
             body = await request.json()
             address = body["multiAddress"]
             valid = isinstance(address, str) and "/p2p/" in address
+            if valid and address.startswith(("/ip4/", "/ip6/")):
+                ip_address(address.split("/")[2])
         except (ValueError, KeyError, TypeError):
             valid = False
         if not valid:
             return _failure(400, "invalid multiAddress")
         peer = Peer(address, str(body.get("alias", "")), time.monotonic())
-        if peer.id not in self._peers or self._peers[peer.id].relation != "known":
-            self._peers[peer.id] = peer
-        return self._respond(self._document(self._peers[peer.id]))
+        listed = self._peers.setdefault(peer.id, peer)
+        if listed.relation != "known":  # HORNET 2.0.1 goes on listing the connection's address
+            listed.relation, listed.alias, listed.stored = "known", peer.alias, address
+        return self._respond(self._document(listed))
 
     async def _remove(self, request: web.Request) -> web.Response:
         if self._peers.pop(request.match_info["id"], None) is None:
