@@ -191,7 +191,7 @@ def watch_neighbours(
         str,
         Option(
             metavar="DURATION",
-            help="A neighbour that is silent for this long counts as dead, such as 90s, 30m or 2h.",
+            help="A neighbour that is silent or behind the others for this long is dead, such as 90s, 30m or 2h.",
         ),
     ] = "30m",
     remove_dead: Annotated[

@@ -77,16 +77,16 @@ class Track:
 
 
 def _continued(
-    old: Track, one: Neighbour, at: Instant, *, gap: Seconds, grace: Seconds, has_news: bool
+    old: Track, one: Neighbour, at: Instant, *, gap: Seconds, grace: Seconds, has_delivery: bool
 ) -> Track:
-    """Add a reading to a neighbour's track. `has_news` is true if any neighbour has delivered a new transaction."""
+    """Add a reading to a neighbour's track. `has_delivery` is true if any neighbour has delivered a new transaction."""
     earlier = old.neighbour.counters
     kept = () if _went_back(earlier, one.counters) else old.samples[1 - MAX_SAMPLES :]
     track = Track(neighbour=one, samples=(*kept, (at, one.counters)))
     if _new_transactions(earlier, one.counters) > 0:
         return track
     quiet = Seconds(old.quiet + gap)
-    behind = Seconds(old.behind + gap) if has_news else old.behind
+    behind = Seconds(old.behind + gap) if has_delivery else old.behind
     mute = NONE if one.counters.get("all", 0) > earlier.get("all", 0) else Seconds(old.mute + gap)
     state = State.DEAD if max(behind, mute) >= grace else State.QUIET
     return replace(track, state=state, quiet=quiet, behind=behind, mute=mute, is_overdue=quiet >= grace)
@@ -116,7 +116,7 @@ def observed(
     if len(went_back) == len(known):
         tracks = {}
     return tuple(
-        _continued(tracks[one.uri], one, at, gap=gap, grace=grace, has_news=bool(delivered))
+        _continued(tracks[one.uri], one, at, gap=gap, grace=grace, has_delivery=bool(delivered))
         if one.uri in tracks
         else Track(neighbour=one, samples=((at, one.counters),))
         for one in neighbours

@@ -18,7 +18,7 @@ METRICS: Mapping[str, str] = {
     "nodegate_neighbours_removed": "Dead neighbours that were removed since the watch began.",
     "nodegate_neighbour_connected": "1 if the neighbour is connected, else 0; absent if not reported.",
     "nodegate_neighbour_quiet_seconds": "Time since the neighbour last delivered a new transaction.",
-    "nodegate_neighbour_dead": "1 if it has sent nothing, or only others had news, for the grace period.",
+    "nodegate_neighbour_dead": "1 if the neighbour is dead: silent, or behind the others, for the grace period.",
     "nodegate_neighbour_transactions": (
         "Transactions (messages, blocks) since it connected, by what: all, new, invalid, stale, known, sent, "
         "requested, dropped."
