@@ -308,6 +308,24 @@ async def test_an_empty_list_of_blobs_counts_only_if_the_block_has_none() -> Non
             await until(is_served, what="clients get the pruned nodes' own response")
 
 
+async def test_an_empty_list_does_not_count_while_the_node_with_the_blobs_lags() -> None:
+    async with calm_lab() as lab:
+        keeper, *others = nodes = await lab.start(3, "beacon")
+        slot = keeper.simulated.height(lab.now()) - 3
+        for node in others:
+            node.simulated.lost_blobs.add(slot)
+        async with Gateway(nodes) as gateway, AsyncExitStack() as stack:
+            await gateway.until_serving(*ids(nodes))
+            await lab.fault(keeper.id, "lag", milestones=1)
+            connectors = (aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0)) for number in range(1, 9))
+            sessions = (aiohttp.ClientSession(gateway.url, connector=each) for each in connectors)
+            clients = [await stack.enter_async_context(each) for each in sessions]
+            for client in clients:
+                async with client.get("/eth/v1/beacon/headers/head") as response:
+                    assert response.ok
+            assert await blobs(clients, f"blobs/{slot}?indices=0") <= {True, 503}
+
+
 async def test_a_declared_volunteer_serves_the_blobs_that_no_trusted_node_has() -> None:
     async with calm_lab() as lab:
         volunteer, *own = await lab.start(4, "beacon")

@@ -107,7 +107,8 @@ async def _retry(
     if servers := await history.nodes_keeping_more(ctx, need, asked, only_trusted=only_trusted):
         ctx.invited = servers[0]
         return await steps.take(ctx, Step(reason, Advice(servers[0]), refusal))
-    return await steps.take(ctx, Step(reason, Advice(other.server), refusal)) if other else None
+    servers = [other.server] if other else _lagging(ctx)
+    return await steps.take(ctx, Step(reason, Advice(servers[0]), refusal)) if servers else None
 
 
 def _asked(ctx: RoutingContext) -> list[str]:
@@ -115,7 +116,13 @@ def _asked(ctx: RoutingContext) -> list[str]:
 
 
 def _is_kept_elsewhere(ctx: RoutingContext, need: Need) -> bool:
-    return bool(nodes_with_more(need, _asked(ctx), ctx.holdings))
+    return bool(nodes_with_more(need, _asked(ctx), ctx.holdings) or _lagging(ctx))
+
+
+def _lagging(ctx: RoutingContext) -> list[str]:
+    """The servers whose responses were discarded only as stale. They have the data, even if no sample has shown it yet."""
+    asked = _asked(ctx)
+    return [server for server in ctx.discarded_as(RetryReason.OLDER) if server not in asked]
 
 
 def _block_name(ctx: RoutingContext) -> str:
