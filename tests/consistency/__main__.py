@@ -6,12 +6,13 @@ import argparse
 import os
 import pkgutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from consistency import distance
 from consistency.report import format_counterexamples, format_seed, format_summary
 from consistency.runner import Options, run_seeds
+from consistency.workload import Run, Workload
 
 WORKLOADS = {
     "evm": "consistency.evm.workload:EvmWorkload",
@@ -77,6 +78,17 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
+def _workload(parser: argparse.ArgumentParser, parsed: argparse.Namespace) -> Callable[[Run], Workload]:
+    workload = pkgutil.resolve_name(WORKLOADS[parsed.kind])
+    if parsed.nodes is not None:
+        if parsed.kind != "evm" or parsed.nodes < 3:
+            parser.error("--nodes needs --kind evm, and at least 3")
+        workload = partial(workload, size=parsed.nodes)
+    if parsed.kind == "evm" and parsed.target == "upgrade":
+        workload = partial(workload, is_for_0_8=True)
+    return workload
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     parsed = parser.parse_args(arguments)
@@ -90,13 +102,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if parsed.command or parsed.target not in {"nodegate", "cluster", "upgrade"}:
             parser.error("--executable needs --target nodegate, cluster or upgrade")
         target = partial(target, executable=parsed.executable)
-    workload = pkgutil.resolve_name(WORKLOADS[parsed.kind])
-    if parsed.nodes is not None:
-        if parsed.kind != "evm" or parsed.nodes < 3:
-            parser.error("--nodes needs --kind evm, and at least 3")
-        workload = partial(workload, size=parsed.nodes)
     options = Options(
-        workload=workload,
+        workload=_workload(parser, parsed),
         target=target,
         operations=parsed.operations,
         duration=parsed.duration,
