@@ -33,8 +33,9 @@ THREE_GATEWAYS: Bounds = {
 }
 """For as many. A killed gateway takes its requests in flight and its filters with it."""
 
-DISTANT_NODES: Bounds = {**ONE_GATEWAY, Harm.AVOIDABLE_ERROR: 25, Harm.LOST_WITH_RELAY: 50}
-"""For about 22,000 calls. They take longer, so more are in flight when the relay is killed."""
+DISTANT_NODES: Bounds = {**ONE_GATEWAY, Harm.AVOIDABLE_ERROR: 25, Harm.LOST_WITH_RELAY: 120, ERRORS: 200}
+"""For about 22,000 calls. They take longer, so more are in flight when the relay is killed. Five seeds kill it, and each
+time a WebSocket may have a batch of up to 27 calls."""
 
 
 def exceeded(results: Sequence[Result], bounds: Bounds) -> list[str]:

@@ -1,4 +1,4 @@
-"""Real gateways under the fault schedules of fixed seeds. That takes about 20 minutes, and needs two idle cores."""
+"""Real gateways under the fault schedules of fixed seeds. That takes about 22 minutes, and needs two idle cores."""
 
 from __future__ import annotations
 
