@@ -23,7 +23,7 @@ from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.kinds import conventions_of
 from nodegate.nodes.neighbours.clients import Node, NotApplied, node
 from nodegate.nodes.neighbours.tracks import list_document
-from nodegate.nodes.neighbours.values import NodeKind, has_moved, validate_token, validate_uris
+from nodegate.nodes.neighbours.values import NodeKind, validate_token, validate_uris
 from nodegate.tools.host.neighbours import store
 from nodegate.tools.host.neighbours.files import KEYS, Edit, apply_edit
 from nodegate.tools.host.neighbours.watch import WatchOptions
@@ -144,15 +144,13 @@ def add_neighbours(
     edit = Edit(add=validated, alias=alias)
 
     async def add(there: Node) -> int:
-        before = await there.find(validated)
-        count = await there.add(validated, alias)
-        for uri, old in before.items():
-            if has_moved(old, uri):
-                output.note(f"{old.name} has moved from {old.address}")
-        for uri, new in (await there.find(validated)).items():
-            if not new.resolved:
-                output.note(f"the node lists {uri}, but {new.remark}")
-        return count
+        additions = await there.add(validated, alias)
+        for each in additions:
+            if each.replaced:
+                output.note(f"{each.replaced.name} has moved from {each.replaced.address}")
+            if not each.listed.resolved:
+                output.note(f"the node lists {each.uri}, but {each.listed.remark}")
+        return sum(each.is_new for each in additions)
 
     _change("added", node, file, edit, add, as_json=as_json)
 
@@ -174,11 +172,10 @@ def remove_neighbours(
     validated = validate_uris(node.kind, uris, to_add=False)
 
     async def remove(there: Node) -> int:
-        guests = [one for one in (await there.find(validated)).values() if one.is_guest]
-        count = await there.remove(validated)
-        for guest in guests:
+        removal = await there.remove(validated)
+        for guest in removal.guests:
             output.note(f"{guest.name} was not added here, and can connect again")
-        return count
+        return removal.count
 
     _change("removed", node, file, Edit(remove=validated), remove, as_json=as_json)
 

@@ -15,9 +15,11 @@ from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused
 from nodegate.nodes.neighbours.api import DIRECT, TIMEOUT, Access, Api
 from nodegate.nodes.neighbours.values import (
     UNRESOLVED,
+    Addition,
     Counters,
     Neighbour,
     NodeKind,
+    Removal,
     has_moved,
     peer_address,
     peer_identity,
@@ -41,48 +43,67 @@ class Node(Api, ABC):
     async def neighbours(self) -> tuple[Neighbour, ...]:
         """List the current neighbours."""
 
-    @abstractmethod
-    async def find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
-        """The listed neighbours that these `uris` name, by URI."""
-
-    async def add(self, uris: Sequence[str], alias: str = "") -> int:
-        """Add neighbours and return how many were new. Only HORNET supports an alias. Also raises NotApplied."""
-        present = await self._configured(uris)
-        if new := [uri for uri in uris if uri not in present]:
+    async def add(self, uris: Sequence[str], alias: str = "") -> list[Addition]:
+        """Add neighbours, and give those that have moved their new address. Only HORNET supports an alias. Also raises
+        NotApplied."""
+        before = await self._configured(uris)
+        moved = {uri: old for uri, old in before.items() if has_moved(old, uri)}
+        for uri, old in moved.items():
+            await self._move(old, uri, alias or old.alias)
+        if new := [uri for uri in uris if uri not in before]:
             await self._add(new, alias)
-        if missing := await self._verify(new, present=True):
+        after = await self._await_list(uris, present=True) if new or moved else before
+        if missing := [uri for uri in uris if uri not in after]:
             others = ""
             if len(missing) < len(new):
                 others = f"; it added the other {len(new) - len(missing)}"
             raise NotApplied(f"{self.url} did not add {', '.join(missing)}: {self.why_not_added}{others}")
-        return len(new)
+        return [
+            Addition(uri=uri, listed=after[uri], is_new=uri in new or uri in moved, replaced=moved.get(uri))
+            for uri in uris
+        ]
 
-    async def remove(self, uris: Sequence[str]) -> int:
-        """Remove neighbours and return how many existed. Also raises NotApplied."""
-        count = await self._remove(uris)
-        if left := await self._verify(uris, present=False):
+    async def remove(self, uris: Sequence[str]) -> Removal:
+        """Remove neighbours. Also raises NotApplied."""
+        removal = await self._remove(uris)
+        if left := await self._await_list(uris, present=False):
             raise NotApplied(f"{self.url} still lists {', '.join(left)}: {self.why_not_removed}")
-        return count
+        return removal
 
-    async def _verify(self, uris: Sequence[str], *, present: bool) -> list[str]:
-        """Those of `uris` that the node's list does not show as expected."""
-        wrong = list(uris)
+    async def _move(self, old: Neighbour, uri: str, alias: str) -> None:
+        """Remove a peer and add it again, because HORNET never replaces an address that it has stored."""
+        await self.remove([old.uri])
+        try:
+            await self.add([uri], alias)
+        except NodegateError as error:
+            try:
+                await self.add([peer_address(old)], old.alias)
+            except NodegateError:
+                raise type(error)(f"{error}. The peer is removed; it was {peer_address(old)}") from error
+            raise
+
+    async def _await_list(self, uris: Sequence[str], *, present: bool) -> dict[str, Neighbour]:
+        """Read the list until it has all or none of `uris`, or the attempts are used up. Return those that it has."""
         for attempt in range(VERIFY_ATTEMPTS):
-            if wrong:
-                await asyncio.sleep(VERIFY_INTERVAL if attempt else 0)
-                configured = await self._configured(wrong)
-                wrong = [uri for uri in wrong if (uri in configured) != present]
-        return wrong
+            await asyncio.sleep(VERIFY_INTERVAL if attempt else 0)
+            configured = await self._configured(uris)
+            if all((uri in configured) == present for uri in uris):
+                break
+        return configured
 
-    async def _configured(self, uris: Sequence[str]) -> set[str]:
-        """Those of `uris` that are among the node's own neighbours."""
-        return {uri for uri, one in (await self.find(uris)).items() if not one.is_guest}
+    async def _configured(self, uris: Sequence[str]) -> dict[str, Neighbour]:
+        """The node's own neighbours that these `uris` name, by URI."""
+        return {uri: one for uri, one in (await self._find(uris)).items() if not one.is_guest}
+
+    @abstractmethod
+    async def _find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
+        """The listed neighbours that these `uris` name, by URI."""
 
     @abstractmethod
     async def _add(self, uris: Sequence[str], alias: str) -> None: ...
 
     @abstractmethod
-    async def _remove(self, uris: Sequence[str]) -> int: ...
+    async def _remove(self, uris: Sequence[str]) -> Removal: ...
 
 
 _IRI_COUNTERS = {
@@ -138,7 +159,7 @@ class Iri(Node):
             raise Malformed(f"{self.url} {message}")
         return tuple(self._neighbour(one) for one in found)
 
-    async def find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
+    async def _find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
         neighbours = await self.neighbours()
         listed = {f"{urlsplit(one.uri).scheme}://{one.address}": one for one in neighbours}
         listed |= {one.uri.lower(): one for one in neighbours}
@@ -153,8 +174,9 @@ class Iri(Node):
         # The count includes neighbours that were there already.
         self._count(await self._command("addNeighbors", uris=list(uris)), "addedNeighbors")
 
-    async def _remove(self, uris: Sequence[str]) -> int:
-        return self._count(await self._command("removeNeighbors", uris=list(uris)), "removedNeighbors")
+    async def _remove(self, uris: Sequence[str]) -> Removal:
+        document = await self._command("removeNeighbors", uris=list(uris))
+        return Removal(count=self._count(document, "removedNeighbors"))
 
     async def _command(self, command: str, **parameters: object) -> dict[str, Any]:
         document = await self._request("POST", "/", {"command": command, **parameters})
@@ -233,28 +255,9 @@ class Hornet(Node):
         self._path = path
         return neighbours
 
-    async def find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
+    async def _find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
         listed = {one.uri: one for one in await self.neighbours()}
         return {uri: listed[peer_identity(uri)] for uri in uris if peer_identity(uri) in listed}
-
-    async def add(self, uris: Sequence[str], alias: str = "") -> int:
-        """Also give a peer that has moved its new address, and count it as new."""
-        moved = {uri: old for uri, old in (await self.find(uris)).items() if has_moved(old, uri)}
-        for uri, old in moved.items():
-            await self._move(old, uri, alias or old.alias)
-        return len(moved) + await super().add(uris, alias)
-
-    async def _move(self, old: Neighbour, uri: str, alias: str) -> None:
-        """Remove a peer and add it again, because HORNET never replaces an address that it has stored."""
-        await self.remove([old.uri])
-        try:
-            await super().add([uri], alias)
-        except NodegateError as error:
-            try:
-                await super().add([peer_address(old)], old.alias)
-            except NodegateError:
-                raise type(error)(f"{error}. The peer is removed; it was {peer_address(old)}") from error
-            raise
 
     async def _add(self, uris: Sequence[str], alias: str) -> None:
         for uri in uris:
@@ -263,12 +266,11 @@ class Hornet(Node):
                 peer["alias"] = alias
             await self._request("POST", self._path, peer)
 
-    async def _remove(self, uris: Sequence[str]) -> int:
-        have = {one.uri for one in await self.neighbours()}
-        present = [identity for identity in map(peer_identity, uris) if identity in have]
-        for identity in present:
-            await self._request("DELETE", f"{self._path}/{quote(identity, safe='')}")
-        return len(present)
+    async def _remove(self, uris: Sequence[str]) -> Removal:
+        present = (await self._find(uris)).values()
+        for peer in present:
+            await self._request("DELETE", f"{self._path}/{quote(peer.uri, safe='')}")
+        return Removal(count=len(present), guests=tuple(peer for peer in present if peer.is_guest))
 
     def _neighbour(self, found: Any) -> Neighbour:
         if not isinstance(found, dict) or not (identity := _text(found, "id")):

@@ -76,18 +76,13 @@ class Track:
         }
 
 
-def _continued(
-    old: Track, one: Neighbour, at: Instant, *, gap: Seconds, grace: Seconds, has_delivery: bool
-) -> Track:
-    """Add a reading to a neighbour's track. `has_delivery` is true if any neighbour has delivered a new transaction."""
-    earlier = old.neighbour.counters
-    kept = () if _went_back(earlier, one.counters) else old.samples[1 - MAX_SAMPLES :]
-    track = Track(neighbour=one, samples=(*kept, (at, one.counters)))
-    if _new_transactions(earlier, one.counters) > 0:
-        return track
+def _without_delivery(old: Track, track: Track, *, gap: Seconds, grace: Seconds, is_behind: bool) -> Track:
+    """Add `gap` to the idle times of a neighbour that has delivered no new transaction since its `old` track.
+    `is_behind` is true if another neighbour has."""
+    has_sent = track.neighbour.counters.get("all", 0) > old.neighbour.counters.get("all", 0)
     quiet = Seconds(old.quiet + gap)
-    behind = Seconds(old.behind + gap) if has_delivery else old.behind
-    mute = NONE if one.counters.get("all", 0) > earlier.get("all", 0) else Seconds(old.mute + gap)
+    behind = Seconds(old.behind + gap) if is_behind else old.behind
+    mute = NONE if has_sent else Seconds(old.mute + gap)
     state = State.DEAD if max(behind, mute) >= grace else State.QUIET
     return replace(track, state=state, quiet=quiet, behind=behind, mute=mute, is_overdue=quiet >= grace)
 
@@ -115,12 +110,15 @@ def observed(
     delivered = {uri for uri, (earlier, now) in known.items() if _new_transactions(earlier, now) > 0}
     if len(went_back) == len(known):
         tracks = {}
-    return tuple(
-        _continued(tracks[one.uri], one, at, gap=gap, grace=grace, has_delivery=bool(delivered))
-        if one.uri in tracks
-        else Track(neighbour=one, samples=((at, one.counters),))
-        for one in neighbours
-    )
+    after = []
+    for one in neighbours:
+        old = tracks.get(one.uri)
+        kept = old.samples[1 - MAX_SAMPLES :] if old and one.uri not in went_back else ()
+        track = Track(neighbour=one, samples=(*kept, (at, one.counters)))
+        if old and one.uri not in delivered:
+            track = _without_delivery(old, track, gap=gap, grace=grace, is_behind=bool(delivered))
+        after.append(track)
+    return tuple(after)
 
 
 def removable(found: Sequence[Track], *, grace: Seconds, keep: int) -> tuple[Track, ...]:

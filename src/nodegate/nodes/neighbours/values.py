@@ -58,6 +58,26 @@ class Neighbour:
         return "not added here: it connected by itself" if self.is_guest else ""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Addition:
+    """The outcome of adding one address to a node's neighbours."""
+
+    uri: str
+    listed: Neighbour
+    """The entry that the node has for it now."""
+    is_new: bool
+    replaced: Neighbour | None = None
+    """The peer's former entry, if it has moved."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Removal:
+    """The outcome of removing neighbours: how many the node had, and those of them that can connect again."""
+
+    count: int
+    guests: tuple[Neighbour, ...] = ()
+
+
 UNRESOLVED = "IRI cannot remove a neighbour whose name does not resolve; it stays until the node restarts"
 
 SCHEMES = ("tcp", "udp")

@@ -13,7 +13,6 @@ from nodegate.nodes.neighbours import clients, own
 from nodegate.nodes.neighbours.values import (
     UNRESOLVED,
     NodeKind,
-    has_moved,
     peer_address,
     survives_restart,
     validate_uris,
@@ -44,16 +43,14 @@ async def add(context: GatewayContext, node_id: str, address: str, alias: str = 
     async with client_of(context, node) as client:
         (uri,) = validate_uris(NodeKind(node.kind), [address.strip()], to_add=True, origin="address")
         async with _audited_if_unknown(context, Kind.NEIGHBOUR_ADDED, node, uri):
-            before = (await client.find([uri])).get(uri)
-            is_new = await client.add([uri], alias)
-            after = (await client.find([uri])).get(uri)
-    if not is_new:
+            (addition,) = await client.add([uri], alias)
+    if not addition.is_new:
         return ActionResult(text=f"{uri} is already a neighbour of {node.id}")
     text = _record(context, Kind.NEIGHBOUR_ADDED, node, uri)
-    if before is not None and has_moved(before, uri):
-        return ActionResult(text=f"{text}, in place of {before.address}")
-    if after is not None and not after.resolved:
-        return ActionResult(text=f"{text}, but {after.remark}")
+    if addition.replaced:
+        return ActionResult(text=f"{text}, in place of {addition.replaced.address}")
+    if not addition.listed.resolved:
+        return ActionResult(text=f"{text}, but {addition.listed.remark}")
     return ActionResult(text=text, undo=lambda context: remove(context, node_id, uri))
 
 
@@ -67,14 +64,12 @@ async def remove(context: GatewayContext, node_id: str, address: str) -> ActionR
             raise Refused(f"{address}: {UNRESOLVED}")
         (uri,) = validate_uris(kind, [address], to_add=False, origin="address")
         async with _audited_if_unknown(context, Kind.NEIGHBOUR_REMOVED, node, uri):
-            has_existed = await client.remove([uri])
-    if not has_existed:
+            removal = await client.remove([uri])
+    if not removal.count:
         return ActionResult(text=f"{uri} is no longer a neighbour of {node.id}")
     before = listed.get(uri)
-    text = _record(
-        context, Kind.NEIGHBOUR_REMOVED, node, uri, is_guest=before is not None and before.is_guest
-    )
-    if before is None or before.is_guest or not before.address:
+    text = _record(context, Kind.NEIGHBOUR_REMOVED, node, uri, is_guest=bool(removal.guests))
+    if before is None or removal.guests or not before.address:
         return ActionResult(text=text)
     whole = before.uri if kind is NodeKind.IRI else peer_address(before)
     # HORNET lists the connection's IP address for a peer that connected before it was added, and not the stored one.

@@ -58,26 +58,26 @@ def test_the_live_view_counts_neighbours_and_shows_their_rates() -> None:
 def test_when_all_neighbours_are_silent_the_node_is_shown_as_cut_off() -> None:
     assert not any("cut off" in line for line in shown(LIVE, DEAD))
     assert any("cut off" in line for line in shown(DEAD))
-    assert "no answer" in shown(LIVE, trouble="no answer")
+    assert "no response" in shown(LIVE, trouble="no response")
 
 
 def test_a_stopped_node_has_no_live_neighbours() -> None:
-    assert shown(LIVE, trouble="no answer", is_current=False) == [
+    assert shown(LIVE, trouble="no response", is_current=False) == [
         "http://node",
-        "no answer",
+        "no response",
         "08:00 b is dead",
     ]
 
 
 def test_the_log_gets_each_event_and_each_error_once(capsys: pytest.CaptureFixture[str]) -> None:
     report = _lines("http://node")
-    lost = seen(trouble="no answer")
+    lost = seen(trouble="no response")
     for each in (seen(), seen(DEAD), lost, lost, lost, seen(LIVE, removed=("x",))):
         report(each)
     assert capsys.readouterr().err.splitlines() == [
         "watching 2 neighbours of http://node",
         "tcp://b:15600 is dead: nothing new for 60 min",
-        "no answer",
+        "no response",
         "tcp://a:15600 is active again",
         "x is removed",
     ]

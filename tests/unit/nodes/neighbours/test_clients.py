@@ -56,7 +56,7 @@ async def test_iri_neighbours_are_read_added_and_removed() -> None:
             "requested",
             "dropped",
         }
-        assert await there.add([NEW, before[0].uri]) == 1
+        assert [each.is_new for each in await there.add([NEW, before[0].uri])] == [True, False]
         assert [each.uri for each in await there.neighbours()][-1] == NEW
 
         async def moves() -> bool:
@@ -64,7 +64,7 @@ async def test_iri_neighbours_are_read_added_and_removed() -> None:
             return now[0].counters.get("new", 0) > before[0].counters.get("new", 0)
 
         await until(moves, what="counters move")
-        assert await there.remove([NEW, "tcp://never.example.net:1"]) == 1
+        assert (await there.remove([NEW, "tcp://never.example.net:1"])).count == 1
         assert len(await there.neighbours()) == 3
         await there.close()
 
@@ -109,10 +109,11 @@ async def test_hornet_peers_are_read_added_and_removed_in_both_generations(gener
         first, _ = await there.neighbours()
         assert (first.uri, first.name, first.connected) == (simulated.peers[0].id, "peer-1", True)
         assert set(first.counters) == {"all", "new", "known", "sent", "requested", "dropped"}
-        assert await there.add([address_of(9), address_of(1)], "nine") == 1
+        additions = await there.add([address_of(9), address_of(1)], "nine")
+        assert [each.is_new for each in additions] == [True, False]
         added = (await there.neighbours())[-1]
         assert (added.name, added.address) == ("nine", "/ip4/192.0.2.9/tcp/15600")
-        assert await there.remove([address_of(9), first.uri, "12D3KooWnobodynobodynobody"]) == 2
+        assert (await there.remove([address_of(9), first.uri, "12D3KooWnobodynobodynobody"])).count == 2
         assert len(await there.neighbours()) == 1
         await there.close()
 

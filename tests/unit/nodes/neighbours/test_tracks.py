@@ -20,7 +20,7 @@ from nodegate.nodes.neighbours.tracks import (
 from nodegate.nodes.neighbours.values import Neighbour
 
 GRACE = Seconds(60.0)
-LONGEST = Seconds(30.0)
+MAX_GAP = Seconds(30.0)
 Tracks = tuple[Track, ...]
 
 
@@ -39,7 +39,7 @@ def after(*readings: tuple[float, dict[str, int]], start: Tracks = ()) -> Tracks
     tracks = start
     for at, counts in readings:
         found = tuple(neighbour(name, new) for name, new in counts.items())
-        tracks = observed(tracks, found, Instant(at), max_gap=LONGEST, grace=GRACE)
+        tracks = observed(tracks, found, Instant(at), max_gap=MAX_GAP, grace=GRACE)
     return tracks
 
 
@@ -109,7 +109,7 @@ def test_while_all_neighbours_are_silent_none_is_removable() -> None:
 def test_a_gap_between_readings_adds_only_bounded_quiet_time() -> None:
     tracks = after((0, {"a": 1, "b": 7}), (10, {"a": 2, "b": 7}), (100_000, {"a": 3, "b": 7}))
     assert states(tracks)["b"] is State.QUIET
-    assert tracks[1].quiet == 10 + LONGEST
+    assert tracks[1].quiet == 10 + MAX_GAP
 
 
 def test_a_node_restart_resets_every_neighbours_quiet_time() -> None:
@@ -148,7 +148,7 @@ def test_without_a_counter_of_new_transactions_the_total_is_used() -> None:
     tracks: Tracks = ()
     for at, many in ((0.0, 1), (10.0, 9)):
         one = replace(neighbour("a", None), counters={"all": many})
-        tracks = observed(tracks, (one,), Instant(at), max_gap=LONGEST, grace=GRACE)
+        tracks = observed(tracks, (one,), Instant(at), max_gap=MAX_GAP, grace=GRACE)
     assert tracks[0].news == (8,)
 
 
@@ -192,12 +192,12 @@ def test_on_a_quiet_network_only_a_neighbour_that_sends_nothing_is_dead() -> Non
     tracks: Tracks = ()
     for poll in range(20):
         found = (neighbour("a", 5, all=poll), neighbour("b", 5, all=poll), neighbour("mute", 5, all=7))
-        tracks = observed(tracks, found, Instant(10.0 * poll), max_gap=LONGEST, grace=GRACE)
+        tracks = observed(tracks, found, Instant(10.0 * poll), max_gap=MAX_GAP, grace=GRACE)
     assert states(tracks) == {"a": State.QUIET, "b": State.QUIET, "mute": State.DEAD}
     assert cut_off(tracks)
 
     found = (neighbour("a", 6, all=20), neighbour("b", 5, all=20), neighbour("mute", 5, all=7))
-    tracks = observed(tracks, found, Instant(200.0), max_gap=LONGEST, grace=GRACE)
+    tracks = observed(tracks, found, Instant(200.0), max_gap=MAX_GAP, grace=GRACE)
     assert states(tracks) == {"a": State.LIVE, "b": State.QUIET, "mute": State.DEAD}
 
 
@@ -205,5 +205,5 @@ def test_a_neighbour_that_sends_only_old_transactions_on_a_busy_network_is_dead(
     tracks: Tracks = ()
     for poll in range(7):
         found = (neighbour("a", poll, all=poll), neighbour("b", 5, all=poll))
-        tracks = observed(tracks, found, Instant(10.0 * poll), max_gap=LONGEST, grace=GRACE)
+        tracks = observed(tracks, found, Instant(10.0 * poll), max_gap=MAX_GAP, grace=GRACE)
     assert states(tracks) == {"a": State.LIVE, "b": State.DEAD}

@@ -72,7 +72,7 @@ def _with_peers(name: str, text: str, edit: Edit) -> str:
         return text
     if text.strip(" \t\n{}") == "":
         text = '{\n  "peers": []\n}\n'
-    begin, end = field_spans(text, text.index("{"))["peers"]
+    begin, end = _span_of_peers(text)
     existing = spans(text, begin)
     entries = [text[slice(*existing[index])] for index in kept]
     array = _array(text, (begin, end), existing, entries, [_peer(uri, edit.alias) for uri in new])
@@ -84,11 +84,15 @@ def _with_moved_peers(text: str, addresses: Sequence[str], added: Sequence[str])
     wanted = {normalise_address(uri): uri for uri in added if "/p2p/" in uri}
     for index, address in enumerate(addresses):
         if (uri := wanted.get(normalise_address(address), address)) != address:
-            peers = spans(text, field_spans(text, text.index("{"))["peers"][0])
+            peers = spans(text, _span_of_peers(text)[0])
             fields = field_spans(text, peers[index][0])
             begin, end = fields[_address_key(fields)]
             text = text[:begin] + json.dumps(uri) + text[end:]
     return text
+
+
+def _span_of_peers(text: str) -> Span:
+    return field_spans(text, text.index("{"))["peers"]
 
 
 def _in_peers(name: str, text: str) -> list[str]:
