@@ -84,8 +84,6 @@ def _workload(parser: argparse.ArgumentParser, parsed: argparse.Namespace) -> Ca
         if parsed.kind != "evm" or parsed.nodes < 3:
             parser.error("--nodes needs --kind evm, and at least 3")
         workload = partial(workload, size=parsed.nodes)
-    if parsed.kind == "evm" and parsed.target == "upgrade":
-        workload = partial(workload, is_for_0_8=True)
     return workload
 
 

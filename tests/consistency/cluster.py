@@ -139,6 +139,7 @@ class RollingUpgrade(Cluster):
 
     def __init__(self, run: Run, executable: str | None = None) -> None:
         super().__init__(run, executable or str(program_of(last_release())))
+        run.has_last_release = True
         self._outdated = list(self._members)
         self._lock = asyncio.Lock()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from functools import partial
 
 import pytest
 
@@ -119,8 +118,7 @@ def test_distant_nodes_are_within_the_bounds(
 def test_a_rolling_upgrade_from_the_last_release_is_within_the_bounds(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    workload = partial(EvmWorkload, is_for_0_8=True)
-    options = Options(workload=workload, target=RollingUpgrade, operations=4000, limits=LIMITS)
+    options = Options(workload=EvmWorkload, target=RollingUpgrade, operations=4000, limits=LIMITS)
     results = list(run_seeds([(seed, options) for seed in UPGRADE_SEEDS], jobs=1))
     check_bounds(results, THREE_GATEWAYS, capsys)
     check_error_shares(results)

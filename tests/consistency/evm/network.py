@@ -34,7 +34,6 @@ class Network:
         self.run = run
         self.block_time = 1.0
         self.null_round_share = 0.0
-        self.prunes_index = True
         """Whether the fault `pruned-node` also shortens a node's index of transactions."""
         self.chain = Chain(run.seed, is_fork=is_fork, block_type=block_type)
         self._random = run.random("network")

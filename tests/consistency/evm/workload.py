@@ -21,14 +21,10 @@ from consistency.workload import Pool, Run, Workload
 
 
 class EvmWorkload(Workload):
-    def __init__(
-        self, run: Run, *, is_fork: bool = False, size: int = len(NODES), is_for_0_8: bool = False
-    ) -> None:
-        """- `is_for_0_8`: leave out what that release gets wrong: writes that need a new block, and a pruned index."""
+    def __init__(self, run: Run, *, is_fork: bool = False, size: int = len(NODES)) -> None:
         super().__init__(run)
         self.fork = partial(EvmWorkload, is_fork=True)
         self.network = Network(run, is_fork=is_fork, names=(f"node-{each + 1}" for each in range(size)))
-        self.network.prunes_index = self._funds_writes = not is_for_0_8
         self._clients = all_clients(run)
         self._interpreter = Interpreter(self.network.chain, run.truth)
 
@@ -48,7 +44,7 @@ class EvmWorkload(Workload):
         for client in self._clients:
             client.marks_its_node = True
             client.on_failure = self._record_able_nodes
-            if isinstance(client, Sender) and self._funds_writes:
+            if isinstance(client, Sender) and not self.run.has_last_release:
                 client.funding = self.network.chain.funding
         return [client.work(url) for client in self._clients]
 
