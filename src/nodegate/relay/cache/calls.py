@@ -274,14 +274,6 @@ class _RestBody(msgspec.Struct):
     execution_optimistic: bool | None = None
 
 
-def is_empty_document(body: Buffer) -> bool:
-    """Whether a beacon node's successful response has no data, which it also returns for blobs that it has pruned."""
-    try:
-        return is_empty(msgspec.json.decode(body, type=_RestBody).data)
-    except (ValueError, RecursionError):
-        return len(body) == 0
-
-
 def is_final_document(body: Buffer, content_type: str, block: int | str) -> bool:
     """Whether a beacon node's successful response is about a finalized block, and so may be cached. If the request
     names the block by its root, the response must be JSON, because SSZ has no `finalized` flag."""

@@ -14,7 +14,7 @@ from msgspec import Raw
 from nodegate import __version__
 from nodegate.haproxy.contract.headers import POOL, SERVER, SOURCE
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
-from nodegate.relay.cache.calls import is_empty_document
+from nodegate.nodes.kinds.beacon.blobs import is_empty_list
 from nodegate.relay.cache.evidence import Query, pack_document
 from nodegate.relay.cache.state import PoolState
 from nodegate.relay.http.client import Client
@@ -47,7 +47,7 @@ class Nodes:
         spare_bytes: int = SPARE_BYTES,
     ) -> bytes | None:
         """Fetch a query's result from one node, in the form in which it is cached. Return None for an error, `null`
-        or an empty REST document.
+        or an empty REST list, which beacon nodes also return for blobs that they have pruned.
 
         `expected` is the result that is being verified, if any. A response larger than three times its size plus
         `spare_bytes` counts as an error. A response with exactly that result is accepted without being parsed."""
@@ -57,7 +57,7 @@ class Nodes:
             if query.accept:
                 headers["accept"] = query.accept
             document = await self.request(node, query.target, headers, b"", max_bytes)
-            if document is None or is_empty_document(document[1]):
+            if document is None or is_empty_list(document[1]):
                 return None
             return pack_document(*document)
         body = encode_call(query.method, query.params)

@@ -20,7 +20,6 @@ from nodegate.relay.cache.calls import (
     has_distinct_ids,
     height_of,
     is_empty,
-    is_empty_document,
     is_final_document,
 )
 from nodegate.relay.cache.logs import Span
@@ -250,11 +249,3 @@ def test_segments_and_gaps_add_up_to_the_nodes_logs(
     assert combined == from_node(wanted)
     known = {height for span in earlier for height in range(span.first, span.last + 1)}
     assert fetched == {*range(wanted.first, wanted.last + 1)} - known
-
-
-@pytest.mark.parametrize(
-    ("body", "is_empty"),
-    [(b'{"finalized":true,"data":[]}', True), (b"", True), (b'{"data":["0x01"]}', False), (b"\0\1", False)],
-)
-def test_a_node_that_lists_no_blobs_is_no_witness(body: bytes, is_empty: bool) -> None:
-    assert is_empty_document(body) is is_empty

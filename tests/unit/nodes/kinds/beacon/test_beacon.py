@@ -14,6 +14,7 @@ from nodegate.common.model import Answer, Instant, Node, Reading, Seconds, Statu
 from nodegate.core.health.rules import assess
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.beacon import OPTIONAL_PATHS, Beacon
+from nodegate.nodes.kinds.beacon.blobs import is_empty_list
 from nodegate.nodes.kinds.policies import load_policy
 
 beacon = Beacon()
@@ -154,3 +155,11 @@ def test_unfinalized_epochs_up_to_the_configured_limit_are_not_a_fork() -> None:
     assert not read(**state, node=a_node(max_unfinalized=9)).expected
     assert read(head_slot=str(32 * 375_019), node=a_node(max_unfinalized=11)).expected
     assert not read(head_slot=str(32 * 375_019)).expected
+
+
+@pytest.mark.parametrize(
+    ("body", "is_empty"),
+    [(b'{"finalized":true,"data":[]}', True), (b"", True), (b'{"data":["0x01"]}', False), (b"\0\1", False)],
+)
+def test_an_empty_list_of_blobs_is_recognised_in_json_and_ssz(body: bytes, is_empty: bool) -> None:
+    assert is_empty_list(body) is is_empty
