@@ -25,11 +25,20 @@ Clients = Sequence[aiohttp.ClientSession]
 
 
 @asynccontextmanager
+async def clients_of(gateway: Gateway) -> AsyncIterator[Clients]:
+    """Clients with so many addresses that each node is the sticky node of some."""
+    connectors = (aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0)) for number in range(1, 13))
+    sessions = (aiohttp.ClientSession(gateway.url, connector=each) for each in connectors)
+    async with AsyncExitStack() as stack:
+        yield [await stack.enter_async_context(each) for each in sessions]
+
+
+@asynccontextmanager
 async def serving(
     nodes: Sequence[NodeServer], field: str, **options: Any
 ) -> AsyncIterator[tuple[Gateway, Clients]]:
     """A gateway that has found where the data of the `nodes` begins, apart from the first, and clients of all nodes."""
-    async with Gateway(nodes, **options) as gateway, AsyncExitStack() as stack:
+    async with Gateway(nodes, **options) as gateway, clients_of(gateway) as clients:
         await gateway.until_serving(*ids(nodes))
 
         async def knows_pruning() -> bool:
@@ -37,9 +46,7 @@ async def serving(
             return all(0 < (rows[node.id][field] or 0) < rows[node.id]["height"] for node in nodes[1:])
 
         await until(knows_pruning, what=f"the pruned nodes have a {field}")
-        connectors = (aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0)) for number in range(1, 13))
-        sessions = (aiohttp.ClientSession(gateway.url, connector=each) for each in connectors)
-        yield gateway, [await stack.enter_async_context(each) for each in sessions]
+        yield gateway, clients
 
 
 async def posted(clients: Clients, body: object) -> list[Any]:
@@ -92,6 +99,51 @@ async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> 
             for query in ({"fromBlock": hex(old), "toBlock": hex(old)}, {"blockHash": block["hash"]}):
                 found = await posted(clients, evm_call("eth_getLogs", query))
                 assert all(each.get("result") for each in found), found[0]
+
+
+async def test_a_node_with_fewer_blocks_serves_its_longer_index_while_the_complete_node_is_down() -> None:
+    async with calm_lab() as lab:
+        complete, short_index, few_blocks = nodes = await lab.start(3, "evm")
+        await lab.fault(short_index.id, "pruned-index", milestones=30)
+        await lab.fault(few_blocks.id, "pruned", milestones=75)
+        async with serving(nodes[:2], "first_indexed", toml=QUICK + declared([few_blocks])) as (
+            gateway,
+            clients,
+        ):
+            await gateway.until_serving(few_blocks.id)
+            await gateway.until_history(complete.id, lane="receipts")
+            await gateway.until_history(complete.id, short_index.id, lane="blocks")
+            await lab.fault(complete.id, "refuse")
+            await gateway.until_out(complete.id)
+            head = short_index.simulated.height(lab.now())
+            batch = [receipt_at(head - depth, depth) for depth in (3, 50, 90)]
+            expected = [True, True, False]
+            for body, is_kept in zip(batch, expected, strict=True):
+                for each in await posted(clients, body):
+                    assert each.get("result") if is_kept else "error" in each, each
+            for _ in range(5):  # such small batches then bypass the relay
+                for found in await posted(clients, batch):
+                    assert [bool(each.get("result")) for each in found] == expected
+                    assert "error" in found[-1]
+
+
+async def test_a_lagging_node_with_the_whole_index_serves_batches_of_old_receipts() -> None:
+    async with calm_lab() as lab:
+        complete, *pruned = nodes = await lab.start(3, "evm")
+        for node in pruned:
+            await lab.fault(node.id, "pruned-index", milestones=30)
+        async with serving(nodes, "first_indexed") as (gateway, clients):
+            await gateway.until_history(complete.id, lane="receipts")
+            await lab.fault(complete.id, "lag", milestones=1)
+            seen = await posted(clients, evm_call("eth_blockNumber"))
+            head = complete.simulated.height(lab.now())
+            for depths in (range(50, 52), range(50, 90)):
+                batches = await posted(clients, [receipt_at(head - depth, depth) for depth in depths])
+                assert all(each.get("result") for found in batches for each in found), batches
+
+            batches = await posted(clients, [receipt_at(head - 60, 2), evm_call("eth_blockNumber")])
+            for before, (_, after) in zip(seen, batches, strict=True):
+                assert "error" in after or int(after["result"], 16) >= int(before["result"], 16)
 
 
 async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_find() -> None:
@@ -314,12 +366,9 @@ async def test_an_empty_list_does_not_count_while_the_node_with_the_blobs_lags()
         slot = keeper.simulated.height(lab.now()) - 3
         for node in others:
             node.simulated.lost_blobs.add(slot)
-        async with Gateway(nodes) as gateway, AsyncExitStack() as stack:
+        async with Gateway(nodes) as gateway, clients_of(gateway) as clients:
             await gateway.until_serving(*ids(nodes))
             await lab.fault(keeper.id, "lag", milestones=1)
-            connectors = (aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0)) for number in range(1, 9))
-            sessions = (aiohttp.ClientSession(gateway.url, connector=each) for each in connectors)
-            clients = [await stack.enter_async_context(each) for each in sessions]
             for client in clients:
                 async with client.get("/eth/v1/beacon/headers/head") as response:
                     assert response.ok

@@ -28,7 +28,7 @@ from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items
 from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
-from nodegate.relay.routing import faults, floors, heads, iri_transactions, steps
+from nodegate.relay.routing import faults, floors, heads, iri_transactions, lookups, steps
 from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext, Unavailable
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
@@ -248,7 +248,7 @@ async def find_old_item(ctx: RoutingContext) -> Instruction | None:
         node for node in ctx.members.values() if node.has(Flag.IN_HISTORY) and not ctx.has_failed(node.server)
     ]
     if not nodes or not faults.may_retry(ctx, RetryReason.BEHIND):
-        return await refuse_lacking_calls(ctx, RetryReason.BEHIND)
+        return await lookups.search_outside_lane(ctx) or await refuse_lacking_calls(ctx, RetryReason.BEHIND)
     # Prefer a least-pruned node. If none is left, prefer one that is ahead, because the item may be in a block that has
     # just arrived.
     ahead = ctx.referral.alternatives.split()

@@ -12,10 +12,11 @@ import re
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE
 from nodegate.haproxy.contract.attempts import Advice, Attempt
+from nodegate.haproxy.contract.decision import ANY_BLOCK
 from nodegate.haproxy.contract.headers import GRADES
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext
+from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext
 from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.record import Node
 from nodegate.relay.routing.steps import Step
@@ -50,12 +51,15 @@ async def search(ctx: RoutingContext) -> Instruction | None:
             return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(node.server)))
     # The relay may have sent this very request to get a second opinion on another node's response. It must not seek
     # further opinions here: the handling of the client's original request compares both responses.
-    if referral.referred:
+    return None if referral.referred else await _compare(ctx, nodes)
+
+
+async def search_outside_lane(ctx: RoutingContext) -> Instruction | None:
+    """Ask the nodes that have pruned old blocks for one item that the request's lane has not found. Their index of
+    transactions may still reach further back. Return None if they do not find it either."""
+    if len(ctx.gateway.calls_in(ctx.referral)) > 1:
         return None
-    for node in [node for node in nodes if _is_worth_comparing(ctx, node)][:MAX_COMPARED]:
-        if instruction := await _replace_if_better(ctx, node):
-            return instruction
-    return None
+    return await _compare(ctx, [node for node in ctx.members.values() if not node.is_up])
 
 
 def _is_dead(ctx: RoutingContext, node: Node) -> bool:
@@ -71,6 +75,14 @@ def _next_in_lane(ctx: RoutingContext, nodes: list[Node]) -> Node | None:
 
 
 # Comparing two responses
+
+
+async def _compare(ctx: RoutingContext, nodes: list[Node]) -> Instruction | None:
+    """Replace the current response with the first more complete one from `nodes`. Return None if there is none."""
+    for node in [node for node in nodes if _is_worth_comparing(ctx, node)][:MAX_COMPARED]:
+        if instruction := await _replace_if_better(ctx, node):
+            return instruction
+    return None
 
 
 def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
@@ -158,19 +170,24 @@ async def settle_branches(ctx: RoutingContext) -> Instruction:
 
     The relay compares it with a node that has the client's block. If the node with the item is on the newer fork, it
     serves the request. If it is on the older fork, the item is orphaned, and the other node serves the request. While
-    neither fork is ahead, the request waits, and fails after two seconds."""
+    neither fork is ahead, the request waits, and fails after two seconds.
+
+    If the other nodes may have pruned the item, their "not found" does not make it an orphan. Unless the item is merely
+    old, the request then waits for its node to catch up, as for any archive node."""
     finder = ctx.referral.server
     again = Step(RetryReason.OLDER, Advice(finder), UNDECIDED)
     is_first = Attempt(finder, RetryReason.OLDER, ctx.found) not in ctx.attempts
-    for delay in ctx.delays(SHORT_WAIT):
+    may_be_pruned = bool(ctx.referral.history_lane) and ctx.responder.has(Flag.LEAST_PRUNED)
+    if may_be_pruned and await _has_only_old_items(ctx):
+        return Instruction()
+    for delay in ctx.delays(MAX_WAIT if may_be_pruned else SHORT_WAIT):
         await ctx.pause(delay)
         await floors.close_reads(ctx, finder)
         found = await _position(ctx, finder)
         ctx.ticket = ctx.record.ticket
         if found and (is_first or ctx.record.nodes[finder].has_floor):
             return await steps.take(ctx, again)
-        # The others may have pruned the item, so their "not found" does not make it an orphan.
-        if ctx.referral.history_lane and ctx.responder.has(Flag.LEAST_PRUNED):
+        if may_be_pruned:
             continue
         if (node := await floors.await_floor(ctx)) is None:
             return steps.refuse(floors.no_floor(ctx))
@@ -181,6 +198,22 @@ async def settle_branches(ctx: RoutingContext) -> Instruction:
         if node.server == finder or found > (other[0], False):
             return await steps.take(ctx, again)
     return steps.refuse(UNDECIDED)
+
+
+async def _has_only_old_items(ctx: RoutingContext) -> bool:
+    """True if the responding node's lag cannot matter: all calls are lookups by hash, a node with the client's block has
+    found none of their items, and the responding node is on that node's branch."""
+    calls = [call.decision.allowed for call in ctx.gateway.calls_in(ctx.referral)]
+    lacking = {each.server for each in ctx.attempts if each.reason is RetryReason.BEHIND and not each.found}
+    witness = next((node for node in ctx.record.by_floor if node.has_floor and node.server in lacking), None)
+    if not calls or witness is None or any(each is None or each.newest_block != ANY_BLOCK for each in calls):
+        return False
+    finder = ctx.referral.server
+    # The two probes let the guard compare the nodes' hashes at one height.
+    height = (await ctx.ask(finder)).height
+    if height is None or (await ctx.ask(witness.server, height)).height != height:
+        return False
+    return all(ctx.record.nodes[server].is_on_newest_branch for server in (finder, witness.server))
 
 
 async def _position(ctx: RoutingContext, server: str) -> tuple[int, bool] | None:

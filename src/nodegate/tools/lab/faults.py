@@ -47,7 +47,7 @@ class FaultName(StrEnum):
     SNAPSHOT = "snapshot", "has processed no milestone since its snapshot (IRI)"
     SILENT = "silent", "some of its neighbours stop sending (IRI)", "neighbours"
     UNHEALTHY = "unhealthy", "reports itself unhealthy (HORNET)"
-    PRUNED = "pruned", "has pruned old blocks (Bitcoin, CometBFT, HORNET, IOTA Rebased)", "milestones"
+    PRUNED = "pruned", "has pruned old blocks (Bitcoin, CometBFT, EVM, HORNET, IOTA Rebased)", "milestones"
     RESTORED = (
         "restored",
         "has no history from before its snapshot, but has rebuilt its indexes of current state (IOTA Rebased)",

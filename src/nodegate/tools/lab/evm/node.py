@@ -199,6 +199,8 @@ def _height_of(node: EvmNode, tag: str, now: Instant) -> int:
         "finalized": max(0, newest - 64),
         "earliest": 0,
     }
+    if kept := node.fault_blocks(FaultName.PRUNED):
+        tags["earliest"] = max(0, newest - kept + 1)
     if node.has_fault(FaultName.FALSE_FINALITY):
         tags |= {"safe": newest, "finalized": newest}
     if tag in tags:
@@ -269,12 +271,17 @@ def _transaction(log: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def _has_lost(node: EvmNode, fault: FaultName, height: int, now: Instant) -> bool:
+    """True if the node prunes in the way of `fault`, and the block at `height` is older than what it keeps."""
+    return 0 < node.fault_blocks(fault) <= node.height(now) - height
+
+
 def _indexed_log(node: EvmNode, params: list[Any], now: Instant) -> dict[str, Any] | None:
     """The log of the transaction in the first argument, if the node finds that. Its hash is the number of the log."""
     height, index = divmod(optional_quantity(params[0] if params else None) or 0, LOGS_PER_BLOCK)
     if not node.chain.first <= height <= node.height(now):
         return None
-    if 0 < node.fault_blocks(FaultName.PRUNED_INDEX) <= node.height(now) - height:
+    if any(_has_lost(node, fault, height, now) for fault in (FaultName.PRUNED, FaultName.PRUNED_INDEX)):
         return None
     return logs_of(height, node.hash_of(height, now))[index]
 
@@ -305,6 +312,8 @@ def _receipt(node: EvmNode, params: list[Any], now: Instant) -> Result:
 def _block(node: EvmNode, height: int, now: Instant, *, full: bool = False) -> Result:
     if height > node.height(now):
         return None
+    if height and _has_lost(node, FaultName.PRUNED, height, now):
+        raise rpc_rejection(4444, "pruned history unavailable")
     numbers = range(height * LOGS_PER_BLOCK, (height + 1) * LOGS_PER_BLOCK)
     transactions: list[Any] = [f"0x{number:064x}" for number in numbers]
     if full:
