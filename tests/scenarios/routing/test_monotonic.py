@@ -795,29 +795,48 @@ async def test_a_head_from_after_a_rewind_does_not_excuse_an_older_response_from
         assert await pool.read(*NONCE) == "5a"
 
 
+async def announce_others_block(pool: Pool, height: int, client: str, *, is_reorg: bool) -> None:
+    """Report that a subscriber gets a block from the node that is not its own."""
+    name = server_name(server(pool.other_node))
+    await announce_block(
+        pool.rig.driver.paths.reads_socket,
+        "main",
+        height=height,
+        hashes=hash_prefix(pool.other.hash(height)),
+        clients=[client],
+        server=f"{server_ids([name])[name]} {name}",
+        is_reorg=is_reorg,
+    )
+
+
+@pytest.mark.parametrize("has_rewound_before", [False, True])
+async def test_a_subscriber_keeps_a_block_from_after_a_rewind_that_nobody_has_noticed(
+    has_rewound_before: bool,
+) -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 12
+        pool.other.height = 10
+        await pool.probe()
+        assert (await pool.read(*LATEST))["number"] == hex(12)
+        pool.own.branch = pool.other.branch = "b"
+        if has_rewound_before:
+            await announce_others_block(pool, 9, "192.0.2.2", is_reorg=True)
+        pool.own.height = 5
+        pool.other.height = 6
+        await announce_others_block(pool, 6, "192.0.2.1", is_reorg=True)
+        assert await pool.read("eth_blockNumber") == hex(6)
+
+
 async def test_a_node_that_is_found_late_to_have_followed_a_rewind_takes_no_client_back() -> None:
     async with two_nodes() as pool:
         pool.own.height = pool.other.height = 8
         await pool.probe()
-        name = server_name(server(pool.other_node))
-
-        async def announce(height: int, client: str, *, is_reorg: bool) -> None:
-            await announce_block(
-                pool.rig.driver.paths.reads_socket,
-                "main",
-                height=height,
-                hashes=hash_prefix(pool.other.hash(height)),
-                clients=[client],
-                server=f"{server_ids([name])[name]} {name}",
-                is_reorg=is_reorg,
-            )
-
         pool.own.branch = pool.other.branch = "b"
-        await announce(3, "192.0.2.2", is_reorg=True)
+        await announce_others_block(pool, 3, "192.0.2.2", is_reorg=True)
         pool.own.height = 5
         pool.other.height = 6
         assert await pool.read(*NONCE) == "5b"
-        await announce(6, "192.0.2.1", is_reorg=False)
+        await announce_others_block(pool, 6, "192.0.2.1", is_reorg=False)
         assert await pool.read(*NONCE) == "6b"
 
 

@@ -502,7 +502,7 @@ pub const Cache = struct {
                 entry.shown != null and pool.branches.isWinner(entry.shown.?.block);
             const may_be_newer =
                 if (call.method.final) may_show_reorg else !pool.identifies(headOf(entry.shown), self.now);
-            client.record(pool, entry.read, entry.shown, may_be_newer and client.tracksOpenReads(pool, self.now));
+            client.record(pool, entry.read, entry.shown, may_be_newer and client.tracksOpenReads(pool, self.now), self.now);
         }
         return true;
     }
@@ -521,7 +521,7 @@ pub const Cache = struct {
         const pool = node_heights.lock(miss.pool) orelse return;
         const client = node_heights.client(pool, miss.client, self.now);
         const may_be_newer = !call.method.final and !pool.identifies(headOf(shown), self.now);
-        client.record(pool, response, shown, may_be_newer and client.tracksOpenReads(pool, self.now));
+        client.record(pool, response, shown, may_be_newer and client.tracksOpenReads(pool, self.now), self.now);
     }
 
     fn headOf(shown: ?floors.Shown) ?@FieldType(floors.Shown, "block") {

@@ -150,14 +150,16 @@ pub const Floor = struct {
     ///
     /// Normally the height that the client requires of nodes only rises. It can fall here if a reorg has shortened that
     /// node's chain.
-    fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
+    fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp, now: i64) void {
         if (self.isAboveBackend(pool, read.node, head.height)) return;
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
         // A head below the newest block that the client has seen is normally ignored, since the responding node may
         // just lag. But if this node once had the client's block, the chain has become shorter, and the lower head
-        // replaces that block.
+        // replaces that block. The node may also have dropped only an older block of that height, before the chain grew
+        // again. So while the node that supplied the client's block can be asked, only its head decides.
         const is_lower_branch = head.height < self.block.height and !pool.branches.hasLost(head);
-        const has_gone_back = is_lower_branch and self.isLeftBy(pool, read.node);
+        const can_ask_source = self.node != 0 and self.hasLiveSource(pool, now);
+        const has_gone_back = is_lower_branch and !can_ask_source and self.isLeftBy(pool, read.node);
         const replaces = observed_at > self.at and (read.node == self.node or has_gone_back);
         if (replaces) self.moveTo(other) else self.advance(pool, other);
     }
@@ -208,7 +210,7 @@ pub const Floor = struct {
             if (!self.allows(pool, .{ .node = read.node, .started = read.ended +| 1 }, null, now)) {
                 closed.ended = @max(read.ended, head.since);
             }
-            self.advanceToHead(pool, closed, head.block, head.at);
+            self.advanceToHead(pool, closed, head.block, head.at, now);
             return true;
         }
         if (!node.hasFailedHeadCallSince(read.ended, now)) return false;
@@ -502,10 +504,10 @@ pub const Client = struct {
     ///
     /// - `shown`: the block that the response names, if any.
     /// - `may_be_newer`: the response may reflect a newer block than it names, so its node's next head counts as seen.
-    pub fn record(self: *Client, pool: *Pool, read: Read, shown: ?Shown, may_be_newer: bool) void {
+    pub fn record(self: *Client, pool: *Pool, read: Read, shown: ?Shown, may_be_newer: bool, now: i64) void {
         if (shown) |named| {
             if (named.evidence == .head) {
-                self.floor.advanceToHead(pool, read, named.block, read.started);
+                self.floor.advanceToHead(pool, read, named.block, read.started, now);
             } else {
                 self.floor.advanceToClaim(pool, read, named.block);
             }
@@ -515,9 +517,9 @@ pub const Client = struct {
 
     /// Record a block from a subscription as seen by the client.
     ///
-    /// A reorg (`is_reorg`) may bring a lower block than the client has seen. The client keeps requiring the greater
-    /// height, since the supplying node may just be late with an old reorg. The height falls only if that node's next
-    /// head confirms that the chain has become shorter.
+    /// A reorg (`is_reorg`) may bring a lower block than the client has seen. Either the chain has become shorter, or the
+    /// supplying node is late with an old reorg. The next head of the node that supplied the higher block tells which,
+    /// so it counts as seen instead of that block. If no single node did, the announcing node's next head decides.
     pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
         // If the chain has gone back below the block that the subscriber receives, no node may have that block, so the
         // client must not require it. The highest node's next head counts as seen instead.
@@ -526,7 +528,10 @@ pub const Client = struct {
         }
         const is_lower = announced.block.height < self.floor.block.height;
         if (is_reorg and is_lower and announced.node != 0) {
-            self.addOpenRead(pool, .{ .node = announced.node, .ended = announced.at });
+            const source = pool.byId(self.floor.node);
+            // The higher block cannot stay: its node may have gone back even below the announced one.
+            if (source != null) self.floor = .{};
+            self.addOpenRead(pool, .{ .node = if (source) |node| node.id else announced.node, .ended = announced.at });
         }
         self.floor.advance(pool, announced);
     }

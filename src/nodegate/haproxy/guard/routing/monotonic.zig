@@ -868,7 +868,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (ticket.named > client.floor.block.height and node.height(now) >= ticket.named) {
         client.floor.advance(pool, .{ .block = .{ .height = ticket.named }, .node = id, .at = read.ended });
     }
-    client.record(pool, read, shown, options.is_sticky and !pool.identifies(head, now));
+    client.record(pool, read, shown, options.is_sticky and !pool.identifies(head, now), now);
     return true;
 }
 
