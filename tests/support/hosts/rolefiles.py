@@ -54,6 +54,7 @@ def wanted(**values: Any) -> dict[str, Any]:
         "ssh_port": 19522,
         "guarded": [],
         "openings": [],
+        "trusted_interfaces": [],
         "needs": {"programs": {}, "interfaces": []},
         "part_units": [],
         "parts": [],

@@ -67,6 +67,12 @@ Below = Annotated[
     str,
     _matching(_PATH + r"[A-Za-z0-9._+@-][A-Za-z0-9._/+@-]*", "a file's name below the node's data directory"),
 ]
+Interfaces = Annotated[
+    str,
+    _matching(
+        r"[A-Za-z][A-Za-z0-9._-]{0,13}[A-Za-z0-9._*-]", "an interface such as docker0, or br-* for several"
+    ),
+]
 Variable = Annotated[str, _matching(r"[A-Za-z_][A-Za-z0-9_]*", "a variable's name")]
 Package = Annotated[str, _matching(r"[a-z0-9][a-z0-9+.-]+", "a Debian package's name")]
 _FILE_NAME = r"[A-Za-z0-9_][A-Za-z0-9._+-]{0,200}"
@@ -142,10 +148,12 @@ class Firewall(Section):
     Empty `ssh_from` allows SSH from anywhere. `tor_exits` is a file with one address per line, from which new
     connections other than SSH are dropped. `rollback` is the number of seconds after which a host that its new rules
     lock out restores the old ones: enough for a login over a slow link, and short enough to wait for.
+    What arrives on `trusted_interfaces`, such as the bridges of containers, reaches every port.
     """
 
     ssh_from: tuple[Network, ...] = ()
     open: tuple[Opening, ...] = ()
+    trusted_interfaces: tuple[Interfaces, ...] = ()
     tor_exits: str | None = None
     rollback: Annotated[int, Field(ge=20, le=600)] = 60
 

@@ -47,6 +47,7 @@ def host_variables(source: FleetFile, inputs: Inputs, host: Host) -> dict[str, A
         "nodehost_ssh_rules": ssh_rules(fleet, host),
         "nodehost_accept_rules": accept_rules(fleet, host, inputs.settings),
         "nodehost_openings": openings_by_port(fleet, host, inputs.settings),
+        "nodehost_trusted_interfaces": list(fleet.firewall.trusted_interfaces),
         "nodehost_needs": _needs(fleet, host) | {"glibc": build.glibc},
         "nodehost_tor4": list(inputs.tor4),
         "nodehost_tor6": list(inputs.tor6),

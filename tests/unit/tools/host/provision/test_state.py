@@ -187,6 +187,17 @@ def test_ufw_rules_follow_the_owners_bans_and_replace_only_their_own(state: Simp
     assert "2001:db8" not in first
 
 
+def test_ufw_accepts_a_trusted_interface_until_it_is_withdrawn(state: SimpleNamespace) -> None:
+    def merged(text: str, *interfaces: str) -> str:
+        openings = [{"protocol": "tcp", "port": 22, "sources": []}]
+        rules = state.ufw_rules(wanted(openings=openings, tor4=[], trusted_interfaces=interfaces), 4)
+        return state.ufw_merged(text, "".join(rules))
+
+    empty = "*filter\n### RULES ###\n\n### END RULES ###\nCOMMIT\n"
+    assert "-A ufw-user-input -i br-+ -j ACCEPT" in merged(empty, "br-*")
+    assert merged(merged(empty, "br-*")) == merged(empty)
+
+
 def test_firewalld_is_refused_if_a_reload_would_lose_an_open_port(
     state: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -197,7 +208,7 @@ def test_firewalld_is_refused_if_a_reload_would_lose_an_open_port(
         state.default_zone.__wrapped__.__globals__, "output", lambda _, first, *__: outputs[first]
     )
     put(tmp_path, "/usr/lib/firewalld/policies/allow-host-ipv6.xml")
-    (reason,) = state.firewalld_refusals()
+    (reason,) = state.firewalld_refusals(wanted())
     assert "would lose 2222/tcp in zone public in a reload" in reason
 
 

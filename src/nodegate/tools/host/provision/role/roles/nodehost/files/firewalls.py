@@ -239,6 +239,14 @@ def ufw_merged(text: str, rules: str) -> str:
     return head + mark + rest[:end] + rules + rest[end:]
 
 
+def ufw_interface_rule(interface: str, chain: str, anywhere: str) -> str:
+    name = interface.replace("*", "+")
+    return (
+        f"\n### tuple ### allow any any {anywhere} any {anywhere} in_{name}{UFW_COMMENT}"
+        f"-A {chain} -i {name} -j ACCEPT\n"
+    )
+
+
 def ufw_rules(wanted: Item, version: int) -> Iterator[str]:
     """The rules of one IP version, as ufw itself writes them."""
     anywhere = ANYWHERE[version]
@@ -267,6 +275,7 @@ def ufw_rules(wanted: Item, version: int) -> Iterator[str]:
         if is_limited(opening):
             yield rule("deny", protocol, port, anywhere)
 
+    yield from (ufw_interface_rule(name, chain, anywhere) for name in wanted["trusted_interfaces"])
     ssh, *others = wanted["openings"]
     yield from rules(ssh)
     yield from (rule("deny", "any", 0, address) for address in wanted[f"tor{version}"])

@@ -143,7 +143,7 @@ def firewall_refusals(wanted: Item) -> Iterator[str]:
         if active == ["ufw"]:
             yield from ufw_refusals(wanted)
         else:
-            yield from firewalld_refusals()
+            yield from firewalld_refusals(wanted)
         for unit in filter(starts_at_boot, ("nftables", "netfilter-persistent")):
             yield f"{unit} starts at boot beside {active[0]}, and may replace its rules: `systemctl disable {unit}`"
     else:
@@ -191,7 +191,9 @@ def ufw_refusals(wanted: Item) -> Iterator[str]:
             )
 
 
-def firewalld_refusals() -> Iterator[str]:
+def firewalld_refusals(wanted: Item) -> Iterator[str]:
+    if wanted["trusted_interfaces"]:
+        yield "firewalld decides by zones: remove firewall.trusted_interfaces, and put them into its zone `trusted`"
     if default_zone() not in zones():
         yield "firewalld runs but lists no zones: see `firewall-cmd --state`"
         return

@@ -163,6 +163,7 @@ nodehost_wanted:
   sudo_file: "{{ nodehost_sudo_file }}"
   guarded: "{{ nodehost_guarded }}"
   openings: "{{ nodehost_openings }}"
+  trusted_interfaces: "{{ nodehost_trusted_interfaces }}"
   tor4: "{{ nodehost_tor4 }}"
   tor6: "{{ nodehost_tor6 }}"
   needs: "{{ nodehost_needs }}"
