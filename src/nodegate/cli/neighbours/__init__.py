@@ -215,7 +215,7 @@ def watch_neighbours(
 ) -> None:
     """Watch each neighbour's counters live.
 
-    With --for, the exit code is 1 if a neighbour is dead at the end.
+    With --for, the exit code is 1 if a neighbour is dead at the end, or if the node is cut off.
     """
     from nodegate.cli.neighbours import watch
 

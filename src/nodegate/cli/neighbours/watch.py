@@ -19,7 +19,7 @@ from nodegate.cli.neighbours import table
 from nodegate.common.errors import NodegateError, NotFound, Unavailable
 from nodegate.common.model import Instant
 from nodegate.nodes.neighbours.clients import Node
-from nodegate.nodes.neighbours.tracks import State, poll_document
+from nodegate.nodes.neighbours.tracks import State, cut_off, poll_document
 from nodegate.tools.host.exporter import serving
 from nodegate.tools.host.neighbours.exporter import NeighbourCollector
 from nodegate.tools.host.neighbours.watch import PollResult, Watch, WatchOptions, any_dead, utc_now
@@ -99,7 +99,8 @@ def run(
     as_json: bool,
     reporter: GatewayReporter | None,
 ) -> bool:
-    """Watch for `seconds` (None: until Ctrl-C), and return whether a neighbour is dead at the end."""
+    """Watch for `seconds` (None: until Ctrl-C), and return whether a neighbour is dead at the end, or none has had
+    anything new for the grace period."""
     epoch = time.time() - time.monotonic()
 
     def now() -> Instant:
@@ -124,7 +125,7 @@ def run(
                 reporting.cancel()
                 await asyncio.wait({reporting})
                 await reporter.finish()
-        return any_dead(watched.rows)
+        return any_dead(watched.rows) or cut_off(watched.rows)
 
     with suppress(KeyboardInterrupt):
         if as_json:

@@ -20,7 +20,7 @@ from nodegate.nodes.neighbours.values import (
     Neighbour,
     NodeKind,
     Removal,
-    has_moved,
+    is_move,
     peer_address,
     peer_identity,
 )
@@ -47,7 +47,7 @@ class Node(Api, ABC):
         """Add neighbours, and give those that have moved their new address. Only HORNET supports an alias. Also raises
         NotApplied."""
         before = await self._configured(uris)
-        moved = {uri: old for uri, old in before.items() if has_moved(old, uri)}
+        moved = await _moved(before)
         for uri, old in moved.items():
             await self._move(old, uri, alias or old.alias)
         if new := [uri for uri in uris if uri not in before]:
@@ -104,6 +104,28 @@ class Node(Api, ABC):
 
     @abstractmethod
     async def _remove(self, uris: Sequence[str]) -> Removal: ...
+
+
+async def _moved(listed: Mapping[str, Neighbour]) -> dict[str, Neighbour]:
+    """The HORNET peers to which the keys of `listed` give another address, each under the first of its keys."""
+    moved = {}
+    for peer in {one.uri: one for one in listed.values() if one.relation == "known"}.values():
+        given = [uri for uri, one in listed.items() if one.uri == peer.uri]
+        known = (peer.address, *peer.other_addresses)
+        # HORNET may list the IP address of a peer that was added by its name.
+        if is_move(known, given) and set(known).isdisjoint(await _by_ip_address(given)):
+            moved[given[0]] = peer
+    return moved
+
+
+async def _by_ip_address(uris: Sequence[str]) -> set[str]:
+    """These multi-addresses with their hosts' IP addresses, and without the identity."""
+    found = set()
+    for uri in uris:
+        _, _, host, _, port, *_ = uri.split("/")
+        with suppress(OSError, UnicodeError):
+            found |= {f"/ip{6 if ':' in each else 4}/{each}/tcp/{port}" for each in await resolve(host)}
+    return found
 
 
 _IRI_COUNTERS = {
@@ -277,15 +299,14 @@ class Hornet(Node):
             raise Malformed(f"{self.url} lists a peer without an identity")
         gossip = found.get("gossip")
         metrics = gossip.get("metrics") if isinstance(gossip, dict) else None
-        addresses = found.get("multiAddresses")
-        address = ""
-        if isinstance(addresses, list) and addresses:
-            address = str(addresses[0])
+        listed = found.get("multiAddresses")
+        address, *others = map(str, listed) if isinstance(listed, list) and listed else ("",)
         return Neighbour(
             uri=identity,
             name=str(found.get("alias") or f"{identity[:8]}…{identity[-6:]}"),
             alias=_text(found, "alias"),
             address=address,
+            other_addresses=tuple(others),
             connected=found.get("connected") is True,
             relation=str(found.get("relation", "")),
             counters=_counters(metrics if isinstance(metrics, dict) else {}, _HORNET_COUNTERS),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from urllib.parse import urlsplit
@@ -42,6 +42,7 @@ class Neighbour:
     counters: Counters
     resolved: bool = True
     alias: str = ""
+    other_addresses: tuple[str, ...] = ()
 
     @property
     def is_guest(self) -> bool:
@@ -136,9 +137,12 @@ def peer_address(peer: Neighbour) -> str:
     return f"{peer.address.partition('/p2p/')[0]}/p2p/{peer.uri}"
 
 
-def has_moved(listed: Neighbour, uri: str) -> bool:
-    """True if `uri` gives another address to a HORNET peer that an operator has added."""
-    return listed.relation == "known" and peer_address(listed) != uri
+def is_move(known: Iterable[str], given: Iterable[str]) -> bool:
+    """True if the `given` multi-addresses of one peer replace its `known` ones. They do not if one of them is known, or
+    if they only add IPv6 to IPv4, or the reverse."""
+    old, new = ({each.partition("/p2p/")[0] for each in addresses} for addresses in (known, given))
+    families = [{each[:4] for each in addresses} for addresses in (old, new)]
+    return old.isdisjoint(new) and families not in ([{"/ip4"}, {"/ip6"}], [{"/ip6"}, {"/ip4"}])
 
 
 def validate_uris(

@@ -215,6 +215,19 @@ async def test_a_moved_peer_is_updated_in_the_node_and_in_its_file(neighbours, t
     assert file.read_text() == text.replace(address_of(1), moved)
 
 
+async def test_adding_a_peer_with_both_address_families_again_changes_nothing(neighbours, tmp_path):
+    both = [address_of(9), address_of(9).replace("/ip4/192.0.2.9/", "/ip6/2001:db8::9/")]
+    file = tmp_path / "peering.json"
+    file.write_text("{}")
+    async with HornetNode(1) as node:
+        options = ("--kind", "hornet", "--node", node.url, "--file", str(file), "--json")
+        await neighbours("add", *both, *options)
+        text = file.read_text()
+        for given in (both, both[:1], both[1:]):
+            assert json.loads((await neighbours("add", *given, *options)).out)["added"] == 0
+            assert file.read_text() == text
+
+
 async def test_a_guest_is_named_as_one_when_listed_and_when_removed(neighbours):
     async with HornetNode(1) as node:
         node.accept(address_of(7))

@@ -15,7 +15,7 @@ from typing import Any
 
 from nodegate.common.documents.lines import Span, explain_json_error, field_spans, spans
 from nodegate.common.errors import BadDocument
-from nodegate.nodes.neighbours.values import normalise_address
+from nodegate.nodes.neighbours.values import is_move, normalise_address
 
 KEYS = ("IRI_NEIGHBORS", "NEIGHBORS")
 """The setting's name in an environment file, and in IRI's configuration."""
@@ -81,13 +81,14 @@ def _with_peers(name: str, text: str, edit: Edit) -> str:
 
 def _with_moved_peers(text: str, addresses: Sequence[str], added: Sequence[str]) -> str:
     """Replace the `addresses` of those peers in peering.json that are `added` with another one. Their aliases stay."""
-    wanted = {normalise_address(uri): uri for uri in added if "/p2p/" in uri}
-    for index, address in enumerate(addresses):
-        if (uri := wanted.get(normalise_address(address), address)) != address:
+    for identity in {normalise_address(uri) for uri in added if "/p2p/" in uri}:
+        given = [uri for uri in added if normalise_address(uri) == identity]
+        known = [address for address in addresses if normalise_address(address) == identity]
+        if known and is_move(known, given):
             peers = spans(text, _span_of_peers(text)[0])
-            fields = field_spans(text, peers[index][0])
+            fields = field_spans(text, peers[addresses.index(known[0])][0])
             begin, end = fields[_address_key(fields)]
-            text = text[:begin] + json.dumps(uri) + text[end:]
+            text = text[:begin] + json.dumps(given[0]) + text[end:]
     return text
 
 
