@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 
 from nodegate.common.errors import NodegateError
@@ -45,11 +45,13 @@ class DominantClient:
         self._set_entries(stored or self._wanted_entries())
         context.client_notes = self.notes
 
-    def observe(self, clients: Iterable[str]) -> None:
-        """Add the clients of some requests, and evaluate again: the policies may have changed, too."""
+    def observe(self, clients: Iterable[str], joined_pools: Container[str] = ()) -> None:
+        """Add the clients of some requests, and evaluate again: the policies may have changed, too. The addresses of
+        `joined_pools` count only by other requests than the pools' own."""
         self._clients.extend(clients)
         before = self._address
-        found = dominant_client(self._clients, self._address)
+        is_pool = before in joined_pools and len(self._clients) < dominance.MIN_REQUESTS
+        found = dominant_client(self._clients, None if is_pool else before)
         policies = [each.loaded.policy for each in self._context.policies.in_use()]
         is_declared = found is not None and all(is_within(found, each.client.trusted) for each in policies)
         self._address = None if is_declared else found

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from nodegate.common.model.api_keys import POOL_KEY_PREFIX
 from nodegate.core.access_line import ABSENT
 from nodegate.monitoring.telemetry.access_log import without_repeated_failures
 
@@ -22,6 +23,7 @@ class _Line(msgspec.Struct):
 
     verdict: str
     client: str = "-"
+    key: str = "-"
     pool: str = "-"
     http: str = "-"
     path: str = "-"
@@ -42,7 +44,9 @@ class Sample:
     ended: Counter[str] = field(default_factory=Counter)
     failed: Counter[str] = field(default_factory=Counter)
     clients: list[str] = field(default_factory=list)
-    """The client of each request, except for health checks."""
+    """The client of each request, except for health checks and the calls of pools that this gateway has joined."""
+    joined_pools: set[str] = field(default_factory=set)
+    """The addresses from which those pools have called."""
     pool_latencies: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     refused: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
     """By pool and rule."""
@@ -52,7 +56,9 @@ class Sample:
     def add(self, line: _Line, jsonrpc_1_pools: Container[str]) -> None:
         """Nodes in `jsonrpc_1_pools` return status 500 for any error, including a client's mistake."""
         pool = "" if line.pool in ABSENT else line.pool
-        if line.http not in ABSENT and (line.http not in {"GET", "HEAD"} or line.path != "/"):
+        if line.key.startswith(POOL_KEY_PREFIX):
+            self.joined_pools.add(line.client)
+        elif line.http not in ABSENT and (line.http not in {"GET", "HEAD"} or line.path != "/"):
             self.clients.append(line.client)
         if line.verdict == "served" and line.total_ms >= 0:
             self.latencies.append(line.total_ms / 1000)

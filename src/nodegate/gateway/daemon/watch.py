@@ -75,7 +75,7 @@ class Watch:
             self._chart_sample(sample, now)
             context.alerting.outcomes.add(sample.ended, sample.failed, now)
             if self.dominant is not None:
-                self.dominant.observe(sample.clients)
+                self.dominant.observe(sample.clients, sample.joined_pools)
         await self._record_keys()
         if context.snapshot().running is None:
             return

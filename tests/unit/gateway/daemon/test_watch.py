@@ -46,6 +46,17 @@ def test_each_sample_has_what_came_since_the_last_one(tmp_path: Path) -> None:
     assert latencies(tail) == ()
 
 
+def test_the_calls_of_a_joined_pool_do_not_make_it_a_dominant_client(tmp_path: Path) -> None:
+    log = tmp_path / "access.log"
+    log.touch()
+    tail = LogTail(log)
+    tail.sample()
+    log.write_text(line(1, http="POST", client="10.0.0.5", key="nodegate-pool.ab.cd") + line(1, http="POST"))
+    sample = tail.sample()
+    assert sample is not None
+    assert (sample.clients, sample.joined_pools) == (["192.0.2.1"], {"10.0.0.5"})
+
+
 def test_requests_that_failed_are_counted_by_pool_and_clients_that_gave_up_are_not(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     log.touch()
