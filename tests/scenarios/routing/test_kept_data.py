@@ -12,6 +12,7 @@ import aiohttp
 import pytest
 
 from nodegate.tools.lab.beacon.node import versioned_hash
+from nodegate.tools.lab.evm import node as evm
 from nodegate.tools.lab.evm.node import LOGS_PER_BLOCK
 from nodegate.tools.lab.server import NodeServer
 from support import until
@@ -137,13 +138,51 @@ async def test_a_lagging_node_with_the_whole_index_serves_batches_of_old_receipt
             await lab.fault(complete.id, "lag", milestones=1)
             seen = await posted(clients, evm_call("eth_blockNumber"))
             head = complete.simulated.height(lab.now())
-            for depths in (range(50, 52), range(50, 90)):
+            for depths in (range(50, 52), range(50, 90), (50, 3, 4), (3, 4, 50)):
                 batches = await posted(clients, [receipt_at(head - depth, depth) for depth in depths])
                 assert all(each.get("result") for found in batches for each in found), batches
 
             batches = await posted(clients, [receipt_at(head - 60, 2), evm_call("eth_blockNumber")])
-            for before, (_, after) in zip(seen, batches, strict=True):
-                assert "error" in after or int(after["result"], 16) >= int(before["result"], 16)
+            for before, (old, after) in zip(seen, batches, strict=True):
+                assert old.get("result"), old
+                assert int(after["result"], 16) >= int(before["result"], 16)
+
+
+async def test_the_whole_index_gives_no_orphan_to_a_client_that_has_seen_the_reorg(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with calm_lab() as lab:
+        complete, *pruned = nodes = await lab.start(3, "evm")
+        for node in pruned:
+            await lab.fault(node.id, "pruned-index", milestones=30)
+        async with serving(nodes, "first_indexed", toml=QUICK.replace("0.25", "2.0")) as (gateway, clients):
+            await gateway.until_history(complete.id, lane="receipts")
+            stale, before = complete.simulated, lab.now()
+            head = stale.height(before)
+            monkeypatch.setattr(stale, "height", lambda _: head)
+            monkeypatch.setattr(stale, "hash_of", lambda height, _: stale.chain.hash_at(height, before))
+            orphan = evm_call("eth_getTransactionReceipt", "0x" + "ab" * 32)
+            log = evm.logs_of(head, stale.hash_of(head, before))[0]
+            indexed_log = evm._indexed_log
+
+            def with_orphan(node: Any, params: list[Any], now: Any) -> Any:
+                is_orphan = node is stale and params == orphan["params"]
+                return log if is_orphan else indexed_log(node, params, now)
+
+            monkeypatch.setattr(evm, "_indexed_log", with_orphan)
+            await until(lambda: lab.now() > before, what="the clock has advanced")
+            stale.chain.reorg(1, lab.now())
+            stale.chain.extend(lab.now())
+
+            async def clients_ahead() -> Clients:
+                heads = await posted(clients, evm_call("eth_blockNumber"))
+                return [
+                    client for client, each in zip(clients, heads, strict=True) if each["result"] != hex(head)
+                ]
+
+            ahead = await until(clients_ahead, what="a client has seen the new branch")
+            for unknown, old in await posted(ahead, [orphan, receipt_at(head - 60, 2)]):
+                assert (unknown.get("result", unknown), bool(old.get("result"))) == (None, True), old
 
 
 async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_find() -> None:
@@ -360,19 +399,22 @@ async def test_an_empty_list_of_blobs_counts_only_if_the_block_has_none() -> Non
             await until(is_served, what="clients get the pruned nodes' own response")
 
 
-async def test_an_empty_list_does_not_count_while_the_node_with_the_blobs_lags() -> None:
+async def test_a_lagging_node_serves_the_blobs_that_only_it_has_and_delays_no_others() -> None:
     async with calm_lab() as lab:
         keeper, *others = nodes = await lab.start(3, "beacon")
         slot = keeper.simulated.height(lab.now()) - 3
         for node in others:
             node.simulated.lost_blobs.add(slot)
+        for node in nodes:
+            node.simulated.lost_blobs.add(slot - 1)
         async with Gateway(nodes) as gateway, clients_of(gateway) as clients:
             await gateway.until_serving(*ids(nodes))
             await lab.fault(keeper.id, "lag", milestones=1)
             for client in clients:
                 async with client.get("/eth/v1/beacon/headers/head") as response:
                     assert response.ok
-            assert await blobs(clients, f"blobs/{slot}?indices=0") <= {True, 503}
+            assert await blobs(clients, f"blobs/{slot}?indices=0") == {True}
+            assert await blobs(clients, f"blobs/{slot - 1}?indices=0") == {False}
 
 
 async def test_a_declared_volunteer_serves_the_blobs_that_no_trusted_node_has() -> None:

@@ -20,6 +20,7 @@ from nodegate.relay.routing import (
     heads,
     history,
     keepers,
+    lagging_archive,
     logs,
     lookups,
     nonces,
@@ -157,13 +158,23 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
         return Instruction(action=Action.RECHECK)
     if ctx.is_write:
         return await _after_rejected_write(ctx)
+    if keepers.ignores_lag(ctx):
+        return Instruction()
     if not faults.may_retry(ctx, RetryReason.OLDER):
         return steps.refuse(floors.no_floor(ctx))
     if not ctx.responder.is_trusted and not faults.has_discarded_response(ctx.attempts):
         # No response was discarded before, so load balancing has chosen this third party as the client's sticky node.
         ctx.own = OwnNode(ctx.responder.id, 0, referral.server)
+    if instruction := await lagging_archive.review(ctx):
+        return instruction
     if lookups.has_found_more(ctx):
         return await lookups.settle_branches(ctx)
+    return await _retry_at_floor(ctx)
+
+
+async def _retry_at_floor(ctx: RoutingContext) -> Instruction:
+    """Retry the request at a node that has the newest block that the client has seen, or refuse it."""
+    referral = ctx.referral
     if ctx.unindexed and floors.best_node(ctx) is None:
         # The only nodes with the newest block that the client has seen may be those that were excluded for not having
         # indexed its logs. So retry without naming a node: the selection of the retry's node checks afresh which nodes

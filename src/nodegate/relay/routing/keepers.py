@@ -62,10 +62,24 @@ async def find_blobs(ctx: RoutingContext, fault: RetryReason) -> Instruction | N
     return None
 
 
+def ignores_lag(ctx: RoutingContext) -> bool:
+    """True if a lagging node's response to a request for blobs is as good as any, after another node has lacked them:
+    it is empty too, or the request names a block that no fork has put in doubt."""
+    if ctx.rules.blobs_segment is None or not ctx.discarded_as(RetryReason.PRUNED, RetryReason.ELSEWHERE):
+        return False
+    if ctx.referral.status != HTTPStatus.OK:
+        return False
+    return _is_empty(ctx) or not (_block_name(ctx).isalpha() or ctx.query.heights.is_contested)
+
+
+def _is_empty(ctx: RoutingContext) -> bool:
+    """True if the response lists no blobs. One that cannot be decompressed does not count."""
+    return not ctx.referral.text or (bool(ctx.text) and is_empty_list(ctx.text))
+
+
 async def _check_short_list(ctx: RoutingContext) -> Instruction | None:
-    body = ctx.text if ctx.referral.text else b""
     is_alone = len(ctx.holdings or ctx.gateway.members(ctx.referral.pool).servers) == 1
-    if is_alone or (ctx.referral.text and not body) or not is_empty_list(body):
+    if is_alone or not _is_empty(ctx):
         return None
     query = parse_qs(ctx.referral.target.partition("?")[2])
     commitments = await _commitments(ctx)

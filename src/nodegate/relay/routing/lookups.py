@@ -12,7 +12,6 @@ import re
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE
 from nodegate.haproxy.contract.attempts import Advice, Attempt
-from nodegate.haproxy.contract.decision import ANY_BLOCK
 from nodegate.haproxy.contract.headers import GRADES
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.routing import faults, floors, steps
@@ -164,7 +163,7 @@ def has_found_more(ctx: RoutingContext) -> bool:
     return bool(earlier) and ctx.found > max(earlier)
 
 
-async def settle_branches(ctx: RoutingContext) -> Instruction:
+async def settle_branches(ctx: RoutingContext, *, may_be_pruned: bool = False) -> Instruction:
     """Decide what to do if only one node has found the requested item, and that node lacks the newest block that the
     client has seen. It may be on another fork.
 
@@ -172,14 +171,11 @@ async def settle_branches(ctx: RoutingContext) -> Instruction:
     serves the request. If it is on the older fork, the item is orphaned, and the other node serves the request. While
     neither fork is ahead, the request waits, and fails after two seconds.
 
-    If the other nodes may have pruned the item, their "not found" does not make it an orphan. Unless the item is merely
-    old, the request then waits for its node to catch up, as for any archive node."""
+    With `may_be_pruned`, the other nodes' "not found" does not make the item an orphan. The request then waits for its
+    node to catch up, as for any archive node."""
     finder = ctx.referral.server
     again = Step(RetryReason.OLDER, Advice(finder), UNDECIDED)
     is_first = Attempt(finder, RetryReason.OLDER, ctx.found) not in ctx.attempts
-    may_be_pruned = bool(ctx.referral.history_lane) and ctx.responder.has(Flag.LEAST_PRUNED)
-    if may_be_pruned and await _has_only_old_items(ctx):
-        return Instruction()
     for delay in ctx.delays(MAX_WAIT if may_be_pruned else SHORT_WAIT):
         await ctx.pause(delay)
         await floors.close_reads(ctx, finder)
@@ -198,22 +194,6 @@ async def settle_branches(ctx: RoutingContext) -> Instruction:
         if node.server == finder or found > (other[0], False):
             return await steps.take(ctx, again)
     return steps.refuse(UNDECIDED)
-
-
-async def _has_only_old_items(ctx: RoutingContext) -> bool:
-    """True if the responding node's lag cannot matter: all calls are lookups by hash, a node with the client's block has
-    found none of their items, and the responding node is on that node's branch."""
-    calls = [call.decision.allowed for call in ctx.gateway.calls_in(ctx.referral)]
-    lacking = {each.server for each in ctx.attempts if each.reason is RetryReason.BEHIND and not each.found}
-    witness = next((node for node in ctx.record.by_floor if node.has_floor and node.server in lacking), None)
-    if not calls or witness is None or any(each is None or each.newest_block != ANY_BLOCK for each in calls):
-        return False
-    finder = ctx.referral.server
-    # The two probes let the guard compare the nodes' hashes at one height.
-    height = (await ctx.ask(finder)).height
-    if height is None or (await ctx.ask(witness.server, height)).height != height:
-        return False
-    return all(ctx.record.nodes[server].is_on_newest_branch for server in (finder, witness.server))
 
 
 async def _position(ctx: RoutingContext, server: str) -> tuple[int, bool] | None:
