@@ -58,6 +58,8 @@ class SimulatedNode:
     has_log_evidence: bool = True
     is_dead: bool = False
     hangs: bool = False
+    lost_probes: int = 0
+    """This many of the first probes get no response."""
     is_reachable: bool = True
     result: bytes = b'{"result":"0x1"}'
     grades: str = ""
@@ -189,8 +191,9 @@ class LaneDouble:
     ) -> Response | None:
         node = self.node(chosen[SERVER]) if SERVER in chosen else self.nodes[0]
         node.probes += 1
-        self.time += within * node.hangs
-        if node.is_dead or node.hangs:
+        is_silent = node.hangs or node.probes <= node.lost_probes
+        self.time += within * is_silent
+        if node.is_dead or is_silent:
             return None
         name = json.loads(request.body)
         height = self.height_of(node) if name == "latest" else int(name, 16)

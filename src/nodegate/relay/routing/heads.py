@@ -10,6 +10,7 @@ not found". The relay asks all nodes for their heads. A is one block higher than
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from nodegate.haproxy.contract.referrals import Flag
 from nodegate.relay.routing.context import HeadsRound, RoutingContext
@@ -35,6 +36,9 @@ async def highest(ctx: RoutingContext, lacking: str) -> str:
     if ctx.referral.is_paid or not ctx.referral.retries or servers in ([], [lacking]):
         return ""
     heights = await current_heights(ctx)
+    # One lost packet must not hide the only node with the item. A node that was unreachable before gets no second probe.
+    silent = [each for each in _servers(ctx)[:MAX_ASKED] if each in servers and each not in heights]
+    heights = heights | await _heights(ctx, [each for each in silent if ctx.members[each].is_reachable])
     top = max((heights[server] for server in servers if server in heights), default=None)
     best = [server for server in servers if top is not None and heights.get(server) == top]
     # Among equally high nodes, prefer one other than the node that has just returned "not found", and then the least
@@ -44,15 +48,15 @@ async def highest(ctx: RoutingContext, lacking: str) -> str:
 
 async def current_heights(ctx: RoutingContext) -> dict[str, int]:
     """Ask the nodes for their heads, and return the heights by server."""
-
-    async def ask() -> dict[str, int]:
-        servers = _servers(ctx)[:MAX_ASKED]
-        asked = await asyncio.gather(*(ctx.ask(server, timeout=HEAD_TIMEOUT) for server in servers))
-        heights = zip(servers, (each.height for each in asked), strict=True)
-        return {server: height for server, height in heights if height is not None}
-
     shared = ctx.recent.heads.setdefault(ctx.referral.pool, HeadsRound())
+    ask = partial(_heights, ctx, _servers(ctx)[:MAX_ASKED])
     return await shared.current(ask, ctx.gateway.now, ctx.gateway.sleep)
+
+
+async def _heights(ctx: RoutingContext, servers: list[str]) -> dict[str, int]:
+    asked = await asyncio.gather(*(ctx.ask(server, timeout=HEAD_TIMEOUT) for server in servers))
+    heights = zip(servers, (each.height for each in asked), strict=True)
+    return {server: height for server, height in heights if height is not None}
 
 
 def _servers(ctx: RoutingContext) -> list[str]:

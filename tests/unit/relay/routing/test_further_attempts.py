@@ -245,6 +245,15 @@ async def test_a_least_pruned_node_that_is_behind_is_asked_again_once_it_has_cau
 MISS = {"grades": "0", "needs_heads": True, "may_be_old": True, "lookups": b"x"}
 
 
+@pytest.mark.parametrize(("is_reachable", "probes"), [(True, 2), (False, 1)])
+async def test_a_lost_probe_does_not_hide_the_highest_node(is_reachable: bool, probes: int) -> None:
+    lane = lane_of(2)
+    ahead = lane.node("n1")
+    ahead.imports_at, ahead.lost_probes, ahead.is_reachable = 0, 1, is_reachable
+    instruction = await lane.refer(Cause.LOOKUP, server="n0", ticket="any", has_executor=True, **MISS)
+    assert (ahead.probes, "n1" in instruction.advice) == (probes, is_reachable)
+
+
 def lane_with_late_archive(size: int, imports_at: float) -> LaneDouble:
     """Only `n0` has an index of transactions, and `n1` is a block ahead of it."""
     lane = lane_of(size)
