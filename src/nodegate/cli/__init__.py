@@ -45,6 +45,7 @@ COMMAND_GROUPS = {
     },
     "Run in production": {
         "install": "Install the gateway as systemd services.",
+        "uninstall": "Undo install and setup.",
         "config": "Validate nodegate.toml.",
         "reload": "Apply a changed nodegate.toml without downtime.",
         "backup": "Back up the gateway's state and configuration.",

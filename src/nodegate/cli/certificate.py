@@ -13,7 +13,7 @@ from nodegate.cli.common.options import State
 from nodegate.common.model import Instant
 from nodegate.core.views.formats import iso
 from nodegate.gateway.daemon.state import default_state_dir
-from nodegate.tools.host.certificate import GatewayPaths, request
+from nodegate.tools.host.certificate import GatewayPaths, is_superseded, request
 from nodegate.tools.host.certificate import install as install_own
 
 certificate = typer.Typer(
@@ -54,7 +54,12 @@ def install(
     state: State = None,
 ) -> None:
     """Validate your own certificate and install it for the gateway."""
-    _print_result(install_own(files, _paths(config, state)))
+    paths = _paths(config, state)
+    # certbot sets this variable for its hook.
+    if (renewed := os.environ.get("RENEWED_LINEAGE")) and is_superseded(Path(renewed), paths):
+        print("the gateway keeps its certificate, which has other names")
+        return
+    _print_result(install_own(files, paths))
 
 
 def _paths(config: Path, state: Path | None) -> GatewayPaths:

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-from typer import Argument, Option
+from typer import Argument, Exit, Option
 
 from nodegate.cli.common.options import DaemonOptions, JsonOptions, State
 from nodegate.cli.common.plain import note
@@ -235,6 +235,7 @@ def install(
     from nodegate.cli.status import status
     from nodegate.tools.host.services import install as install_services
     from nodegate.tools.host.takeover import Answers
+    from nodegate.tools.host.versions import upgrade_advice
 
     install_services(
         file,
@@ -243,7 +244,13 @@ def install(
         report=note,
         responds=partial(wait_until_healthy, DaemonOptions(state=SERVICE_STATE)),
     )
-    status(options=JsonOptions(state=SERVICE_STATE))
+    try:
+        status(options=JsonOptions(state=SERVICE_STATE))
+    finally:
+        if advice := upgrade_advice("install"):
+            note(advice)
+    if advice:
+        raise Exit(1)
 
 
 def wait_until_healthy(gateway: DaemonOptions) -> bool:

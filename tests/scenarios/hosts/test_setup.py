@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import json
-import re
-import shlex
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from nodegate.common.errors import NotFound
 from nodegate.nodes.kinds import conventions_of
-from nodegate.tools.host.provision.wheel import own_wheel
 from support import until_sync
 from support.hosts import hostimage, hostlab, netlab
 from support.hosts.acme import AcmeServer, needs_pebble
 from support.hosts.iota_release import published, with_server
 from support.hosts.provisionbed import snapshot
+from support.hosts.setupbed import (
+    AGAIN,
+    SIMULATOR,
+    SSH_PORT,
+    install_nodegate,
+    login_methods,
+    start_service,
+    typed,
+)
 from support.hosts.wayout import way_out
 from support.manual import Page
 from support.nodes.rebased_pool import rpc
@@ -26,39 +31,8 @@ from support.nodes.rebased_pool import rpc
 pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(2400), needs_pebble]
 
 DOMAIN = "rpc.example.org"
-SSH_PORT = 19522
 OTHER_SERVICE, METRICS = 8899, 9184
-AGAIN = "sudo nodegate setup"
-SIMULATOR = "/opt/simulator/bin/python -m nodegate lab nodes --count=1"
 HEALTH = "/iota.grpc.v1.ledger_service.LedgerService/GetHealth"
-UNIT = """\
-[Service]
-DynamicUser=yes
-LimitNOFILE=16384
-Restart=always
-ExecStart={command}
-[Install]
-WantedBy=multi-user.target
-"""
-
-
-def start_service(host: hostlab.Debian, name: str, command: str) -> None:
-    host.put(f"/etc/systemd/system/{name}.service", UNIT.format(command=command))
-    host.must("systemctl", "enable", "--now", name)
-
-
-def install_nodegate(host: hostlab.Debian) -> None:
-    """Install it as the guide does, and a copy that services can run as a simulated node."""
-    home = host.root / "home" / hostimage.USER
-    wheel = own_wheel(home, releases=home).name
-    for command in (
-        "sudo apt-get update && sudo apt-get --yes --no-install-recommends install curl pipx",
-        "pipx install uv && pipx ensurepath",
-        f"uv tool install ./{wheel}",
-        "sudo cp -a ~/.local/share/uv/tools/nodegate /opt/simulator",
-    ):
-        done = host.as_user(command)
-        assert done.returncode == 0, done.stderr
 
 
 def start_services(host: hostlab.Debian) -> None:
@@ -71,40 +45,6 @@ def start_services(host: hostlab.Debian) -> None:
     for port in (OTHER_SERVICE, METRICS):
         start_service(host, f"other-{port}", f"/usr/bin/python3 -m http.server {port}")
     until_sync(lambda: ":9000" in host.must("ss", "-ltn"), within=120, what="the node listens")
-
-
-def typed(
-    host: hostlab.Debian,
-    command: str,
-    *,
-    user: str = hostimage.USER,
-    port: int = 22,
-    answers: str | None = None,
-) -> tuple[int, str]:
-    """Run a command in a new SSH login. With `answers`, it has a terminal."""
-    argv = ["ssh", *host.ssh_options(port), *(["-tt"] if answers else []), f"{user}@{host.address}"]
-    done = subprocess.run(
-        [*argv, f"bash -lc {shlex.quote(command)} 2>&1"],
-        input=answers or "",
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=hostlab.INSTALLS,
-    )
-    # A terminal's progress line is redrawn many times.
-    text = re.sub(r"\x1b\[[?\d;]*[a-zA-Z]", "", done.stdout + done.stderr)
-    text = "".join(
-        line for line in text.splitlines(keepends=True) if not re.search(r"\d+ changes?\) \d|━", line)
-    )
-    print(f"$ {command}\n{text}")
-    return done.returncode, text
-
-
-def login_methods(host: hostlab.Debian, port: int) -> str:
-    options = ("-o", "PubkeyAuthentication=no", *host.ssh_options(port))
-    return subprocess.run(
-        ["ssh", *options, f"nobody@{host.address}"], capture_output=True, text=True, check=False
-    ).stderr
 
 
 def serves(host: hostlab.Debian) -> bool:

@@ -16,6 +16,9 @@ from typing import Any
 import aiohttp
 import pytest
 
+from nodegate.cli.common.options import DaemonOptions
+from nodegate.cli.setup.membership import join_chosen, leave_former
+from nodegate.tools.host.setup.answers import Answers
 from support import free_port, until
 from support.daemon.portal_rig import MailServer, portal_toml, submit
 from support.daemon.starting import start
@@ -293,6 +296,36 @@ async def test_a_join_that_fails_leaves_no_key_and_no_registration(mails: MailSe
             assert "This is a nodegate" in refused
             assert f"nodegate join {pool.page} --email" in refused
             assert "works well" in await submit(f"{pool.page}/", email=OWNER, place=trusting.url)
+
+
+async def test_setup_gives_the_pool_a_changed_domain_and_leaves_a_withdrawn_pool(
+    mails: MailServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(signal, "signal", lambda *_: None)  # only the main thread may call it
+    pool = Pool(Gateway(toml=f'{QUICK}kind = "iri"\n', start=False), mails)
+    async with calm_lab() as lab:
+        volunteer = Gateway(await lab.start(1), start=False)
+        options = DaemonOptions(state=volunteer.state)
+        answers = Answers(domain="node.example.org", email=OWNER, pool=pool.page)
+
+        async def join_at(url: str, *, needs_confirmation: bool) -> None:
+            sent = len(mails.mails)
+            step = asyncio.create_task(asyncio.to_thread(join_chosen, answers, answers, url, options))
+            if needs_confirmation:
+                await submit((await mails.mail(OWNER, "Confirm", after=sent)).link)
+            assert await step is None
+
+        async with running(pool.gateway, volunteer):
+            await volunteer.until_serving(*await volunteer.nodes())
+            await join_at(f"{volunteer.url}/", needs_confirmation=True)
+            await join_at(f"{volunteer.url}/", needs_confirmation=False)
+            assert await pool.states() == ["active"]
+            await join_at(volunteer.url.replace("127.0.0.1", "localhost"), needs_confirmation=True)
+            assert await pool.states() == ["removed", "active"]
+
+            for _ in range(2):
+                await asyncio.to_thread(leave_former, answers, options)
+                assert (await volunteer.status())["memberships"] == []
 
 
 async def test_a_member_moves_and_leaves_from_addresses_that_the_pool_does_not_know(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,11 +17,13 @@ from nodegate import __version__
 from nodegate.cli.common.options import AsJson
 from nodegate.cli.common.output import note, print_json
 from nodegate.cli.doctor import tables
+from nodegate.common.documents import Document
 from nodegate.common.model import Instant
 from nodegate.tools.host.doctor.document import DoctorDocument, expired, load_document, silenced
+from nodegate.tools.host.doctor.facts import Expect, State
 from nodegate.tools.host.doctor.hosts import LOCAL, Host
 from nodegate.tools.host.doctor.report import exit_code, json_document, sarif_document
-from nodegate.tools.host.doctor.run import audit
+from nodegate.tools.host.doctor.run import Audit, audit
 
 DEFAULT_CONFIG = Path("/etc/nodegate/doctor.toml")
 
@@ -70,12 +73,7 @@ def doctor(
     if rules:
         tables.print_rules(as_json=as_json)
         return
-    use_defaults = config is None and not DEFAULT_CONFIG.is_file()
-    if use_defaults:
-        document = DoctorDocument()
-        source = None
-    else:
-        document, source = load_document(config or DEFAULT_CONFIG)
+    document, source = _load(config)
     for name in (*(hosts or []), *([] if stranger is None else [stranger])):
         if name.startswith("-") or not name.strip():
             raise typer.BadParameter(f"{name!r} is not a host", param_hint="HOST")
@@ -90,12 +88,10 @@ def doctor(
     expect = document.expectation(version=__version__)
     if unit is not None:
         expect = replace(expect, unit=unit)
-    with tables.progress([host.name for host in targets]) as report:
-        found = asyncio.run(
-            audit(targets, expect, prober=outsider, now=Instant(time.time()), progress=report)
-        )
     today = datetime.now(UTC).date()
-    audits = tuple(silenced(each, document.silence, today=today) for each in found)
+    audits = tuple(
+        silenced(each, document.silence, today=today) for each in _audit(targets, expect, outsider)
+    )
     expired_silences = () if source is None else expired(document, source, today=today)
     if sarif:
         print_json(sarif_document(audits, version=__version__))
@@ -106,3 +102,25 @@ def doctor(
     for fault in expired_silences:
         note(str(fault))
     raise typer.Exit(exit_code(audits))
+
+
+def show_findings(*, skipped: Collection[str]) -> None:
+    """Check this machine, and print the findings, apart from those of the `skipped` rules."""
+    document, _ = _load(None)
+    (found,) = _audit([Host()], document.expectation(version=__version__), None)
+    found = replace(found, results=tuple(each for each in found.results if each.rule.id not in skipped))
+    audits = [silenced(found, document.silence, today=datetime.now(UTC).date())]
+    tables.print_audits(audits, hints=False, everything=False)
+    if any(each.state is State.FAIL for each in found.results):
+        note("`sudo nodegate doctor --fix-hints` explains each finding, and how to fix it.")
+
+
+def _load(config: Path | None) -> tuple[DoctorDocument, Document | None]:
+    if config is None and not DEFAULT_CONFIG.is_file():
+        return DoctorDocument(), None
+    return load_document(config or DEFAULT_CONFIG)
+
+
+def _audit(hosts: Sequence[Host], expect: Expect, outsider: Host | None) -> Sequence[Audit]:
+    with tables.progress([host.name for host in hosts]) as report:
+        return asyncio.run(audit(hosts, expect, prober=outsider, now=Instant(time.time()), progress=report))

@@ -10,13 +10,16 @@ import typer
 from pydantic import Field
 from typer import Option
 
+from nodegate.cli.common.detection import NamedNode
 from nodegate.cli.common.output import confirm, is_interactive, note
 from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.setup import drafts, questions, steps
-from nodegate.common.errors import Refused, Unavailable
+from nodegate.common.errors import Conflict, Refused, Unavailable
+from nodegate.common.settings import Settings
 from nodegate.tools.host.provision.rebased import Release
-from nodegate.tools.host.services import CONFIG, SYSTEMD, own_program
-from nodegate.tools.host.setup.answers import read_answers
+from nodegate.tools.host.services import SYSTEMD, own_program
+from nodegate.tools.host.setup import machine, preflight
+from nodegate.tools.host.setup.answers import Answers, read_answers
 
 EXIT_UNFINISHED = 1
 
@@ -65,39 +68,59 @@ def setup(
     It finds your node, asks a few questions, and shows its plan before it changes anything. SSH keeps its port and
     passwords until you run the command again from a new login with a key.
 
-    Run it again at any time: it continues where it stopped, and changes nothing on a finished server. The exit code is
-    1 while the node does not serve at its public URL, or has not joined the pool.
+    Run it again at any time: it continues where it stopped, and changes nothing on a finished server. An option
+    changes its answer, and an empty one takes it back. The exit code is 1 while something is left to do, as when the
+    node does not serve at its public URL. `nodegate uninstall` undoes it.
     """
     if os.geteuid() != 0:
         raise Refused(f"this needs root: sudo {own_program()} setup")
     if not SYSTEMD.is_dir():
         raise Unavailable("systemd does not run here; `nodegate up` runs nodegate and its HAProxy without it")
+    if machine.is_managed_remotely():
+        raise Conflict(
+            f"a fleet file that is not {machine.FLEET} has set this server up: go on with that file and `nodegate provision`"
+        )
+    preflight.check_system()
     grpc = grpc and questions.checked("--grpc", grpc, Annotated[int, Field(ge=1, le=65_535)])
     stored = read_answers()
-    may_ask = stored is None and not yes and is_interactive()
-    found = None
-    if not CONFIG.exists():
-        found = questions.node_or_version(node, install_node, may_ask=may_ask)
-    elif node or install_node:
-        note(f"The nodes stay as {CONFIG} names them.")
-    answers = questions.answers(stored, domain=domain, email=email, pool=pool, may_ask=may_ask)
-    if isinstance(found, str):
-        architecture = "arm64" if platform.machine() == "aarch64" else "x86_64"
-        draft = drafts.draft(
-            answers,
-            admin,
-            release=Release(network=network, version=found, architecture=architecture),
-            grpc=grpc,
-        )
+    may_prompt = not yes and is_interactive()
+    may_ask = stored is None and may_prompt
+    if (settings := drafts.stored_settings()) is None:
+        found: NamedNode | str | None = questions.node_or_version(node, install_node, may_ask=may_prompt)
     else:
-        draft = drafts.draft(answers, admin, node=found, grpc=grpc)
-    if answers != stored or (grpc is not None and not drafts.is_stored(draft.config)):
+        found = questions.other_node(settings, node, install_node)
+    answers = questions.answers(stored, domain=domain, email=email, pool=pool, may_ask=may_ask)
+    choices = drafts.Choices(
+        node=None if isinstance(found, str) else found,
+        release=_release(found, network) if isinstance(found, str) else None,
+        grpc=grpc,
+        admin=admin,
+        ends_https=domain == "" and stored is not None and _has_own_https(stored, settings),
+    )
+    draft = drafts.draft(stored, answers, choices)
+    preflight.check_plan(draft.settings, draft.fleet, with_certbot=answers.domain is not None)
+    has_options = any(each is not None for each in (node, grpc, admin))
+    has_new_answers = answers != stored or (has_options and not draft.is_stored)
+    pending = list(steps.pending_changes())
+    if has_new_answers or pending or not draft.is_stored:
         note("\nThe plan:")
-        for number, line in enumerate(draft.plan, start=1):
+        for number, line in enumerate((*pending, *draft.plan), start=1):
             note(f"  {number}. {line}")
-        if not yes:
+        # A script that only continues an earlier run has nobody to ask.
+        if may_prompt or (has_new_answers and not yes):
             confirm()
     with note_on_interrupt("the server keeps what was changed; the same command goes on from there"):
-        is_finished = steps.carry_out(draft, answers)
+        is_finished = steps.carry_out(draft, stored, answers, ends_https=choices.ends_https)
     if not is_finished:
         raise typer.Exit(EXIT_UNFINISHED)
+
+
+def _release(version: str, network: str) -> Release:
+    architecture = "arm64" if platform.machine() == "aarch64" else "x86_64"
+    return Release(network=network, version=version, architecture=architecture)
+
+
+def _has_own_https(stored: Answers, settings: Settings | None) -> bool:
+    """Whether this command, and not the owner, has added HTTPS. Up to 0.8.0 it kept the settings of a withdrawn domain."""
+    file = settings.gateway.tls_certificate if settings else None
+    return stored.domain is not None or (file is not None and not file.exists())

@@ -1,37 +1,50 @@
-"""Drafts the files of `nodegate setup`. Existing ones are only extended, so the owner's edits stay."""
+"""Drafts the files of `nodegate setup`. A changed answer changes only what it has added, so the owner's edits stay."""
 
 from __future__ import annotations
 
 import socket
 import tempfile
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-
-import tomlkit
 
 from nodegate.cli import init
 from nodegate.cli.common.detection import NamedNode
 from nodegate.cli.setup.questions import checked
 from nodegate.common.addresses import host_port, is_loopback, split_host_port, url_host_port
-from nodegate.common.errors import BadDocument, Conflict
+from nodegate.common.errors import Conflict
 from nodegate.common.model.companions import COMPANION_KIND, LABEL, PRIMARY_KIND
+from nodegate.common.redaction import shown_url
 from nodegate.common.settings import Settings, load_settings
 from nodegate.common.settings.companions import companion_pools
 from nodegate.common.systemfile.text import read_text
 from nodegate.core.views.status import endpoints_of
-from nodegate.tools.host.provision.document import User
+from nodegate.tools.host.provision.document import Fleet, User
 from nodegate.tools.host.provision.firewall import public_ports
 from nodegate.tools.host.provision.gateway_config import HTTPS_PORT, with_https
 from nodegate.tools.host.provision.kinds import KINDS
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.rebased import Release
 from nodegate.tools.host.services import CONFIG
-from nodegate.tools.host.setup import machine, plan
+from nodegate.tools.host.setup import edits, machine, plan
 from nodegate.tools.host.setup.answers import Answers
+from nodegate.tools.host.setup.machine import FLEET
 
-FLEET = CONFIG.with_name("fleet.toml")
 NEW_ADMIN = "admin"
-PROVISIONED = Path("/var/lib/nodehost/made.json")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Choices:
+    """The answers that the files themselves record. None leaves a value as it is, or as it is found."""
+
+    node: NamedNode | None = None
+    """A running node, which replaces the one in nodegate.toml."""
+    release: Release | None = None
+    """The node to install instead."""
+    grpc: str | None = None
+    """The port of the node's gRPC; empty for none."""
+    admin: str | None = None
+    ends_https: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,104 +53,166 @@ class Draft:
 
     config: str
     """The text of nodegate.toml."""
-    fleet: str
-    """The text of fleet.toml."""
+    settings: Settings
+    fleet_text: str
+    fleet: Fleet
     url: str
     """At which clients reach the first pool."""
     plan: tuple[str, ...]
+    replaces_node: bool
+
+    @property
+    def is_stored(self) -> bool:
+        return has_text(CONFIG, self.config) and has_text(FLEET, self.fleet_text)
 
 
-def is_stored(config: str) -> bool:
-    """Whether nodegate.toml has this text already."""
-    return CONFIG.exists() and read_text(CONFIG) == config
+def has_text(file: Path, text: str) -> bool:
+    return file.exists() and read_text(file) == text
 
 
-def draft(
-    answers: Answers,
-    admin: str | None,
-    *,
-    node: NamedNode | None = None,
-    release: Release | None = None,
-    grpc: str | None = None,
-) -> Draft:
-    """Draft the files for a running `node`, or for the `release` to install. With neither, nodegate.toml must exist.
-    `grpc` is the port of the node's gRPC, empty for none; None leaves that as it is, or as it was found.
+def stored_settings() -> Settings | None:
+    """Raises BadDocument."""
+    return load_settings(CONFIG, {}, try_files=False) if CONFIG.exists() else None
 
-    Raises BadDocument for an invalid file, and Conflict if another fleet file manages this server."""
-    if PROVISIONED.exists() and not FLEET.exists():
-        raise Conflict(
-            "`nodegate provision` has set this server up from another machine: go on with its fleet file"
-        )
-    if release is not None:
-        node = NamedNode(f"rebased=http://127.0.0.1:{KINDS['rebased'].port}", grpc_port=KINDS["rebased"].grpc)
-    config = _config(answers, node)
-    if grpc is not None:
-        config = _with_grpc_port(config, grpc)
+
+def draft(stored: Answers | None, answers: Answers, choices: Choices) -> Draft:
+    """Draft the files, and the plan that leads to them from the `stored` answers. Without a node or a release among the
+    `choices`, nodegate.toml must exist.
+
+    Raises BadDocument for an invalid file, and Conflict if it has several nodes, of which one is to be replaced."""
+    before = stored_settings()
+    config = _config(answers, choices, before)
     settings = _settings_of(config)
     address = next(iter(machine.own_addresses()), socket.gethostname())
-    if FLEET.exists():
-        known = read_fleet(FLEET).fleet
-        fleet, admin, ssh_port = read_text(FLEET), known.ssh.user, known.ssh.port
-        ports = plan.Ports(kept=known.hosts[0].keep, closed=known.hosts[0].give_up)
-    else:
-        admin = checked("--admin", admin or machine.sudo_user() or NEW_ADMIN, User)
-        ssh_port = plan.ssh_port_for(machine.ssh_ports())
-        ports = plan.ports_for(machine.ports_at_risk(list(public_ports(settings))), _local_nodes(settings))
-        fleet = plan.fleet_text(address=address, admin=admin, ssh_port=ssh_port, ports=ports, release=release)
+    text = _fleet_text(address, choices)
+    ports = _ports(_fleet_of(text), before, settings)
+    text = edits.with_host_ports(text, ports)
+    text = edits.with_open_ports(text, set(public_ports(settings)), public_ports(before) if before else ())
+    fleet = _fleet_of(text)
     url = _public_url(settings, answers.domain or address)
+    replaced = _names_of(before) if before and (choices.node or choices.release) else []
+    replaced = [name for name in replaced if name not in _names_of(settings)]
+    changes = [f"Stop publishing {name}. A copy of {CONFIG} is kept." for name in replaced]
+    withdrawals = plan.withdrawals(
+        stored or answers, answers, has_https=bool(settings.gateway.tls_certificate)
+    )
+    lines = plan.plan_lines(
+        answers,
+        nodes=_names_of(settings),
+        url=url,
+        has_grpc=bool(companion_pools(settings)),
+        admin=fleet.ssh.user,
+        ssh_port=fleet.ssh.port,
+        ports=ports,
+        release=choices.release,
+        trusts_containers=bool(fleet.firewall.trusted_interfaces),
+        changes=[
+            *changes,
+            *withdrawals,
+            *_kept_listeners(settings, answers),
+        ],
+    )
     return Draft(
         config=config,
-        fleet=plan.with_open_ports(fleet, public_ports(settings)),
+        settings=settings,
+        fleet_text=text,
+        fleet=fleet,
         url=url,
-        plan=tuple(
-            plan.plan_lines(
-                answers,
-                url=url,
-                has_grpc=bool(companion_pools(settings)),
-                admin=admin,
-                ssh_port=ssh_port,
-                ports=ports,
-                release=release,
-            )
-        ),
+        plan=tuple(lines),
+        replaces_node=bool(replaced),
     )
 
 
-def _config(answers: Answers, node: NamedNode | None) -> str:
-    if node is None:
-        has_certificate = load_settings(CONFIG, {}, try_files=False).gateway.tls_certificate is not None
-        text = read_text(CONFIG)
-        return text if has_certificate or answers.domain is None else with_https(text)
+def _config(answers: Answers, choices: Choices, before: Settings | None) -> str:
+    node = choices.node
+    if choices.release is not None:
+        node = NamedNode(f"rebased=http://127.0.0.1:{KINDS['rebased'].port}", grpc_port=KINDS["rebased"].grpc)
     listen = init.LISTEN if answers.domain is None else host_port("::", HTTPS_PORT)
-    text = init.document(init.first_settings([node], listen), "")
-    return text if answers.domain is None else with_https(text)
+    text = "" if node is None else init.document(init.first_settings([node], listen), "")
+    if before is not None:
+        text = _with_node(read_text(CONFIG), before, text) if text else read_text(CONFIG)
+    if choices.ends_https:
+        text = edits.without_https(text)
+    elif answers.domain is not None and (before is None or before.gateway.tls_certificate is None):
+        text = with_https(text)
+    return text if choices.grpc is None else edits.with_grpc_port(text, choices.grpc)
 
 
-def _with_grpc_port(config: str, port: str) -> str:
-    """Publish the gRPC at this port of the file's first IOTA node, or with an empty port, none. Raises BadDocument."""
-    document = tomlkit.parse(config)
-    node = next((each for each in document.get("nodes", ()) if each.get("kind") == PRIMARY_KIND), None)
-    if node is None:
-        if not port:
-            return config
-        raise BadDocument.at("--grpc", f"is only for a node of the kind {PRIMARY_KIND} in {CONFIG}")
-    pool = node.get("pool", "main")
-    if port:
-        node.setdefault("labels", tomlkit.inline_table())[LABEL] = port
-        pools = document.setdefault("pools", tomlkit.table(is_super_table=True))
-        pools.setdefault(pool, tomlkit.table())["grpc"] = True
-    elif (table := document.get("pools", {}).get(pool, {})).get("grpc"):
-        table["grpc"] = False
-    return tomlkit.dumps(document)
+def _with_node(config: str, before: Settings, fresh: str) -> str:
+    if set(_names_of(_settings_of(fresh))) <= set(_names_of(before)):
+        return config
+    if len(before.nodes) > 1:
+        raise Conflict(f"{CONFIG} has several nodes: change them there, and leave out --node")
+    return edits.with_node_of(config, fresh)
+
+
+def _fleet_text(address: str, choices: Choices) -> str:
+    """The stored fleet file or a new one, with the chosen administrator and release."""
+    if FLEET.exists():
+        text = read_text(FLEET)
+        read_fleet(FLEET)  # so that an error names this file
+    else:
+        text = plan.fleet_text(
+            address=address,
+            admin=checked("--admin", choices.admin or machine.sudo_user() or NEW_ADMIN, User),
+            ssh_port=plan.ssh_port_for(machine.ssh_ports()),
+            kept_files=machine.own_firewall_files(),
+            interfaces=plan.container_interfaces(machine.other_interfaces())
+            if machine.closes_ports()
+            else (),
+        )
+    if choices.admin is not None:
+        text = edits.with_admin(text, checked("--admin", choices.admin, User))
+    if (choices.node or choices.release) and not machine.has_installed_node():
+        text = edits.with_release(text, choices.release)
+    return text
+
+
+def _ports(fleet: Fleet, before: Settings | None, settings: Settings) -> plan.Ports:
+    """Decide about the ports of the host's other programs. A firewall that runs gains only the ports that the gateway
+    has left to one of them, because the owner may want the rest closed."""
+    host = fleet.hosts[0]
+    kept, closed = (
+        tuple(each for each in names if not each.startswith("/")) for names in (host.keep, host.give_up)
+    )
+    listening = machine.ports_at_risk(list(public_ports(settings)))
+    former = before if FLEET.exists() else None
+    added = listening
+    if former is not None and machine.is_hardened():
+        added = [name for name in listening if name in {f"{port}/tcp" for port in public_ports(former)}]
+    return plan.ports_for(
+        plan.Ports(kept=kept, closed=closed),
+        nodes=_local_nodes(settings),
+        former_nodes=_local_nodes(former) if former else [],
+        listening=listening,
+        added=added,
+    )
+
+
+def _kept_listeners(settings: Settings, answers: Answers) -> Iterator[str]:
+    if answers.domain is not None and settings.gateway.tls_listen:
+        listeners = ", ".join(settings.gateway.listen)
+        yield f"Keep serving without HTTPS at {listeners}, for your present clients. gateway.listen in {CONFIG} sets that."
+
+
+def _names_of(settings: Settings) -> list[str]:
+    return [f"the {node.kind} node at {shown_url(node.url)}" for node in settings.nodes]
 
 
 def _settings_of(config: str) -> Settings:
-    if is_stored(config):
+    if has_text(CONFIG, config):
         return load_settings(CONFIG, {}, try_files=False)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, CONFIG.name)
         file.write_text(config)
         return load_settings(file, {}, try_files=False)
+
+
+def _fleet_of(text: str) -> Fleet:
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, FLEET.name)
+        file.write_text(text)
+        return read_fleet(file).fleet
 
 
 def _local_nodes(settings: Settings) -> list[tuple[str, int]]:

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, TypeAdapter, ValidationError
+from pydantic import AfterValidator, Field, TypeAdapter, ValidationError
 
 from nodegate.cli.common.detection import TIMEOUT, NamedNode, grpc_port_of, with_kinds
 from nodegate.cli.common.output import ask, note
 from nodegate.common.addresses import host_port
-from nodegate.common.errors import BadDocument, NotFound
+from nodegate.common.errors import BadDocument, Conflict, NotFound
 from nodegate.common.families import loopback
 from nodegate.common.model import Reading
-from nodegate.common.settings import ProbeSettings, checked_url
+from nodegate.common.settings import ProbeSettings, Settings, checked_url
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import adapters, conventions_of
 from nodegate.nodes.kinds.detect import candidates, description, is_node
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.second_api import likely_ports
 from nodegate.tools.host.provision.document import Domain, Mailbox, Version
+from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.rebased import RELEASES
 from nodegate.tools.host.setup import machine
 from nodegate.tools.host.setup.answers import Answers
@@ -28,11 +30,11 @@ Page = Annotated[str, AfterValidator(checked_url)]
 
 
 def node_or_version(node: str | None, version: str | None, *, may_ask: bool) -> NamedNode | str:
-    """The node to publish, or else the version of IOTA's node to install. Raises NotFound and BadDocument."""
+    """The node to publish, or else the version of IOTA's node to install. Raises NotFound, Conflict and BadDocument."""
     if node is not None:
         return with_kinds([node], with_grpc=True)[0]
-    if found := asyncio.run(_local_node()):
-        return found
+    if found := asyncio.run(_local_nodes()):
+        return _chosen(found, may_ask=may_ask)
     if version is None and may_ask:
         note(
             "No node runs on this server. nodegate can install IOTA's, which needs 128 GB of memory and 4 TB of disk."
@@ -45,10 +47,32 @@ def node_or_version(node: str | None, version: str | None, *, may_ask: bool) -> 
     return str(checked("--install-node", version, Version))
 
 
-async def _local_node() -> NamedNode | None:
-    """The first node on a port that is usual for a kind. Other programs' ports get no request."""
+def other_node(settings: Settings, node: str | None, version: str | None) -> NamedNode | str | None:
+    """Like `node_or_version`, for a host that has these `settings`. None if its nodes stay."""
+    if node is not None:
+        kind, url = node.split("=", 1) if "=" in node.partition("://")[0] else ("", node)
+        # The stored node need not respond now.
+        is_stored = any(
+            each.url.rstrip("/") == url.rstrip("/") and kind in {"", each.kind} for each in settings.nodes
+        )
+        return None if is_stored else node_or_version(node, None, may_ask=False)
+    if version is None:
+        return None
+    if (
+        machine.has_installed_node()
+        or not machine.FLEET.exists()
+        or read_fleet(machine.FLEET).fleet.node is None
+    ):
+        note("--install-node is only for a server without a node. The node stays as it is.")
+        return None
+    return str(checked("--install-node", version, Version))
+
+
+async def _local_nodes() -> list[NamedNode]:
+    """The nodes on the ports that are usual for a kind. Other programs' ports get no request."""
     usual = dict.fromkeys(conventions_of(kind).port for kind in adapters())
     listening = machine.local_ports()
+    found = {}
     for port in (port for port in usual if port is not None and port in listening):
         nodes = candidates(f"http://{host_port(loopback(), port)}")
         node, observation = await detect(nodes, ProbeSettings(timeout=TIMEOUT), SteadyClock())
@@ -56,8 +80,20 @@ async def _local_node() -> NamedNode | None:
             note(description(node, observation.outcome))
             chain = observation.outcome.chain
             ports = [port for port in likely_ports(node) if port in listening]
-            return NamedNode(f"{node.kind}={node.url}", chain, await grpc_port_of(node, chain, ports))
-    return None
+            found[port] = NamedNode(f"{node.kind}={node.url}", chain, await grpc_port_of(node, chain, ports))
+    second_apis = {each.grpc_port for port, each in found.items() if each.grpc_port != port}
+    return [each for port, each in found.items() if port not in second_apis]
+
+
+def _chosen(nodes: Sequence[NamedNode], *, may_ask: bool) -> NamedNode:
+    if len(nodes) == 1:
+        return nodes[0]
+    if not may_ask:
+        options = "".join(f"\n  --node {each.text}" for each in nodes)
+        raise Conflict(f"several nodes run on this server. Name the one to publish:{options}")
+    for number, each in enumerate(nodes, start=1):
+        note(f"  {number}. {each.text}")
+    return nodes[int(ask("Number of the node to publish", Annotated[int, Field(ge=1, le=len(nodes))])) - 1]
 
 
 def answers(

@@ -4,27 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
-from pathlib import Path
 
-import typer
-
+from nodegate import __version__
 from nodegate.cli.common.options import DaemonOptions
 from nodegate.cli.common.output import note
-from nodegate.cli.doctor import doctor
-from nodegate.cli.join import join
+from nodegate.cli.doctor import show_findings
 from nodegate.cli.nodes.naming import companions_of
 from nodegate.cli.provision import show_progress
-from nodegate.cli.setup.drafts import FLEET, Draft, is_stored
+from nodegate.cli.setup import membership
+from nodegate.cli.setup.drafts import Draft, has_text
 from nodegate.cli.up import wait_until_healthy
 from nodegate.common.addresses import is_address, url_host_port
 from nodegate.common.errors import NodegateError, Unavailable, Unsafe
 from nodegate.common.families import loopback
 from nodegate.common.model import Failure, Node, Reading
 from nodegate.common.model.companions import url_at_port
-from nodegate.common.settings import ProbeSettings, load_settings
+from nodegate.common.settings import ProbeSettings, Settings, load_settings
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.views.formats import plural
@@ -32,42 +31,72 @@ from nodegate.core.views.state_index import SNAPSHOT_ADVICE
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.state import SERVICE_STATE
 from nodegate.nodes.probe.detect import detect
-from nodegate.tools.host import certificate, services
+from nodegate.tools.host import certificate, packages, services
+from nodegate.tools.host.copies import keep_copy
 from nodegate.tools.host.provision import run
 from nodegate.tools.host.provision.downloads import CACHE, pin_checksums
 from nodegate.tools.host.provision.events import HostOutcome
+from nodegate.tools.host.provision.gateway_config import CERTIFICATE_FILE
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.services import CONFIG
 from nodegate.tools.host.setup import machine, plan
 from nodegate.tools.host.setup.answers import Answers, read_answers, write_answers
+from nodegate.tools.host.setup.machine import DOWNLOADS, FLEET
+from nodegate.tools.host.survey import Survey
+from nodegate.tools.host.versions import is_older, upgrade_advice
+from nodegate.tools.render.systemd import CONTROL
 
 GATEWAY = DaemonOptions(state=SERVICE_STATE)
-DOWNLOADS = Path("/var/cache/nodegate-downloads")
 CALL_TIMEOUT = 30.0
 """Seconds until the gateway must serve. It loads a new certificate within ten."""
 AGAIN = "sudo nodegate setup"
+SETTLED_BY_LOGIN = ("ssh-root-login", "ssh-passwords", "ssh-port", "ssh-tries", "ssh-x11")
+"""The rules of `doctor` that fail until the owner has confirmed the new login."""
 
 
-def carry_out(draft: Draft, answers: Answers) -> bool:
-    """Do what is still missing, and report the result. Returns False if the node is not public yet.
+def pending_changes() -> Iterator[str]:
+    """The plan's sentences about the services, if they are not what a first run would make them."""
+    if not CONFIG.exists():
+        return
+    if not Survey().has_unit(CONTROL):
+        yield f"Use the settings that are in {CONFIG}."
+    elif (running := _running_version()) and is_older(running):
+        yield f"Upgrade the gateway from {running} to {__version__}."
+
+
+def carry_out(draft: Draft, stored: Answers | None, answers: Answers, *, ends_https: bool) -> bool:
+    """Do what is still missing, and report the result. Returns False if something is left to do.
 
     Raises the errors of `install` and `provision`, which must be put right before anything else can follow."""
-    _write_files(draft, answers)
+    before = stored or answers
+    if ends_https and draft.settings.gateway.tls_certificate is None:
+        _retire_certificates()
+    _write_files(draft)
+    # The former pool stays an answer until it is left, so that an interruption cannot make the command forget it.
+    leaves_pool = before.pool not in {None, answers.pool}
+    _store(
+        answers.model_copy(update={"pool": before.pool, "email": before.email}) if leaves_pool else answers
+    )
+    packages.finish_interrupted()
     for package in machine.missing_packages(with_certbot=answers.domain is not None):
         note(f"Installing the package {package}")
-        services.install_package(package)
+        packages.install_package(package)
     # Before the firewall closes the node's own port.
     _heading("Service")
-    if not services.services_are_current():
-        services.install(None, replace=False, report=note, responds=partial(wait_until_healthy, GATEWAY))
-    else:
-        note("The gateway runs.")
+    service_problem = _run_services(draft.settings)
+    if leaves_pool:
+        membership.leave_former(before, GATEWAY)
+        _store(answers)
     _heading("Firewall and hardening")
     _harden()
-    problem = _certify(answers) or _call(draft.url) or _join(answers, draft.url)
+    problem = _certify(answers) or _call(draft.url)
+    if not problem and answers.pool is not None:
+        _heading("Pool")
+        problem = membership.join_chosen(before, answers, draft.url, GATEWAY)
+    problem = problem or service_problem
+    membership.note_others(answers, GATEWAY)
     _heading("Security check")
-    with suppress(typer.Exit):  # its findings are shown, and are the owner's to weigh
-        doctor()
+    _check_security()
     _heading("Result")
     if problem:
         note(f"{problem}\nThen run `{AGAIN}` again.")
@@ -78,31 +107,74 @@ def carry_out(draft: Draft, answers: Answers) -> bool:
                 f"{host} is a private address. From the internet, use your server's public one, also for SSH."
             )
     _explain_login(answers.domain)
-    return not problem
+    if advice := upgrade_advice("setup"):
+        note(f"\n{advice}")
+    return not problem and not advice
 
 
 def _heading(title: str) -> None:
     note(f"\n== {title}")
 
 
-def _write_files(draft: Draft, answers: Answers) -> None:
-    """Write the files that differ."""
+def _write_files(draft: Draft) -> None:
+    """Write the files that differ. nodegate.toml is last, because the next run finds the former ports and nodes there."""
     CONFIG.parent.mkdir(exist_ok=True)
-    if not FLEET.exists() or FLEET.read_text() != draft.fleet:
-        write(FLEET, draft.fleet)
-    if read_answers() != answers:
-        write_answers(answers)
+    if not has_text(FLEET, draft.fleet_text):
+        write(FLEET, draft.fleet_text)
     if not CONFIG.exists():
         write_private(CONFIG, draft.config)
-    elif not is_stored(draft.config):
+    elif not has_text(CONFIG, draft.config):
+        if draft.replaces_node:
+            note(f"{CONFIG} is kept as {keep_copy(CONFIG)}")
         write(CONFIG, draft.config)
+
+
+def _store(answers: Answers) -> None:
+    if read_answers() != answers:
+        write_answers(answers)
+
+
+def _running_version() -> str | None:
+    with suppress(NodegateError), GATEWAY.client() as daemon:
+        return daemon.status().version
+    return None
+
+
+def _run_services(settings: Settings) -> str | None:
+    """Bring the services to this version and these settings. Returns an explanation if HTTPS lacks the system's HAProxy."""
+    needs_package = settings.gateway.haproxy is None and settings.gateway.tls_certificate is not None
+
+    def lacks_package() -> bool:
+        return needs_package and packages.lacks_haproxy() and not packages.has_own_haproxy_service()
+
+    is_current = services.services_are_current() and not is_older(_running_version() or __version__)
+    if is_current and not lacks_package():
+        note("The gateway runs.")
+    else:
+        services.install(None, replace=False, report=note, responds=partial(wait_until_healthy, GATEWAY))
+    if lacks_package():
+        return "HTTPS uses the bundled HAProxy, which gets no security updates, because apt cannot install the package haproxy."
+    if needs_package:
+        services.use_preferred_haproxy(note)
+    return None
+
+
+def _retire_certificates() -> None:
+    for lineage in certificate.own_lineages(CONFIG):
+        certificate.retire(lineage)
+    certificate.remove(CONFIG.with_name(CERTIFICATE_FILE))
+
+
+def _check_security() -> None:
+    """Show the findings of `doctor`, which are the owner's to weigh. Those that the new login settles are left out."""
+    show_findings(skipped=SETTLED_BY_LOGIN if machine.awaits_login() else ())
 
 
 def _harden() -> None:
     """Provision this host. Raises Unsafe if it is refused, and Unavailable if a step fails."""
     source = read_fleet(FLEET)
     if any(not download.sha256 for download in source.fleet.downloads):
-        if not (link := FLEET.with_name(CACHE)).exists():  # they are too large for /etc
+        if not (link := FLEET.with_name(CACHE)).exists():
             DOWNLOADS.mkdir(exist_ok=True)
             link.symlink_to(DOWNLOADS)
         pin_checksums(source, FLEET, note)
@@ -127,6 +199,8 @@ def _certify(answers: Answers) -> str | None:
         return None
     _heading("Certificate")
     if certificate.covers(gateway.tls_certificate, answers.domain):
+        for lineage in certificate.lineages_without([answers.domain], CONFIG):
+            certificate.retire(lineage)
         note(f"The gateway has a certificate for {answers.domain}.")
         return None
     resolved = machine.addresses_of(answers.domain)
@@ -182,23 +256,6 @@ def _call_api(name: str, url: str, kind: str) -> str | None:
 def _probe(client: Node) -> Reading | Failure:
     _, observation = asyncio.run(detect([client], ProbeSettings(timeout=CALL_TIMEOUT), SteadyClock()))
     return observation.outcome
-
-
-def _join(answers: Answers, url: str) -> str | None:
-    """Join the pool, unless the gateway is a member. Returns an explanation if that fails."""
-    if answers.pool is None or answers.email is None:
-        return None
-    _heading("Pool")
-    with GATEWAY.client() as daemon:
-        pages = [membership.page.rstrip("/") for membership in daemon.status().memberships]
-    if answers.pool.rstrip("/") in pages:
-        note(f"The gateway is a member of {answers.pool}")
-        return None
-    try:
-        join(answers.pool, answers.email, url=url if answers.domain else None, options=GATEWAY)
-    except NodegateError as error:
-        return f"Your node is public at {url}, but has not joined the pool: {error}"
-    return None
 
 
 def _explain_login(domain: str | None) -> None:

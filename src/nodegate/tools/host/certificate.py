@@ -7,6 +7,7 @@ import os
 import pwd
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -27,12 +28,16 @@ from nodegate.common.systemfile.private import write_private
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.haproxy.config.frontend.acme import ACME_CLIENT_PORT
 from nodegate.haproxy.runtime.certificate import certificate_expiry
+from nodegate.tools.host.commands import run
 from nodegate.tools.host.copies import keep_copy
 from nodegate.tools.host.doctor.gather.base import Unknown, show
 from nodegate.tools.host.provision.role.roles.nodehost.files.facts import lineages_of
+from nodegate.tools.host.survey import text_of
 
 CERTBOT = Path("/etc/letsencrypt/live")
 """certbot's directory with the latest certificate per name."""
+_HOOK = re.compile(r"(?m)^(?:renew|deploy)_hook *=.*-m nodegate certificate install .*\n?")
+"""The line by which certbot's settings for a certificate have its renewals installed for a gateway."""
 _PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?PRIVATE KEY-----\n", re.DOTALL)
 
 
@@ -58,7 +63,8 @@ class GatewayPaths:
 def request(
     names: Sequence[str], paths: GatewayPaths, *, email: str | None, server: str | None, quiet: bool = False
 ) -> Instant | None:
-    """Obtain a certificate for `names` with certbot, set up renewal, and return the expiry time.
+    """Obtain a certificate for `names` with certbot, set up renewal, and return the expiry time. The gateway's
+    certificates for other names are retired.
 
     `server` is the ACME directory URL (None: Let's Encrypt). certbot writes directly to the terminal; if
     `quiet`, its output only becomes the message of an error.
@@ -107,18 +113,74 @@ def request(
         )
     # certbot runs its hook only for a new certificate, and may have kept one that was never installed.
     folder = CERTBOT / lineage
-    return install([folder / "fullchain.pem", folder / "privkey.pem"], paths)
+    expiry = install([folder / "fullchain.pem", folder / "privkey.pem"], paths)
+    for other in set(lineages_without([name.lower() for name in names], paths.config)) - {lineage}:
+        retire(other)
+    return expiry
+
+
+def own_lineages(config: Path) -> list[str]:
+    """certbot's names of the certificates whose renewals are installed for the gateway with this nodegate.toml."""
+    option = shlex.join(["--config", str(config.absolute()), "--state"])
+    files = sorted(CERTBOT.with_name("renewal").glob("*.conf"))
+    return [file.stem for file in files if any(option in hook for hook in _HOOK.findall(text_of(file)))]
+
+
+def lineages_without(names: Sequence[str], config: Path) -> list[str]:
+    """Those of the gateway's `own_lineages` whose renewal would end its service for one of `names`."""
+    return [each for each in own_lineages(config) if not _names_in(CERTBOT / each / "cert.pem") >= set(names)]
+
+
+def retire(lineage: str) -> None:
+    """Delete one of the gateway's certificates from certbot. If another program's settings name it, it is still renewed,
+    but no longer installed. Raises Unavailable."""
+    search = (
+        "grep",
+        "-rIqsF",
+        f"--exclude-dir={CERTBOT.parent.name}",
+        f"{CERTBOT / lineage}/",
+        str(CERTBOT.parents[1]),
+    )
+    if subprocess.run(search, check=False).returncode == 0 or shutil.which("certbot") is None:
+        settings = CERTBOT.with_name("renewal") / f"{lineage}.conf"
+        write(settings, _HOOK.sub("", text_of(settings)))
+    else:
+        run("certbot", "delete", "--non-interactive", f"--cert-name={lineage}")
+
+
+def is_superseded(renewed: Path, paths: GatewayPaths) -> bool:
+    """True if certbot has renewed one of the gateway's certificates, in the folder `renewed`, while the gateway serves
+    another of them. Releases up to 0.8.0 kept the certificate of a former domain."""
+    lineages = own_lineages(paths.config)
+    served = _names_in(paths.files()[0])
+    if renewed.name not in lineages or _names_in(renewed / "cert.pem") >= served:
+        return False
+    return any(_names_in(CERTBOT / each / "cert.pem") == served for each in lineages)
+
+
+def remove(file: Path) -> None:
+    """Delete the gateway's certificate, if `install` has put it there."""
+    with suppress(OSError):
+        if _digest(file.read_bytes()) == _receipt(file).read_bytes():
+            file.unlink()
+            _receipt(file).unlink()
 
 
 def covers(file: Path, name: str) -> bool:
     """Whether the file has an unexpired certificate that names `name`."""
+    return name in _names_in(file) and _first_in(file).not_valid_after_utc > datetime.now(UTC)
+
+
+def _names_in(file: Path) -> set[str]:
+    """The host names of the file's certificate; none if it has none."""
     with suppress(OSError, ValueError, x509.ExtensionNotFound):
-        certificate = x509.load_pem_x509_certificates(file.read_bytes())[0]
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        return name in names.get_values_for_type(
-            x509.DNSName
-        ) and certificate.not_valid_after_utc > datetime.now(UTC)
-    return False
+        names = _first_in(file).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return set(names.get_values_for_type(x509.DNSName))
+    return set()
+
+
+def _first_in(file: Path) -> x509.Certificate:
+    return x509.load_pem_x509_certificates(file.read_bytes())[0]
 
 
 def _lineage(name: str) -> str:
@@ -128,7 +190,7 @@ def _lineage(name: str) -> str:
     if (renewals / f"{separate}.conf").exists():
         return separate
     renewal = renewals / f"{usual}.conf"
-    if renewal.exists() and b"-m nodegate certificate install" not in renewal.read_bytes():
+    if renewal.exists() and not _HOOK.search(text_of(renewal)):
         return separate
     return usual
 

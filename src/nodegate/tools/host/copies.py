@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import shutil
 from itertools import count
@@ -37,6 +38,13 @@ def move_aside(path: Path) -> Path:
         return path.rename(_free_name(path))
     except OSError as error:
         raise Unavailable(f"{path} cannot be renamed: {error.strerror}") from error
+
+
+def copies_of(path: Path) -> list[Path]:
+    """The copies that have been kept of `path`, oldest first."""
+    prefix = f"{path.name}.kept-"
+    numbers = (each.name.removeprefix(prefix) for each in path.parent.glob(f"{glob.escape(prefix)}*"))
+    return [path.with_name(prefix + number) for number in sorted(filter(str.isdecimal, numbers), key=int)]
 
 
 def _free_name(path: Path) -> Path:

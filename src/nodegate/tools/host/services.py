@@ -32,9 +32,11 @@ from nodegate.common.errors import (
 from nodegate.common.settings import GatewaySettings, load_settings, relative_files
 from nodegate.common.systemfile.private import write_private
 from nodegate.gateway.daemon.state import SERVICE_STATE
-from nodegate.haproxy.runtime.binary import find_haproxy, is_preferred
+from nodegate.haproxy.runtime.binary import find_haproxy
 from nodegate.tools.host.addresses import other_gateway, taken_addresses
+from nodegate.tools.host.commands import COMMAND_ENV, run, unit_property
 from nodegate.tools.host.copies import keep_copy, move_aside
+from nodegate.tools.host.packages import install_haproxy
 from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY
 from nodegate.tools.host.survey import (
     LAUNCHER,
@@ -57,12 +59,9 @@ HIDDEN = ("/home/", "/tmp/", "/var/tmp/")  # noqa: S108
 SYSTEMD = Path("/run/systemd/system")
 """Exists only while systemd runs."""
 SCRIPTS = Path(__file__).parent / "provision/role/roles/nodehost/files"
-COMMAND_ENV = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
-"""The environment for commands; the installing user's NODEGATE_* variables must not reach the services."""
-
-_APT_OPTIONS = ("-o", "DPkg::Lock::Timeout=60", "-o", "DPkg::Options::=--force-confold")
-_APT = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "--quiet", "--yes", *_APT_OPTIONS)
-_CANDIDATE = re.compile(r"^ *Candidate: (?:\d+:)?(\d+\.\d\S*)$", re.MULTILINE)
+SYSTEM_PROGRAMS = Path("/usr/bin")
+MIN_PYTHON_MINOR = 11
+_PYTHON = re.compile(r"python3\.(\d+)")
 
 
 def own_program() -> Path:
@@ -145,11 +144,11 @@ def install(
 
     program = _runnable_program(report)
     if settings.gateway.haproxy is None:
-        _install_haproxy(report)
+        install_haproxy(report)
     repair = _repair_command(program)
     host = Host.of(settings.gateway, program=str(program), jit=uses_jit(settings.gateway), repair=repair)
     user, *units = sorted(render_systemd(host), key=lambda file: "/systemd/" in file.install)
-    _run("systemd-sysusers", "--inline", user.text.strip())
+    run("systemd-sysusers", "--inline", user.text.strip())
     _copy_config(files, report)
     _check(program)
     _give_up(given_up, report)  # only now, so that a bad configuration stops nobody's service
@@ -179,8 +178,8 @@ def disown_bytecode(environment: Path) -> None:
 def _give_up(obstacles: Sequence[Obstacle], report: Callable[[str], None]) -> None:
     """Units are stopped first, while their own definitions still say how."""
     for unit in sorted({each.unit for each in obstacles if each.unit}):
-        if _unit_property(unit, "ActiveState") not in {"inactive", "failed"}:
-            _run("systemctl", "stop", unit)
+        if unit_property(unit, "ActiveState") not in {"inactive", "failed"}:
+            run("systemctl", "stop", unit)
             report(f"the former {unit} is stopped")
     for obstacle in obstacles:
         if obstacle.moves:
@@ -210,66 +209,21 @@ def uses_jit(gateway: GatewaySettings) -> bool:
     return False
 
 
-def _install_haproxy(report: Callable[[str], None]) -> None:
-    """Install the distribution's HAProxy if nodegate prefers it. An existing one and its service are left alone."""
-    if shutil.which("haproxy", path=COMMAND_ENV["PATH"]):
-        return
-    offered = _offered_version("haproxy")
-    if offered is None or not is_preferred(offered):
-        return
-    if Survey().has_unit("haproxy.service") or _unit_property("haproxy.service", "SubState") == "running":
-        report(
-            "the package haproxy would replace this host's haproxy.service, so the bundled HAProxy is used"
-        )
-        return
-    was_masked = _unit_property("haproxy.service", "UnitFileState") == "masked"
-    _run("systemctl", "mask", "haproxy.service")  # or the package would start an HAProxy of its own
-    try:
-        install_package("haproxy")
-    except Unavailable as error:
-        if not was_masked:
-            _run("systemctl", "unmask", "haproxy.service")
-        report(
-            f"the package haproxy cannot be installed, so the HAProxy that comes with nodegate is used: {error}"
-        )
-    else:
-        report("the package haproxy is installed; its own haproxy.service is masked")
-
-
-def _offered_version(package: str) -> str | None:
-    """Return the upstream version of the package that apt would install; None if there is none, or no apt."""
-    policy = ("env", "LC_ALL=C", "apt-cache", "policy", package)
-    with suppress(Unavailable):
-        found = _CANDIDATE.search(_run(*policy))
-        # A new image has no package lists yet.
-        if found is None:
-            _update_package_lists()
-            found = _CANDIDATE.search(_run(*policy))
-        return found and found[1]
-    return None
-
-
-def _update_package_lists() -> None:
-    with suppress(Unavailable):  # the failing source may be an unrelated one
-        _run(*_APT, "update")
-
-
-def install_package(name: str) -> None:
-    """Install a Debian package, without removing any other. Raises Unavailable."""
-    _update_package_lists()
-    _run(*_APT, "install", "--no-install-recommends", "--no-remove", name)
-
-
 def services_are_current() -> bool:
     """Whether both services run, and the daemon has started after the last change of its configuration."""
-    if any(_unit_property(unit, "ActiveState") != "active" for unit in (TRAFFIC, CONTROL)):
+    if any(unit_property(unit, "ActiveState") != "active" for unit in (TRAFFIC, CONTROL)):
         return False
-    started = int(_unit_property(CONTROL, "ActiveEnterTimestampMonotonic")) / 1e6
+    started = int(unit_property(CONTROL, "ActiveEnterTimestampMonotonic")) / 1e6
     return time.time() - CONFIG.stat().st_mtime > time.monotonic() - started
 
 
-def _unit_property(unit: str, name: str) -> str:
-    return _run("systemctl", "show", "--value", f"--property={name}", unit).strip()
+def use_preferred_haproxy(report: Callable[[str], None]) -> None:
+    """Restart the service's HAProxy if it is still the bundled one, although the host now has its own."""
+    with suppress(OSError, Unsafe):
+        running = Path(f"/proc/{unit_property(TRAFFIC, 'MainPID')}/exe").readlink()
+        if "site-packages" in running.parts and not find_haproxy().bundled:
+            run("systemctl", "restart", TRAFFIC)
+            report(f"{TRAFFIC} is restarted with the system's HAProxy")
 
 
 def _runs_in_place() -> bool:
@@ -277,25 +231,42 @@ def _runs_in_place() -> bool:
     return not str(program).startswith(HIDDEN) and closed_to(USER, program) is None
 
 
+def check_python() -> None:
+    """Raise Unsafe, with advice, if the services can neither run this nodegate nor a copy of it."""
+    if _runs_in_place():
+        return
+    # The copy keeps using this Python, and uv puts those that it downloads into the home directory.
+    python = Path(sys.executable).resolve()
+    if sys.prefix == sys.base_prefix:
+        raise Unsafe(f"services may not run {own_program()}: {_python_advice()}")
+    if str(python).startswith(HIDDEN) or closed_to(USER, python):
+        raise Unsafe(f"services may not run {python}: {_python_advice()}")
+
+
+def _python_advice() -> str:
+    minors = (
+        found[1] for path in SYSTEM_PROGRAMS.glob("python3.*") if (found := _PYTHON.fullmatch(path.name))
+    )
+    if (newest := max(map(int, minors), default=0)) >= MIN_PYTHON_MINOR:
+        python = SYSTEM_PROGRAMS / f"python3.{newest}"
+        return f"install nodegate with the system's Python (uv tool install --reinstall --python {python} …), and try again"
+    return (
+        f"this system has no Python 3.{MIN_PYTHON_MINOR} or newer. Put one where services can run it, install nodegate "
+        "with that, and try again:\n"
+        '  sudo env UV_PYTHON_INSTALL_DIR=/opt/python "$(command -v uv)" python install 3.13\n'
+        "  UV_PYTHON_INSTALL_DIR=/opt/python uv tool install --reinstall --python 3.13 …"
+    )
+
+
 def _runnable_program(report: Callable[[str], None]) -> Path:
     """Return a compiled nodegate that services can run, copying this one if it is in a home directory."""
     program = own_program()
-    python = Path(sys.executable).resolve()
     if _runs_in_place():
         if sys.prefix != sys.base_prefix:  # the system's own packages are up to its package manager
             _compile(Path(sysconfig.get_path("purelib")))
             disown_bytecode(Path(sys.prefix))
         return program
-    # The copy keeps using this Python, and uv puts those that it downloads into the home directory.
-    if sys.prefix == sys.base_prefix or str(python).startswith(HIDDEN) or closed_to(USER, python):
-        if sys.prefix == sys.base_prefix:
-            executable = program
-        else:
-            executable = python
-        raise Unsafe(
-            f"services may not run {executable}: install nodegate with the "
-            "system's Python (uv tool install --reinstall --python /usr/bin/python3 …), and try again"
-        )
+    check_python()
     destination = Path(GATEWAY)
     if kept := copy_environment(Path(sysconfig.get_path("purelib")), destination):
         report(f"{destination} is kept as {kept}")
@@ -339,7 +310,7 @@ def _populate(draft: Path, packages: Path, python: Path) -> None:
     program.write_text(f"#!{python}\n{LAUNCHER}")
     program.chmod(0o755)
     (draft / ORIGIN_FILE).write_text(f"{installer_command()}\n{shlex.quote(str(own_program()))}\n")
-    _run("chmod", "--recursive", "a+rX,go-w", str(draft))
+    run("chmod", "--recursive", "a+rX,go-w", str(draft))
 
 
 def _compile(packages: Path) -> None:
@@ -384,7 +355,7 @@ def _copy_config(files: Mapping[Path, Path], report: Callable[[str], None]) -> N
                 report(f"{target} is kept as {move_aside(target)}")
             elif differ(target, origin):
                 report(f"{target} is kept as {keep_copy(target)}")
-            _run(
+            run(
                 "install", "-D", "--mode=0600", f"--owner={USER}", f"--group={USER}", str(origin), str(target)
             )
 
@@ -403,7 +374,7 @@ def _check(program: Path) -> None:
 
 def _start(changed: set[str], responds: Callable[[], bool]) -> None:
     """Start both services. A running HAProxy is restarted only if its unit changed."""
-    _run("systemctl", "daemon-reload")
+    run("systemctl", "daemon-reload")
     # Failures of an earlier attempt would count against this one.
     subprocess.run(
         ["systemctl", "reset-failed", TRAFFIC, CONTROL], env=COMMAND_ENV, capture_output=True, check=False
@@ -411,23 +382,15 @@ def _start(changed: set[str], responds: Callable[[], bool]) -> None:
     since = f"{time.time():.6f}"
     services, settled = ((SCRIPTS / name).read_text() for name in ("services.sh", "settled.sh"))
     action = "restart" if TRAFFIC in changed or _is_failing() else "start"
-    _run("sh", "-c", services, "services", action, TRAFFIC)
-    _run("sh", "-c", services, "services", "restart", CONTROL)
+    run("sh", "-c", services, "services", action, TRAFFIC)
+    run("sh", "-c", services, "services", "restart", CONTROL)
     check = ("sh", "-c", settled, "settled", since, TRAFFIC, CONTROL)
-    _run(*check)
+    run(*check)
     if not responds():  # on a slow machine, the first crash may come after that check
-        _run(*check)
+        run(*check)
         raise Unavailable(f"{CONTROL} runs but does not respond; see `journalctl -u {CONTROL} -u {TRAFFIC}`")
 
 
 def _is_failing() -> bool:
     """Whether HAProxy's unit is between two attempts. The next one would count as a crash of this installation."""
-    return _unit_property(TRAFFIC, "SubState") != "running"
-
-
-def _run(*command: str) -> str:
-    """Run a command and return its output. Raises Unavailable with its stderr if it fails."""
-    process = subprocess.run(command, env=COMMAND_ENV, capture_output=True, text=True, check=False)
-    if process.returncode:
-        raise Unavailable(process.stderr.strip() or f"{command[0]} ended with {process.returncode}")
-    return process.stdout
+    return unit_property(TRAFFIC, "SubState") != "running"

@@ -97,3 +97,26 @@ def test_another_programs_renewal_is_not_taken_over(tmp_path: Path, monkeypatch:
     assert certificate._lineage("a.example") == "a.example"
     renewal.write_text("renew_hook = systemctl reload nginx\n")
     assert certificate._lineage("a.example") == "a.example-nodegate"
+
+
+def test_only_the_gateways_own_certificates_for_other_names_give_way(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    live = tmp_path / "etc/letsencrypt/live"
+    monkeypatch.setattr(certificate, "CERTBOT", live)
+    where = place(tmp_path, 'tls_certificate = "gateway.pem"')
+    hook = f"renew_hook = python -m nodegate certificate install --config {where.config} --state x\n"
+    live.with_name("renewal").mkdir(parents=True)
+    for name, line in (("old.example", hook), ("new.example", hook), ("www.example", "")):
+        (live / name).mkdir(parents=True)
+        (live / name / "cert.pem").write_text(Authority().issue(name))
+        (live.with_name("renewal") / f"{name}.conf").write_text(f"[renewalparams]\n{line}")
+    install([live / "new.example/cert.pem"], where)
+    assert certificate.lineages_without(["new.example"], where.config) == ["old.example"]
+    renewals = ("old.example", "new.example", "www.example")
+    assert [certificate.is_superseded(live / name, where) for name in renewals] == [True, False, False]
+
+    (tmp_path / "etc/nginx.conf").write_text(f"ssl_certificate {live}/old.example/fullchain.pem;")
+    certificate.retire("old.example")
+    assert certificate.own_lineages(where.config) == ["new.example"]
+    assert (live / "old.example/cert.pem").exists()

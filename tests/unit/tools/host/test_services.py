@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Unavailable, Unsafe
-from nodegate.tools.host import services
+from nodegate.tools.host import packages, services
 from nodegate.tools.host.services import closed_to, copy_environment, install
 from nodegate.tools.host.survey import Survey
 from nodegate.tools.render import Rendered
@@ -70,11 +70,24 @@ def test_without_a_configuration_nothing_is_installed(
         install(None, replace=False, report=print)
 
 
-def test_services_are_not_set_up_with_a_python_from_a_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("names", "advice"),
+    [
+        (("python3.9", "python3.13", "python3.13-config"), r"--python \S+/python3\.13 "),
+        (("python3.10",), "UV_PYTHON_INSTALL_DIR=/opt/python uv tool install"),
+    ],
+    ids=["Debian 13", "Ubuntu 22.04"],
+)
+def test_services_are_not_set_up_with_a_python_from_a_home_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: tuple[str, ...], advice: str
+) -> None:
     """uv keeps the Pythons that it downloads there. The directory may be open to all, but the sandbox hides it."""
     monkeypatch.setattr(services, "own_program", lambda: Path("/home/ops/.local/bin/nodegate"))
     monkeypatch.setattr(sys, "executable", "/home/ops/.local/share/uv/python/cpython-3.13/bin/python3")
-    with pytest.raises(Unsafe, match=r"may not run /home/ops/\S+/python3: .*--python /usr/bin/python3"):
+    monkeypatch.setattr(services, "SYSTEM_PROGRAMS", tmp_path)
+    for name in names:
+        (tmp_path / name).touch()
+    with pytest.raises(Unsafe, match=rf"(?s)may not run /home/ops/\S+/python3: .*{advice}"):
         services._runnable_program(print)
 
 
@@ -225,8 +238,9 @@ def test_the_systems_haproxy_is_installed_wherever_apt_offers_an_accepted_versio
         commands.append(command)
         return f"haproxy:\n  Installed: (none)\n  Candidate: {candidate}\n" if "policy" in command else ""
 
-    monkeypatch.setattr(services, "_run", run)
+    monkeypatch.setattr(packages, "run", run)
+    monkeypatch.setattr(packages, "unit_property", lambda *_: "")
     monkeypatch.setattr(shutil, "which", lambda *_, **__: None)
     monkeypatch.setattr(Survey, "has_unit", lambda *_: False)
-    services._install_haproxy(print)
+    packages.install_haproxy(print)
     assert any("install" in command for command in commands) == is_installed

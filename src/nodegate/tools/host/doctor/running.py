@@ -145,7 +145,9 @@ def node_privileges(facts: HostFacts, _expect: Expect) -> CheckResult:
 def node_sandbox(facts: HostFacts, expect: Expect) -> CheckResult:
     level = float(facts.get("node_exposure"))
     maximum = expect.wanted.sandbox_exposure
-    return CheckResult(level <= maximum, f"exposure {level:.1f} of 10, at most {maximum:.1f}")
+    isolation = "isolates" if level <= maximum else "hardly isolates"
+    rating = f"systemd rates its exposure {level:.1f}, where 0 is safest; at most {maximum:.1f} is expected"
+    return CheckResult(level <= maximum, f"the node's service {isolation} it from this server: {rating}")
 
 
 def node_restart(facts: HostFacts, expect: Expect) -> CheckResult:

@@ -5,6 +5,7 @@ The facts come from the modules with which provisioning inspects a host, so that
 
 from __future__ import annotations
 
+import json
 import os
 import pwd
 import re
@@ -19,13 +20,21 @@ from nodegate.common.addresses import is_loopback
 from nodegate.common.errors import Unavailable
 from nodegate.tools.host.provision.role.roles.nodehost.files import facts, firewalls, listeners, record, sshd
 from nodegate.tools.host.provision.run import playbook_program
+from nodegate.tools.host.services import CONFIG
+from nodegate.tools.host.survey import is_own
 
 SSHD_FILE = "/etc/ssh/sshd_config.d/00-nodehost.conf"
 """The same as `nodehost_sshd_file`, which the role defines itself because it also runs in operators' own playbooks."""
 ANSIBLE_SYSTEMS = ("debian 13",)
 """Systems whose own Ansible is new enough for provisioning."""
 
+FLEET = CONFIG.with_name("fleet.toml")
+ACCOUNT_FILE = Path("/etc/sysusers.d/nodegate.conf")
+DOWNLOADS = Path("/var/cache/nodegate-downloads")
+"""Where `setup` keeps the downloads of a node that it installs. They are too large for /etc."""
+
 ssh_ports = sshd.present_ports
+is_hardened = firewalls.is_hardened
 
 
 def local_ports() -> set[int]:
@@ -42,7 +51,7 @@ def ports_at_risk(gateway_ports: Collection[int]) -> list[str]:
     """The ports that other hosts can reach now, and that a new firewall would close.
 
     There are none if the owner's own ufw or firewalld goes on deciding."""
-    if not firewalls.closes_ports(firewalls.in_charge()):
+    if not closes_ports():
         return []
     opened = {f"{port}/tcp" for port in (*gateway_ports, *ssh_ports())}
     return [
@@ -50,6 +59,42 @@ def ports_at_risk(gateway_ports: Collection[int]) -> list[str]:
         for each in listeners.listeners()
         if listeners.needs_opening(each) and each.name not in opened
     ]
+
+
+def other_interfaces() -> list[str]:
+    """The interfaces that may lead to other hosts: all but the bridges that have only containers' virtual ports."""
+    with suppress(ValueError):
+        links = json.loads(facts.output("ip", "-json", "-details", "link", "show"))
+        kinds = {each["ifname"]: each.get("linkinfo", {}).get("info_kind") for each in links}
+        uplinked = {each.get("master") for each in links if kinds[each["ifname"]] not in {"veth", "tun"}}
+        routed = re.findall(r" dev (\S+)", facts.output("ip", "route", "show", "default"))
+        return [name for name, kind in kinds.items() if kind != "bridge" or name in {*uplinked, *routed}]
+    return []
+
+
+def closes_ports() -> bool:
+    """False if the owner's own ufw or firewalld decides which ports are open."""
+    return firewalls.closes_ports(firewalls.in_charge())
+
+
+def own_firewall_files() -> list[str]:
+    """The owner's rules for nftables, which provisioning would otherwise ask about."""
+    is_own = firewalls.in_charge() == "nftables" and firewalls.is_foreign_ruleset()
+    return [firewalls.NFTABLES] if is_own else []
+
+
+def is_managed_remotely() -> bool:
+    """True if `provision` has set this host up with a fleet file that is not here.
+
+    If the owner has only deleted the files of `setup`, the record names no service, and `install` has left its account."""
+    if FLEET.exists() or not Path(record.RECORD).exists():
+        return False
+    return bool(record.read()["units"]) or not is_own(ACCOUNT_FILE)
+
+
+def has_installed_node() -> bool:
+    """True if provisioning has installed a node's service here."""
+    return any(Path(record.UNITS, unit).exists() for unit in record.read()["units"])
 
 
 def own_addresses() -> list[str]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+import fnmatch
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 import tomlkit
@@ -15,6 +16,13 @@ from nodegate.tools.host.setup.answers import Answers
 
 DEFAULT_SSH_PORT = 22
 HEADING = "# This host's firewall and hardening. To apply a change: sudo nodegate provision /etc/nodegate/fleet.toml\n"
+CONTAINER_INTERFACES = ("docker*", "br-*", "podman*", "cni-podman*", "lxdbr*", "incusbr*")
+_NO_CONTAINERS = (
+    'Containers lose it too, unless fleet.toml has trusted_interfaces = ["docker0", "br-*"] in [firewall].'
+)
+
+Nodes = Collection[tuple[str, int]]
+"""The kind and the port of each node's API on this host."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,17 +33,36 @@ class Ports:
     closed: tuple[str, ...] = ()
 
 
-def ports_for(listening: Iterable[str], node_ports: Collection[tuple[str, int]]) -> Ports:
-    """Close the APIs of the local nodes, given by kind and port, and keep everything else open.
+def ports_for(
+    ports: Ports, *, nodes: Nodes, former_nodes: Nodes, listening: Collection[str], added: Collection[str]
+) -> Ports:
+    """Close the APIs of the local `nodes`, open their peer ports, and take that back for the `former_nodes`.
 
-    A node's usual peer ports stay open even if it does not listen there yet, as while it restores a snapshot."""
-    apis = {f"{each}/tcp" for kind, port in node_ports for each in (port, *_other_api_ports(kind))}
-    names = dict.fromkeys(listening)
-    peers = [f"{port}/{protocol}" for kind, _ in node_ports for port, protocol in _peer_ports(kind)]
+    - `ports`: what is decided so far. The owner's own decisions among them stay.
+    - `listening`: the ports on which programs listen now.
+    - `added`: those of them that are to stay open, unless they are decided or a node's API.
+
+    A node's usual peer ports are open even if it does not listen there yet, as while it restores a snapshot."""
+    apis, former_apis = _apis(nodes), _apis(former_nodes)
+    peers, former_peers = _peers(nodes), _peers(former_nodes)
+    undecided = [name for name in added if name not in (*ports.kept, *ports.closed)]
+    closing = [name for name in (*ports.kept, *listening) if name in apis - former_apis]
+    closing += [name for name in undecided if name in apis]
+    opening = [name for name in ports.closed if name in former_apis - apis]
+    unused = set(former_peers) - {*peers, *listening}
+    kept = [*(name for name in peers if name not in former_peers), *ports.kept, *opening, *undecided]
     return Ports(
-        kept=tuple(dict.fromkeys([*peers, *(name for name in names if name not in apis)])),
-        closed=tuple(name for name in names if name in apis),
+        kept=tuple(dict.fromkeys(name for name in kept if name not in {*closing, *unused})),
+        closed=tuple(dict.fromkeys(name for name in (*ports.closed, *closing) if name not in opening)),
     )
+
+
+def _apis(nodes: Nodes) -> set[str]:
+    return {f"{each}/tcp" for kind, port in nodes for each in (port, *_other_api_ports(kind))}
+
+
+def _peers(nodes: Nodes) -> list[str]:
+    return [f"{port}/{protocol}" for kind, _ in nodes for port, protocol in _peer_ports(kind)]
 
 
 def _other_api_ports(kind: str) -> list[int]:
@@ -54,49 +81,72 @@ def ssh_port_for(present: Collection[int]) -> int:
     return min(set(present) - {DEFAULT_SSH_PORT}, default=WANTED.ssh_port)
 
 
-def fleet_text(*, address: str, admin: str, ssh_port: int, ports: Ports, release: Release | None) -> str:
-    """A new fleet file. It has no `[gateway]`, because `install` manages that. With `release`, it installs a node."""
-    host = {"name": "local", "address": address, "local": True, "keep": ports.kept, "give_up": ports.closed}
-    text = HEADING + tomlkit.dumps({"ssh": {"user": admin, "port": ssh_port}, "hosts": [host]})
-    if release is None:
-        return text
-    return f'{text}\n[node]\nkind = "rebased"\n{release.toml()}\n'
+def container_interfaces(other_interfaces: Iterable[str]) -> list[str]:
+    """The names of the bridges of Docker, Podman and LXD, including future ones. A pattern that also matches one of the
+    `other_interfaces`, through which other hosts may come, is left out."""
+    others = list(other_interfaces)
+    return [pattern for pattern in CONTAINER_INTERFACES if not fnmatch.filter(others, pattern)]
 
 
-def with_open_ports(fleet: str, ports: Iterable[int]) -> str:
-    """Add to `firewall.open` those of the gateway's ports that it lacks. Everything else stays as it is."""
-    document = tomlkit.parse(fleet)
-    openings = document.setdefault("firewall", tomlkit.table()).setdefault("open", tomlkit.array())
-    present = {each.get("port") for each in openings if each.get("protocol", "tcp") == "tcp"}
-    for port in sorted(set(ports) - present):
-        openings.append({"port": port})
-    return tomlkit.dumps(document)
+def fleet_text(
+    *, address: str, admin: str, ssh_port: int, kept_files: Sequence[str] = (), interfaces: Sequence[str] = ()
+) -> str:
+    """A new fleet file. It has no `[gateway]`, because `install` manages that."""
+    host = {"name": "local", "address": address, "local": True, "keep": list(kept_files), "give_up": []}
+    document: dict[str, object] = {"ssh": {"user": admin, "port": ssh_port}, "hosts": [host]}
+    if interfaces:
+        document["firewall"] = {"trusted_interfaces": list(interfaces)}
+    return HEADING + tomlkit.dumps(document)
 
 
 def plan_lines(
     answers: Answers,
     *,
+    nodes: Sequence[str],
     url: str,
     admin: str,
     ssh_port: int,
     ports: Ports,
     release: Release | None,
     has_grpc: bool = False,
+    trusts_containers: bool = False,
+    changes: Sequence[str] = (),
 ) -> Iterator[str]:
+    """The plan's sentences. `nodes` name what is published, and `changes` what an earlier run has done otherwise."""
+    yield from changes
     if release is not None:
         yield f"Download IOTA's node {release.version} for {release.network}, and start it from the latest snapshot."
     yield f"Run the gateway as a service, at {url}"
+    yield f"Publish {' and '.join(nodes) or 'its registered nodes'} through it."
     if has_grpc:
         yield "Publish the node's gRPC at the same address, also as gRPC-Web for browsers."
     if answers.domain is not None:
         yield f"Get a certificate for {answers.domain} from Let's Encrypt. This accepts its terms of service."
     yield f"Turn on the firewall. It keeps open: {', '.join(('SSH', 'the gateway', *ports.kept))}."
     if ports.closed:
-        yield f"Close the node's own API to other hosts: {', '.join(ports.closed)}."
+        containers = (
+            "Programs and containers on this server keep their access."
+            if trusts_containers
+            else _NO_CONTAINERS
+        )
+        yield f"Close the node's own API to other hosts: {', '.join(ports.closed)}. {containers}"
     yield "Turn on automatic security upgrades, time synchronisation and log rotation."
     yield f"Let {admin} log in with a key on port {ssh_port}. Your present login stays until you have tried that."
     if answers.pool is not None:
         yield f"Join the pool at {answers.pool}"
+
+
+def withdrawals(before: Answers, now: Answers, *, has_https: bool) -> Iterator[str]:
+    """The plan's sentences about the answers that no longer hold."""
+    if before.domain is not None and now.domain is None and has_https:
+        yield "Keep HTTPS, because you have changed its settings in nodegate.toml."
+    elif before.domain not in {None, now.domain}:
+        https = "" if now.domain else ", and close ports 80 and 443. The package certbot stays"
+        yield f"Stop serving {before.domain}, and delete its certificate{https}."
+    if before.pool not in {None, now.pool}:
+        yield f"Leave the pool at {before.pool}"
+    elif before.pool is not None and (before.domain, before.email) != (now.domain, now.email):
+        yield "Register with the pool again. It mails you a link, and your node's probation begins anew."
 
 
 def certificate_advice(domain: str, resolved: Collection[str], own: Collection[str], output: str) -> str:

@@ -4,14 +4,27 @@ import pytest
 
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.rebased import Release
-from nodegate.tools.host.setup import plan
+from nodegate.tools.host.setup import edits, plan
 
 REFUSED = "Type: connection\n  Detail: Fetching http://rpc.example.org/.well-known/acme-challenge/x: Connection refused"
 
 
 def test_the_nodes_apis_are_closed_and_all_other_services_stay_open():
-    ports = plan.ports_for(["9000/tcp", "9184/tcp", "25/tcp", "51820/udp", "25/tcp"], [("rebased", 9000)])
+    listening = ["9000/tcp", "9184/tcp", "25/tcp", "51820/udp", "25/tcp"]
+    ports = plan.ports_for(
+        plan.Ports(), nodes=[("rebased", 9000)], former_nodes=[], listening=listening, added=listening
+    )
     assert ports == plan.Ports(kept=("8084/udp", "25/tcp", "51820/udp"), closed=("9000/tcp", "9184/tcp"))
+
+
+def test_another_node_changes_only_the_nodes_ports():
+    ports = plan.Ports(kept=("8084/udp", "25/tcp", "8545/tcp"), closed=("9000/tcp", "3306/tcp"))
+    listening = ["9000/tcp", "8545/tcp", "25/tcp", "3306/tcp", "6379/tcp"]
+    former = [("rebased", 9000)]
+    assert plan.ports_for(ports, nodes=former, former_nodes=former, listening=listening, added=[]) == ports
+    changed = plan.ports_for(ports, nodes=[("evm", 8545)], former_nodes=former, listening=listening, added=[])
+    assert set(changed.closed) == {"3306/tcp", "8545/tcp"}
+    assert set(changed.kept) & {"8084/udp", *listening} == {"25/tcp", "9000/tcp"}
 
 
 @pytest.mark.parametrize(
@@ -25,11 +38,11 @@ def test_a_port_that_the_owner_has_chosen_for_ssh_stays(present, chosen):
     "release", [None, Release(network="testnet", version="1.36.2", architecture="arm64")]
 )
 def test_the_fleet_file_is_valid_and_later_ports_are_added_to_the_owners_edits(tmp_path, release):
-    ports = plan.Ports(kept=("25/tcp",))
-    text = plan.fleet_text(address="2001:db8::1", admin="ops", ssh_port=19522, ports=ports, release=release)
-    text = plan.with_open_ports(text, [14267]) + "\n[system] # mine\nupgrades = false\n"
-    assert plan.with_open_ports(text, [14267]) == text
-    (tmp_path / "fleet.toml").write_text(plan.with_open_ports(text, [14267, 443, 80]))
+    text = plan.fleet_text(address="2001:db8::1", admin="ops", ssh_port=19522, interfaces=["br-*"])
+    text = edits.with_release(edits.with_host_ports(text, plan.Ports(kept=("25/tcp",))), release)
+    text = edits.with_open_ports(text, [14267]) + "\n[system] # mine\nupgrades = false\n"
+    assert edits.with_release(edits.with_open_ports(text, [14267]), release) == text
+    (tmp_path / "fleet.toml").write_text(edits.with_open_ports(text, [14267, 443, 80]))
     fleet = read_fleet(tmp_path / "fleet.toml").fleet
     assert [each.port for each in fleet.firewall.open] == [14267, 80, 443]
     assert (fleet.hosts[0].local, fleet.hosts[0].keep, fleet.system.upgrades) == (True, ("25/tcp",), False)
@@ -53,3 +66,8 @@ def test_the_fleet_file_is_valid_and_later_ports_are_added_to_the_owners_edits(t
 )
 def test_a_missing_certificate_is_explained_by_its_cause(resolved, output, expected):
     assert expected in plan.certificate_advice("rpc.example.org", resolved, ["192.0.2.1"], output)
+
+
+def test_a_bridge_that_leads_to_other_hosts_is_not_taken_for_a_containers():
+    assert "br-*" in plan.container_interfaces(["lo", "eth0"])
+    assert "br-*" not in plan.container_interfaces(["lo", "br-ex"])

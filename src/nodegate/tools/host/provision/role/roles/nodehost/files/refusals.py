@@ -42,6 +42,19 @@ APT_CACHE_SECONDS = 3600
 def refusals(wanted: Item, packages: list[str], *, is_waiting: bool = False) -> Iterator[str]:
     """Yield each reason not to change this host. `packages` are yet to be installed. While it `is_waiting` for a new
     login, the old way in stays open."""
+    yield from system_refusals()
+    yield from room_refusals()
+    yield from software_refusals(wanted)
+    yield from library_refusals(wanted["needs"].get("glibc", {}), os.confstr("CS_GNU_LIBC_VERSION") or "")
+    yield from wheel_refusals(wanted["pip"], platform.machine())
+    yield from package_refusals(packages)
+    yield from firewall_refusals(wanted)
+    yield from () if is_waiting else login_refusals(wanted)
+    yield from source_refusals(wanted)
+    yield from sshd_refusals(wanted)
+
+
+def system_refusals() -> Iterator[str]:
     system = os_release()
     family = f"{system.get('ID', '')} {system.get('ID_LIKE', '')}".split()
     if "debian" not in family:
@@ -52,15 +65,6 @@ def refusals(wanted: Item, packages: list[str], *, is_waiting: bool = False) -> 
         yield "root privileges are needed"
     if not is_hardened() and not shutil.which("ss"):
         yield "without ss it is unknown which services the firewall would cut off: `apt-get install iproute2`"
-    yield from room_refusals()
-    yield from software_refusals(wanted)
-    yield from library_refusals(wanted["needs"].get("glibc", {}), os.confstr("CS_GNU_LIBC_VERSION") or "")
-    yield from wheel_refusals(wanted["pip"], platform.machine())
-    yield from package_refusals(packages)
-    yield from firewall_refusals(wanted)
-    yield from () if is_waiting else login_refusals(wanted)
-    yield from source_refusals(wanted)
-    yield from sshd_refusals(wanted)
 
 
 def room_refusals() -> Iterator[str]:

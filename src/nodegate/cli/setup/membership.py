@@ -1,0 +1,63 @@
+"""The steps of `nodegate setup` that concern a community's pool."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from nodegate.cli.common.options import DaemonOptions
+from nodegate.cli.common.output import note
+from nodegate.cli.join import join, leave
+from nodegate.common.errors import NodegateError, NotFound
+from nodegate.common.settings import checked_url
+from nodegate.core.joining import key_name_prefix
+from nodegate.core.views.models import MembershipRow
+from nodegate.nodes.pool_page import PoolPage
+from nodegate.tools.host.setup.answers import Answers
+
+
+def leave_former(before: Answers, gateway: DaemonOptions) -> None:
+    with suppress(NotFound):  # it may never have been joined
+        leave(before.pool, options=gateway)
+
+
+def join_chosen(before: Answers, answers: Answers, url: str, gateway: DaemonOptions) -> str | None:
+    """Join the pool, unless it has this gateway under these answers. Returns an explanation if that fails."""
+    assert answers.pool is not None
+    assert answers.email is not None
+    own = [each for each in _memberships(gateway) if _is_at(each, answers.pool)]
+    if any(_is_current(each, before, answers, url) for each in own):
+        note(f"The gateway is a member of {answers.pool}")
+        return None
+    try:
+        join(answers.pool, answers.email, url=url if answers.domain else None, options=gateway)
+    except NodegateError as error:
+        return f"Your node is public at {url}, but has not joined the pool with that address: {error}"
+    return None
+
+
+def note_others(answers: Answers, gateway: DaemonOptions) -> None:
+    """Name the pools that the gateway has joined by other means, which this command leaves alone."""
+    for page in sorted({each.page for each in _memberships(gateway) if not _is_at(each, answers.pool)}):
+        note(f"The gateway is also a member of {page}. To leave it: sudo nodegate leave {page}")
+
+
+def _is_current(membership: MembershipRow, before: Answers, answers: Answers, url: str) -> bool:
+    if answers.domain is not None:
+        return membership.key.startswith(
+            key_name_prefix(membership.page, checked_url(url), answers.email or "")
+        )
+    if (before.domain, before.email) != (None, answers.email):
+        return False
+    # Without a domain, only the pool knows the gateway's address. If it is outdated, the pool's checks fail.
+    with suppress(NodegateError):
+        return PoolPage(membership.page).member(membership.key).status != "out"
+    return True
+
+
+def _is_at(membership: MembershipRow, page: str | None) -> bool:
+    return page is not None and membership.page.rstrip("/") == page.rstrip("/")
+
+
+def _memberships(gateway: DaemonOptions) -> tuple[MembershipRow, ...]:
+    with gateway.client() as daemon:
+        return tuple(daemon.status().memberships)

@@ -1,0 +1,108 @@
+"""`nodegate uninstall`: undoes `setup` and `install`."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator
+from functools import partial
+from typing import Annotated
+
+from typer import Option
+
+from nodegate.cli.common.options import DaemonOptions
+from nodegate.cli.common.output import confirm, note
+from nodegate.cli.common.waiting import note_on_interrupt
+from nodegate.cli.join import leave
+from nodegate.common.errors import Conflict, NodegateError, Refused, Unavailable
+from nodegate.gateway.daemon.state import SERVICE_STATE
+from nodegate.tools.host.provision.role.roles.nodehost.files import firewalls, record
+from nodegate.tools.host.services import SYSTEMD, own_program
+from nodegate.tools.host.setup import machine
+from nodegate.tools.host.survey import Survey
+from nodegate.tools.host.undo import firewall, gateway, hardening, ssh
+from nodegate.tools.host.undo.steps import Step
+from nodegate.tools.host.versions import original_program
+from nodegate.tools.render.systemd import CONTROL
+
+GATEWAY = DaemonOptions(state=SERVICE_STATE)
+
+
+def uninstall(
+    *,
+    purge: Annotated[
+        bool, Option("--purge", help="Also delete the gateway's settings and state, such as its API keys.")
+    ] = False,
+    restore_ssh: Annotated[
+        bool, Option("--restore-ssh", help="Also give SSH its former port and ways to log in.")
+    ] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="Ask nothing, and carry out the plan.")] = False,
+) -> None:
+    """Undo `setup` and `install` on this server. Needs root.
+
+    It shows its plan first, with everything that stays. The node and its data are never touched. After an
+    interruption, the same command continues.
+    """
+    _check_host()
+    steps = list(_steps(purge=purge, restore_ssh=restore_ssh))
+    actions = [(step.text, step.action) for step in steps if step.action]
+    note("The plan:" if actions else "There is nothing to undo.")
+    for number, (text, _) in enumerate(actions, start=1):
+        note(f"  {number}. {text}")
+    for step in steps:
+        if not step.action:
+            note(f"  - {step.text}")
+    if not actions:
+        return
+    if not yes:
+        confirm()
+    with note_on_interrupt("the same command goes on from there"):
+        for _, action in actions:
+            action()
+    note("Done.")
+
+
+def _check_host() -> None:
+    if os.geteuid() != 0:
+        raise Refused(f"this needs root: sudo {own_program()} uninstall")
+    if not SYSTEMD.is_dir():
+        raise Unavailable("systemd does not run here, so nodegate is not installed as a service")
+    if CONTROL in record.read()["units"]:
+        raise Conflict(
+            "`nodegate provision` has installed this gateway: take it out of the fleet file instead"
+        )
+    if firewalls.is_interrupted():
+        raise Conflict("a change of SSH and the firewall is about to be rolled back: try again in a minute")
+
+
+def _steps(*, purge: bool, restore_ssh: bool) -> Iterator[Step]:
+    yield from _pool_steps()
+    yield from gateway.service_steps()
+    is_local = not machine.is_managed_remotely()
+    if is_local:
+        # The firewall is first, so that it already allows every port on which SSH may come to listen.
+        yield from firewall.steps(ssh.ports_afterwards(restore=restore_ssh))
+        command = shlex.join(["sudo", str(original_program() or own_program()), "uninstall"])
+        yield from ssh.steps(restore=restore_ssh, command=command)
+        yield from hardening.steps()
+        yield from hardening.record_steps()
+    else:
+        yield Step("The hardening stays, because it comes from a fleet file on another machine.")
+    # Without its fleet file, a later `setup` would remove the node's service.
+    has_node = is_local and bool(record.read()["units"])
+    yield from gateway.data_steps(purge=purge, kept=machine.FLEET if has_node else None)
+    yield from gateway.program_steps()
+
+
+def _pool_steps() -> Iterator[Step]:
+    try:
+        with GATEWAY.client() as daemon:
+            pages = sorted({each.page for each in daemon.status().memberships})
+    except NodegateError:
+        if Survey().has_unit(CONTROL):
+            yield Step(
+                "The gateway does not respond, so no pool that it has joined is told. Such a pool drops it later."
+            )
+        return
+    for page in pages:
+        yield Step(f"Leave the pool at {page}", partial(leave, page, options=GATEWAY))

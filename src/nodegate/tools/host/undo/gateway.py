@@ -1,0 +1,126 @@
+"""Takes back what `install` has done, and the gateway's certificates."""
+
+from __future__ import annotations
+
+import os
+import pwd
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from nodegate.common.errors import Unavailable
+from nodegate.gateway.daemon.state import SERVICE_STATE
+from nodegate.tools.host import certificate
+from nodegate.tools.host.commands import run, unit_property
+from nodegate.tools.host.copies import copies_of
+from nodegate.tools.host.packages import HAPROXY_UNIT
+from nodegate.tools.host.provision.gateway_config import CERTIFICATE_FILE
+from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY
+from nodegate.tools.host.services import CONFIG
+from nodegate.tools.host.setup.machine import ACCOUNT_FILE, DOWNLOADS
+from nodegate.tools.host.survey import FIRST_LOGIN_UID, REPAIR_PROGRAM, USER, is_disposable, is_own, text_of
+from nodegate.tools.host.undo.steps import Step, delete, delete_if_empty, listed, put_back
+from nodegate.tools.render.systemd import UNITS
+
+UNIT_FOLDER = Path("/etc/systemd/system")
+
+
+def service_steps() -> Iterator[Step]:
+    if units := [unit for unit in UNITS if is_own(UNIT_FOLDER / unit)]:
+        yield Step(f"Stop the gateway, and remove {listed(units)}.", partial(_remove_units, units))
+        for path in map(UNIT_FOLDER.joinpath, units):
+            if _original_of(path):
+                yield Step(f"Your former {path} comes back, but is not started.")
+    if lineages := certificate.own_lineages(CONFIG):
+        yield Step(f"Delete the certificates of {listed(lineages)}.", partial(_retire, lineages))
+    if is_own(ACCOUNT_FILE) and unit_property(HAPROXY_UNIT, "UnitFileState") == "masked":
+        yield Step(f"Unmask {HAPROXY_UNIT}. It stays disabled.", _unmask_haproxy)
+
+
+def data_steps(*, purge: bool, kept: Path | None) -> Iterator[Step]:
+    """The steps for the gateway's settings, state and account. `kept` is a file among the settings that must stay."""
+    folders = [path for path in (CONFIG.parent, SERVICE_STATE, DOWNLOADS) if os.path.lexists(path)]
+    if folders and not purge:
+        yield Step(
+            f"The gateway's settings and state stay: {listed(folders)}, and the user {USER}. --purge deletes them."
+        )
+    elif folders and (contents := [path for path in folders if path != CONFIG.parent or _entries(kept)]):
+        apart = f", apart from {kept}" if kept else ""
+        yield Step(f"Delete everything in {listed(contents)}{apart}.", partial(_purge, kept))
+    if purge and _has_service_account():
+        yield Step(f"Delete the user {USER}.", partial(run, "userdel", "--force", USER))
+
+
+def program_steps() -> Iterator[Step]:
+    """These come last, because this command may run from the program that they delete."""
+    paths = [
+        path for path in (ACCOUNT_FILE, Path(REPAIR_PROGRAM), Path(COMMAND), Path(GATEWAY)) if _is_ours(path)
+    ]
+    if paths:
+        yield Step(f"Remove {listed(paths)}, and put back what they have replaced.", partial(_restore, paths))
+
+
+def _remove_units(units: list[str]) -> None:
+    run("systemctl", "disable", "--now", "--quiet", *units)
+    for unit in units:
+        # The relay outlives the daemon's unit, so that a restart does not interrupt it.
+        with suppress(Unavailable):  # no process may be left
+            run("systemctl", "kill", "--signal=KILL", unit)
+        folder = UNIT_FOLDER / f"{unit}.d"
+        drop_ins = {path.with_name(path.name.partition(".kept-")[0]) for path in folder.glob("*.conf*")}
+        _restore(
+            [*(path for path in drop_ins if _is_ours(path) or not os.path.lexists(path)), UNIT_FOLDER / unit]
+        )
+        delete_if_empty(folder)
+    run("systemctl", "daemon-reload")
+    with suppress(Unavailable):  # it fails for units that had not failed
+        run("systemctl", "reset-failed", *units)
+
+
+def _retire(lineages: list[str]) -> None:
+    certificate.remove(CONFIG.with_name(CERTIFICATE_FILE))
+    for lineage in lineages:
+        certificate.retire(lineage)
+
+
+def _unmask_haproxy() -> None:
+    run("systemctl", "unmask", HAPROXY_UNIT)
+    with suppress(Unavailable):  # the package may be missing
+        run("systemctl", "disable", "--quiet", HAPROXY_UNIT)
+
+
+def _entries(kept: Path | None) -> list[Path]:
+    """What a purge deletes of the settings: their folder, or else its entries apart from `kept`."""
+    return [CONFIG.parent] if kept is None else [path for path in CONFIG.parent.iterdir() if path != kept]
+
+
+def _purge(kept: Path | None) -> None:
+    put_back(_original_of(SERVICE_STATE), SERVICE_STATE)
+    for path in (*_entries(kept), DOWNLOADS):
+        delete(path)
+
+
+def _has_service_account() -> bool:
+    """False for a login account that the services have adopted."""
+    with suppress(KeyError):
+        return pwd.getpwnam(USER).pw_uid < FIRST_LOGIN_UID
+    return False
+
+
+def _is_ours(path: Path) -> bool:
+    if path.is_dir():
+        return path.name.startswith(Path(GATEWAY).name) and is_disposable(path) and any(path.iterdir())
+    return is_own(path) or COMMAND_TEXT.splitlines()[1] in text_of(path)
+
+
+def _original_of(path: Path) -> Path | None:
+    """The copy of what nodegate has replaced at `path`."""
+    return next((copy for copy in reversed(copies_of(path)) if not _is_ours(copy)), None)
+
+
+def _restore(paths: list[Path]) -> None:
+    for path in paths:
+        for copy in filter(_is_ours, copies_of(path)):
+            delete(copy)
+        put_back(_original_of(path), path)

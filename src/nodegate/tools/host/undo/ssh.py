@@ -1,0 +1,107 @@
+"""Brings back the SSH settings from before `setup`, without ever closing the way by which the owner has come."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.systemfile import write
+from nodegate.tools.host.commands import run, unit_property
+from nodegate.tools.host.provision.role.roles.nodehost.files import refusals, sshd
+from nodegate.tools.host.setup.machine import SSHD_FILE
+from nodegate.tools.host.setup.plan import DEFAULT_SSH_PORT
+from nodegate.tools.host.survey import text_of
+from nodegate.tools.host.undo.steps import Step, delete, delete_if_empty, listed
+
+LISTEN_TIMEOUT = 5.0
+_FILES = (Path(SSHD_FILE), Path(sshd.SOCKET_FILE))
+_PORT = re.compile(r"(?im)^\s*Port[\s=]+(\d+)")
+
+
+def ports_afterwards(*, restore: bool) -> set[int]:
+    """The ports on which SSH listens after the uninstallation.
+
+    The former ones may have been closed at the hosting provider since. So the present ones stay beside them, until the
+    owner has logged in on a former one, or works at the console."""
+    present = sshd.present_ports()
+    if not restore or not _FILES[0].exists():
+        return present
+    former = _former_ports()
+    return former if sshd.present_login().port in {0, *former} else former | present
+
+
+def steps(*, restore: bool, command: str) -> Iterator[Step]:
+    """`command` is the one that uninstalls, for the advice to repeat it."""
+    if not _FILES[0].exists():
+        return
+    ports = ports_afterwards(restore=restore)
+    if not restore:
+        files = listed(path for path in _FILES if path.exists())
+        yield Step(
+            f"SSH stays as it is, on port {listed(sorted(ports))}, by {files}. --restore-ssh brings the old way back."
+        )
+        return
+    former = _former_ports()
+    extra = sorted(ports - former)
+    yield Step(
+        f"Give SSH its former settings, on port {listed(sorted(former))}.", partial(_restore, ports, former)
+    )
+    if extra:
+        yield Step(
+            f"Port {listed(extra)} stays open too, by {listed(_FILES)}. To close it, log in on port {min(former)}, "
+            f"and run: {command} --restore-ssh"
+        )
+
+
+def _former_ports() -> set[int]:
+    drop_ins = (path for path in Path(refusals.DROP_INS).glob("*.conf") if path != _FILES[0])
+    texts = map(text_of, (Path(refusals.SSHD_CONFIG), *drop_ins))
+    return {int(port) for text in texts for port in _PORT.findall(text)} or {DEFAULT_SSH_PORT}
+
+
+def _restore(ports: set[int], former: set[int]) -> None:
+    """Raises Unavailable if SSH does not come back. It then has the settings from before this command."""
+    before = {path: text_of(path) for path in _FILES}
+    wanted = dict.fromkeys(_FILES, "")
+    if ports != former:
+        wanted[_FILES[0]] = "".join(f"Port {port}\n" for port in sorted(ports))
+        wanted[_FILES[1]] = sshd.socket_file(sorted(ports))["content"]
+    try:
+        _load(wanted)
+        _await_listening(ports)
+    except (Unavailable, KeyboardInterrupt):
+        _load(before)
+        raise
+
+
+def _load(files: dict[Path, str]) -> None:
+    """Write the files, or delete those without text, and restart SSH. Open sessions stay."""
+    for path, text in files.items():
+        if text:
+            path.parent.mkdir(exist_ok=True)
+            write(path, text)
+        else:
+            delete(path)
+    delete_if_empty(_FILES[1].parent)
+    Path("/run/sshd").mkdir(exist_ok=True)  # it is removed whenever ssh.service stops
+    run("sshd", "-t")
+    run("systemctl", "daemon-reload")
+    if unit_property("ssh.socket", "UnitFileState") == "enabled":
+        run("systemctl", "stop", "ssh.service")
+        run("systemctl", "restart", "ssh.socket")
+    else:
+        run("systemctl", "restart", "ssh.service")
+
+
+def _await_listening(ports: set[int]) -> None:
+    deadline = time.monotonic() + LISTEN_TIMEOUT
+    while missing := sorted(port for port in ports if not run("ss", "-Hltn", f"sport = {port}")):
+        if time.monotonic() > deadline:
+            raise Unavailable(
+                f"SSH does not listen on port {listed(missing)} with its former settings, so it stays as it was"
+            )
+        time.sleep(0.2)

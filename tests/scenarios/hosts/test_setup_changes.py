@@ -1,0 +1,264 @@
+"""A server after its first day: other answers to `nodegate setup`, an upgrade, and `nodegate uninstall`."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from nodegate import __version__
+from nodegate.common.errors import Conflict, Unsafe
+from nodegate.tools.host.provision.wheel import own_wheel
+from released.sources import last_release, sources_of
+from support import until_sync
+from support.hosts import hostimage, hostlab, netlab
+from support.hosts.acme import AcmeServer, needs_pebble
+from support.hosts.setupbed import SIMULATOR, SSH_PORT, install_nodegate, login_methods, start_service, typed
+from support.hosts.wayout import way_out
+from support.manual import Page
+
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(2400), needs_pebble]
+
+PACKAGES = (
+    "curl", "pipx", "ca-certificates", "socat", "certbot", "ansible-core", "logrotate", "unattended-upgrades",
+    "systemd-timesyncd",
+)  # fmt: skip
+NODEGATE = "sudo ~/.local/bin/nodegate"
+SETUP = f"{NODEGATE} setup --yes"
+UNINSTALL = f"{NODEGATE} uninstall --yes"
+ONE, TWO = "one.example.org", "two.example.org"
+NODE_PORTS = {"rebased": 9000, "evm": 8545}
+PORTS = (22, 80, 443, *NODE_PORTS.values(), 14267, SSH_PORT)
+PLACES = (
+    "/etc/apt/apt.conf.d /etc/letsencrypt/live /etc/letsencrypt/renewal /etc/nftables* /etc/nodegate /etc/ssh /etc/sudoers.d "
+    "/etc/sysctl.d /etc/systemd /etc/sysusers.d /usr/local/bin /usr/local/sbin /var/lib/nodehost"
+)
+
+
+@contextmanager
+def server(
+    folder: Path, *kinds: str, user: str = hostimage.USER, is_old: bool = False
+) -> Iterator[hostlab.Debian]:
+    """A host with nodes whose APIs are open to all, and with this nodegate or the last release. All names lead to it."""
+    with (
+        netlab.network(2) as net,
+        way_out(net.address) as way,
+        hostlab.host(net.hosts[0], folder, suite=hostimage.NEXT, more=PACKAGES) as host,
+    ):
+        way.show(host.root)
+        acme = AcmeServer(net.hosts[1], folder, names_at=host.address)
+        acme.start()
+        acme.be_asked_by(host)
+        acme.be_trusted_by(host)
+        host.must("sh", "-c", f"echo {host.address} {ONE} {TWO} >> /etc/hosts")
+        host.put("/root/.ssh/authorized_keys", host.key.with_suffix(".pub").read_text(), 0o600)
+        install_nodegate(host, user, released_wheel(host.root / "srv/old") if is_old else None)
+        for kind in kinds:
+            port = NODE_PORTS[kind]
+            start_service(host, kind, f"{SIMULATOR} --kind={kind} --base-port={port + 10_000} --control=0")
+            relay = f"/usr/bin/socat TCP4-LISTEN:{port},fork,reuseaddr TCP4:127.0.0.1:{port + 10_000}"
+            start_service(host, f"{kind}-api", relay)
+        ports = [f":{NODE_PORTS[kind] + 10_000}" for kind in kinds]
+        until_sync(
+            lambda: all(each in host.must("ss", "-ltn") for each in ports),
+            within=180,
+            what="the nodes listen",
+        )
+        yield host
+
+
+def released_wheel(folder: Path) -> Path:
+    folder.mkdir()
+    script = "import sys, pathlib; from nodegate.tools.host.provision import wheel; p = pathlib.Path(sys.argv[1]); print(wheel.own_wheel(p, releases=p))"
+    environ = os.environ | {"PYTHONPATH": str(sources_of(last_release()))}
+    return Path(
+        subprocess.check_output([sys.executable, "-c", script, folder], env=environ, text=True).strip()
+    )
+
+
+def state_of(host: hostlab.Debian) -> set[str]:
+    """The host's files, settings, units, open ports and certificates, as lines that can be compared."""
+    files = host.inside(
+        "sh", "-c", f"find {PLACES} ! -type d ! -name '*.kept-*' ! -name README"
+    ).stdout.split()
+    lines = {f"file {name}" for name in files}
+    for name in (each for each in files if each.startswith("/etc/nodegate/") and each.endswith(".toml")):
+        lines |= {f"{name} {each}" for each in settings_in(tomllib.loads(host.must("cat", name)))}
+    sums = host.inside(
+        "sh", "-c", "sha256sum /etc/nftables.conf /etc/ssh/sshd_config* /etc/systemd/system/*.service"
+    )
+    lines |= {
+        f"content {line}"
+        for line in sums.stdout.splitlines()
+        if "nftables" not in line or not is_set_up(host)
+    }
+    units = host.must("systemctl", "list-unit-files", "--no-legend", "--state=enabled,masked")
+    lines |= {f"unit {' '.join(line.split()[:2])}" for line in units.splitlines()}
+    lines |= {f"open {port}" for port in PORTS if host.answers(port, within=0.5)}
+    names = host.inside(
+        "openssl", "x509", "-in", "/etc/nodegate/certificate.pem", "-noout", "-ext", "subjectAltName"
+    )
+    lines |= {f"certificate {word}" for word in names.stdout.split() if word.startswith("DNS:")}
+    return lines | {f"user {line.partition(':')[0]}" for line in host.must("getent", "passwd").splitlines()}
+
+
+def is_set_up(host: hostlab.Debian) -> bool:
+    return (host.root / "var/lib/nodehost/made.json").exists()
+
+
+def settings_in(value: object, key: str = "") -> Iterator[str]:
+    """Each value of a document with its key. The order in lists does not count."""
+    if isinstance(value, dict):
+        for name, each in value.items():
+            yield from settings_in(each, f"{key}.{name}")
+    elif isinstance(value, list):
+        for each in value:
+            yield from settings_in(each, key)
+    else:
+        yield f"{key} = {json.dumps(value)}"
+
+
+def succeeds(host: hostlab.Debian, command: str, **options: object) -> str:
+    code, text = typed(host, command, **options)  # type: ignore[arg-type]
+    assert code == 0, text
+    return " ".join(text.split())
+
+
+def test_a_changed_answer_ends_where_a_first_run_would(tmp_path: Path) -> None:
+    base = {
+        "--domain": ONE,
+        "--node": "http://127.0.0.1:9000",
+        "--email": "you@example.org",
+        "--admin": "ops",
+    }
+    changes = [{"--domain": TWO}, {"--domain": "''"}, {"--node": "http://127.0.0.1:8545"}, {"--email": "''"}]
+    kept_for_present_clients = {
+        "open 14267",
+        "/etc/nodegate/fleet.toml .firewall.open.port = 14267",
+        '/etc/nodegate/nodegate.toml .gateway.listen = "[::]:14267"',
+        '/etc/nodegate/nodegate.toml .gateway.listen = "[::]:443"',
+        '/etc/nodegate/nodegate.toml .gateway.tls_listen = "[::]:443"',
+    }
+    with server(tmp_path, "rebased", "evm") as host:
+
+        def after_run(answers: dict[str, str]) -> set[str]:
+            succeeds(host, " ".join([SETUP, *(f"{option} {value}" for option, value in answers.items())]))
+            return state_of(host)
+
+        first_of_base = after_run(base)
+        differences = {}
+        for change in changes:
+            second = after_run(base | change)
+            succeeds(host, f"{UNINSTALL} --purge --restore-ssh")
+            differences[f"to {change}"] = second ^ after_run(base | change)
+            differences[f"from {change}"] = first_of_base ^ after_run(base)
+            if change == {"--domain": "''"}:
+                assert differences.pop(f"from {change}") == kept_for_present_clients
+                succeeds(host, f"{UNINSTALL} --purge --restore-ssh")
+                after_run(base)
+        print(*(f"{name}: {sorted(lines) or 'equal'}" for name, lines in differences.items()), sep="\n")
+        assert not any(differences.values())
+
+
+def test_obstacles_are_named_before_any_change_and_an_interruption_is_repaired(tmp_path: Path) -> None:
+    with server(tmp_path, "rebased", "evm") as host:
+        host.put("/etc/ssh/sshd_config.d/00-cloud.conf", "PasswordAuthentication yes\n")
+        host.must(
+            "systemd-run",
+            "--quiet",
+            "--unit=website",
+            "/usr/bin/python3",
+            "-m",
+            "http.server",
+            "-d",
+            "/mnt",
+            "80",
+        )
+        until_sync(lambda: host.answers(80), what="the website runs")
+        before = state_of(host)
+        chosen = f"{SETUP} --node http://127.0.0.1:9000"
+        for command, error, advice in (
+            (SETUP, Conflict, "--node rebased=http://127.0.0.1:9000"),
+            (f"{chosen} --domain {ONE}", Conflict, "behind-a-proxy.md"),
+            (chosen, Unsafe, "00-cloud.conf sets"),
+        ):
+            code, text = typed(host, command)
+            assert (code, advice in text, state_of(host)) == (error.exit_code, True, before)
+
+        host.must("rm", "/etc/ssh/sshd_config.d/00-cloud.conf")
+        host.must("systemctl", "stop", "website")
+        host.put("/var/lib/dpkg/updates/0000", "")  # as an interrupted dpkg leaves it
+        text = succeeds(host, f"{chosen} --domain {ONE}")
+        assert "Publish the rebased node at http://127.0.0.1:9000" in text
+        assert ("bundled" in text, "critical" in text) == (False, False)
+
+
+@pytest.mark.parametrize("firewall", ["nftables", "ufw", "firewalld"])
+def test_uninstall_leaves_only_what_its_plan_names(tmp_path: Path, firewall: str) -> None:
+    commands = {
+        "nftables": "true",
+        "ufw": "apt-get --yes install ufw && ufw allow 22/tcp && ufw allow 9000/tcp && ufw --force enable",
+        "firewalld": "apt-get --yes install firewalld && firewall-cmd --permanent --add-port=9000/tcp && firewall-cmd --reload",
+    }
+    with server(tmp_path, "rebased") as host:
+        # With the package, the comparison shows only nodegate's own files.
+        prepare = f"{commands[firewall]} && apt-get --yes install haproxy && systemctl disable --now haproxy"
+        assert host.inside("sh", "-c", prepare, timeout=hostlab.INSTALLS).returncode == 0
+        before = state_of(host)
+        succeeds(host, f"{SETUP} --domain {ONE}")
+        succeeds(host, SETUP, port=SSH_PORT)
+        assert not host.answers(22)
+
+        plan = succeeds(host, UNINSTALL, port=SSH_PORT)
+        left = state_of(host) ^ before
+        assert {line for line in left if line.startswith("open ")} == {"open 22", f"open {SSH_PORT}"}
+        assert {line for line in left if line.startswith(("unit ", "content ", "certificate "))} == set()
+        for path in (Path(line.split()[1]) for line in left if line.startswith("file ")):
+            assert any(f"{each}" in plan for each in (path, *path.parents[:-2])), path
+        assert "password" not in login_methods(host, SSH_PORT)
+
+        assert f"public at https://{ONE}/" in succeeds(host, SETUP, port=SSH_PORT)
+
+        plan = succeeds(host, f"{UNINSTALL} --purge --restore-ssh", port=SSH_PORT)
+        assert f"Port {SSH_PORT} stays open too" in plan
+        assert ("password" in login_methods(host, 22), host.answers(SSH_PORT)) == (True, True)
+        succeeds(host, f"{UNINSTALL} --restore-ssh")
+        assert {
+            line for line in state_of(host) ^ before if "/var/lib/nodehost/replaced/" not in line
+        } == set()
+
+
+@pytest.mark.parametrize(("user", "command"), [("root", "install"), (hostimage.USER, "setup")])
+def test_an_upgrade_from_the_last_release_reaches_the_service(
+    tmp_path: Path, user: str, command: str
+) -> None:
+    by_guide = Page.read("guides/rolling-upgrades.md").section("Upgrade a gateway").commands()[0]
+    with server(tmp_path, "rebased", user=user, is_old=True) as host:
+        for domain in (ONE, TWO):
+            succeeds(host, f"{SETUP} --domain {domain}", user=user)
+        assert f"version {__version__}" not in host.inside("nodegate", "status").stdout
+
+        wheel = own_wheel(host.root / "srv", releases=host.root / "srv")
+        succeeds(host, f"uv tool install --reinstall /srv/{wheel.name}", user=user)
+        succeeds(host, by_guide.replace("install", command), user=user)
+        assert f"version {__version__}" in host.inside("nodegate", "status").stdout
+
+        # That release has kept the former domain's certificate.
+        host.inside(
+            "certbot",
+            "renew",
+            f"--cert-name={ONE}",
+            "--force-renewal",
+            "--no-random-sleep-on-renew",
+            timeout=120,
+        )
+        assert {line for line in state_of(host) if line.startswith("certificate")} == {
+            f"certificate DNS:{TWO}"
+        }
