@@ -104,7 +104,7 @@ class Machine:
 
     async def nodegate(self, command: str) -> Said:
         """Run a guide's `nodegate` command line for this gateway."""
-        program, *arguments = shlex.split(command)
+        program, *arguments = shlex.split(command.removeprefix("sudo "))
         assert program == "nodegate"
         return await self.gateway.cli(*arguments)
 
