@@ -306,6 +306,7 @@ class Host(Section):
     """One host; `runs` None means all configured parts. Values here override [ssh] and [node].
 
     `keep`, `adopt` and `give_up` say what happens to ports and paths that provisioning finds there and did not make.
+    `own` is the IP address on the host's interface at which the others reach it, if `address` is a name or behind NAT.
     A `local` host is the machine that runs the command. Its SSH is hardened only from a new login with a key.
     """
 

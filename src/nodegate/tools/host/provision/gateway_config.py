@@ -17,7 +17,10 @@ HTTPS_PORT = 443
 ACME_PORT = 80
 PEERS_PORT = 14268
 TOKEN_FILE = "consul-token"  # noqa: S105  # a file's name
+TOKEN_PATH = f"/etc/nodegate/{TOKEN_FILE}"
 CERTIFICATE_FILE = "certificate.pem"
+NAMED = "# cluster.name is this host's name in the fleet file.\n"
+"""Tells a configuration with that name from an older one. Hosts look for this text, so it must not change."""
 
 
 def is_completed(fleet: Fleet) -> bool:
@@ -37,6 +40,14 @@ def completed(text: str, fleet: Fleet, host: Host) -> str:
         text = with_defaults(text, "registry", {"url": "consul://127.0.0.1:8500", "token_file": TOKEN_FILE})
         text = with_defaults(text, "cluster", {"address": address, "peers": host_port(address, PEERS_PORT)})
     return text
+
+
+def with_name(text: str, host: Host) -> str:
+    """Name the gateway after its entry in `hosts`, because the default name is the same for equal host names."""
+    if "name" in tomlkit.parse(text).get("cluster", {}):
+        return text
+    named = with_defaults(text, "cluster", {"name": host.name})
+    return f"{named.rstrip()}\n\n{NAMED}"
 
 
 def with_https(text: str) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 from nodegate.common.addresses import is_address
 from nodegate.common.documents import Document, KeyPath, load, validate
 from nodegate.common.errors import BadDocument
+from nodegate.tools.host.provision.acl import member_name
 from nodegate.tools.host.provision.document import PEER_ID, Fleet, Host, Node
 from nodegate.tools.host.provision.rebased import CONFIG
 
@@ -103,9 +104,21 @@ def _server_errors(fleet: Fleet, servers: tuple[str, ...]) -> Iterator[tuple[Key
             ("consul", "servers"),
             "name 3, 5 or 7 hosts (or 1 to try things), so that a majority can survive",
         )
+    names: dict[str, str] = {}
+    addresses: dict[str | None, str] = {}
     for number, host in enumerate(fleet.hosts):
-        if host.name not in agents and fleet.parts(host):
-            yield ("hosts", number, "runs"), "gateways and nodes find each other through Consul: add consul"
+        if host.name not in agents:
+            if fleet.parts(host):
+                message = "gateways and nodes find each other through Consul: add consul"
+                yield ("hosts", number, "runs"), message
+            continue
+        if (other := names.setdefault(member_name(host).lower(), host.name)) != host.name:
+            yield ("hosts", number, "name"), f"is the same to Consul as {other!r}: choose another"
+        if (other := addresses.setdefault(own_address(host), host.name)) != host.name and host.own:
+            yield (
+                ("hosts", number, "own"),
+                f"is also the address of {other}: the hosts need one common network",
+            )
 
 
 def _gateway_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:

@@ -74,7 +74,8 @@ def _needs(fleet: Fleet, host: Host) -> dict[str, Any]:
         programs["consul.program"] = consul.program
     if fleet.keepalived and "keepalived" in parts:
         interfaces.append(fleet.keepalived.interface)
-    return {"programs": programs, "interfaces": interfaces}
+    addresses = [required_address(host)] if {"consul", "keepalived"} & set(parts) else []
+    return {"programs": programs, "interfaces": interfaces, "addresses": addresses}
 
 
 def _add_gateway(build: Build) -> None:
@@ -131,12 +132,16 @@ def _add_gateway_config(build: Build, path: str) -> None:
     if gateway.config is not None and not gateway_config.is_completed(fleet):
         build.upload(gateway.config, path, owner="nodegate", mode="0600")
         return
-    build.file(
-        path, gateway_config.completed(inputs.config, fleet, build.host), owner="nodegate", mode="0600"
-    )
-    if inputs.secrets is not None:
+    text = gateway_config.completed(inputs.config, fleet, build.host)
+    if inputs.secrets is None:
+        build.file(path, text, owner="nodegate", mode="0600")
+    else:
+        # A gateway that joined the cluster without that name keeps the one that it has.
+        former = {"content": text, "with_file": gateway_config.TOKEN_PATH, "without": gateway_config.NAMED}
+        named = gateway_config.with_name(text, build.host)
+        build.file(path, named, owner="nodegate", mode="0600", former=former)
         token = inputs.secrets.tokens[acl.gateway_policy(build.host)].secret
-        build.file(f"/etc/nodegate/{gateway_config.TOKEN_FILE}", f"{token}\n", owner="nodegate", mode="0600")
+        build.file(gateway_config.TOKEN_PATH, f"{token}\n", owner="nodegate", mode="0600")
     if gateway.domain is not None:
         command = [gateway.program or f"{GATEWAY}/bin/nodegate", "certificate", "get", gateway.domain]
         command += ["--state", "/var/lib/nodegate", *(["--email", gateway.email] if gateway.email else [])]

@@ -12,7 +12,7 @@ from nodegate.tools.host.provision.events import HostOutcome, HostReport
 from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.variables import host_variables
-from support.hosts.rolefiles import wanted
+from support.hosts.rolefiles import put, wanted
 from support.manual import Page
 
 FLEET = """\
@@ -106,9 +106,47 @@ def test_each_gateway_names_itself_and_the_others_and_keeps_the_operators_settin
     assert text.startswith("# mine\n")
     assert settings["gateway"]["acme_peers"] == ["192.0.2.1:80", "[2001:db8::3]:80"]
     assert (settings["gateway"]["listen"], settings["gateway"]["tls_listen"]) == (["[::]:8545"], ["[::]:443"])
-    assert settings["cluster"] == {"peers": "*:9999", "address": "192.0.2.2"}
+    assert settings["cluster"] == {"peers": "*:9999", "address": "192.0.2.2", "name": "b"}
     assert variables["nodehost_certificate"]["file"] == "/etc/nodegate/certificate.pem"
     assert variables["nodehost_certificate"]["domain"] == "rpc.example.org"
+
+
+@pytest.mark.parametrize(
+    ("present", "has_token", "name"),
+    [
+        (None, False, "b"),
+        ("unnamed", False, "b"),
+        ("unnamed", True, None),
+        ("named", True, "b"),
+        (None, True, "b"),
+    ],
+    ids=["new", "joins the cluster", "older member", "named member", "configuration deleted"],
+)
+def test_only_an_older_member_keeps_its_default_name(state, tmp_path, present, has_token, name):
+    path = "/etc/nodegate/nodegate.toml"
+    file = files_of(variables_of(tmp_path)["b"])[path]
+    if present:
+        put(tmp_path, path, file["content"] if present == "named" else "[cluster]\n")
+    if has_token:
+        put(tmp_path, "/etc/nodegate/consul-token", "token\n")
+    text = state.former_texts({"files": [file]}).get(path, file["content"])
+    assert tomllib.loads(text)["cluster"].get("name") == name
+
+
+def test_the_operators_name_for_a_gateway_stays(tmp_path):
+    (tmp_path / "own.toml").write_text('[cluster]\nname = "mine"\n')
+    variables = variables_of(tmp_path, FLEET.replace("[gateway]", '[gateway]\nconfig = "own.toml"'))["b"]
+    settings = tomllib.loads(files_of(variables)["/etc/nodegate/nodegate.toml"]["content"])
+    assert settings["cluster"]["name"] == "mine"
+
+
+def test_a_host_must_have_the_address_that_consul_binds(state, tmp_path):
+    (hosts,) = Page.read("tools/cluster.md").section("Hosts behind NAT").blocks("toml")
+    text = f'{hosts}[ssh]\nuser = "ops"\n[consul]\nservers = ["gate1"]\n'
+    assert variables_of(tmp_path, text)["gate2"]["nodehost_needs"]["addresses"] == ["10.0.0.12"]
+    (refusal,) = state.address_refusals({"needs": {"addresses": ["127.0.0.1", "192.0.2.12"]}})
+    assert refusal.startswith("192.0.2.12 is on none")
+    assert "`own`" in refusal
 
 
 def test_only_the_fleet_reaches_consul_and_only_gateways_reach_a_node(tmp_path):
@@ -143,6 +181,8 @@ def test_replacing_a_server_changes_nothing_that_restarts_the_others_consul(tmp_
         ("[consul]", '[consul]\njoin = ["192.0.2.9"]', "is for an existing cluster"),
         ('servers = ["a", "b", "c"]', "", "consul.join: is missing"),
         ('["node", "consul"]', '["node"]', "add consul"),
+        ('"a", address', '"N-example", address', r":5: hosts\S+name: is the same to Consul as 'N-example'"),
+        ('"192.0.2.2"', '"192.0.2.2", own = "192.0.2.1"', r":3: hosts\S+own: is also the address of a"),
         ("RPC.example.org", "https://rpc.example.org", "is not a domain"),
     ],
 )

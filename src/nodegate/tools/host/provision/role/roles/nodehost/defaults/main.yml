@@ -9,7 +9,7 @@ nodehost_accept_rules: []
 # The two lists above are for nftables. For ufw and firewalld: every open port, SSH first.
 nodehost_openings: [{protocol: tcp, port: "{{ nodehost_ssh_port | int }}", sources: "{{ nodehost_ssh_from }}"}]
 nodehost_trusted_interfaces: []
-nodehost_needs: {programs: {}, interfaces: [], glibc: {}}
+nodehost_needs: {programs: {}, interfaces: [], addresses: [], glibc: {}}
 nodehost_tor4: []
 nodehost_tor6: []
 nodehost_rollback: 60

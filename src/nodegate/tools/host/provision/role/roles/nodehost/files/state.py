@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import sys
 import time
+from collections.abc import Iterator
 from typing import Any
 
 from .consul import JOIN, consul_refusals, pending
@@ -161,13 +163,45 @@ def awaits_login(wanted: Item, gone: Item) -> bool:
     return bool(wanted["local"] and closes and not is_new_login(wanted))
 
 
+def address_refusals(wanted: Item) -> Iterator[str]:
+    """Check that the host has the addresses to which its services bind."""
+    for address in wanted["needs"].get("addresses", ()):
+        try:
+            with socket.socket(
+                socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM
+            ) as probe:
+                probe.bind((address, 0))
+                # Binding alone proves nothing with ip_nonlocal_bind. Nothing is sent.
+                probe.connect(probe.getsockname())
+        except OSError:
+            yield (
+                f"{address} is on none of this host's interfaces, as behind NAT: in its entry in hosts, set `own` to "
+                "the address from `ip address` at which the other hosts reach it"
+            )
+
+
+def former_texts(wanted: Item) -> dict[str, str]:
+    """By path, the `former` content of the files that stay in that form: the host has its `with_file`, and the present
+    file is `without` a text that marks the new form."""
+    texts = {}
+    for item in wanted["files"]:
+        former = item.get("former")
+        if former and text_of(former["with_file"]):
+            present = text_of(item["path"])
+            if present and former["without"] not in present:
+                texts[item["path"]] = former["content"]
+    return texts
+
+
 def differences(wanted: Item) -> Item:
     """The role's pending work as lists of names; `steps` names the non-empty ones."""
     before = read()
     edited = wanted["neighbours"].get("file")
     unread = merge(wanted, before)
+    texts = former_texts(wanted)
     files = [item for item in wanted["files"] if item["path"] != wanted["sudo_file"] or sudo_file(wanted)]
     files = [item for item in files if not needless(item)]
+    files = [{**item, "content": texts[item["path"]]} if item["path"] in texts else item for item in files]
     stale = [item["path"] for item in (*files, *wanted["uploads"]) if differs(item) or item["path"] in unread]
     ours = made(wanted, before)
     needs_venv = needs_environment(wanted)
@@ -241,13 +275,14 @@ def differences(wanted: Item) -> Item:
         "copies": existing["copies"],
         "stop": sorted({*existing["units"], *units_with_waiting_homes(wanted, homes)}),
         "admin_group": output("id", "-gn", wanted["admin"]).strip() or wanted["admin"],
-        "texts": {item["path"]: item["content"] for item in files if item["path"] == edited},
+        "texts": {item["path"]: item["content"] for item in files if item["path"] in {edited, *texts}},
     }
     return {
         **found,
         **details,
         "refusals": [
             *refusals(wanted, packages, is_waiting=is_waiting),
+            *address_refusals(wanted),
             *consul_refusals(wanted, restarts=restarts_consul),
             *existing["questions"],
         ],
