@@ -13,7 +13,7 @@ from nodegate.common.model import Instant, Seconds
 from nodegate.tools.host import certificate, services
 from nodegate.tools.host.provision.document import draft
 from nodegate.tools.host.provision.role.roles.nodehost.files import facts, record
-from nodegate.tools.host.provision.secrets import Secrets, load_secrets, secrets_path
+from nodegate.tools.host.provision.secrets import Secrets, load_secrets, secrets_path, store_secrets
 from nodegate.tools.host.setup import answers as setup
 from nodegate.tools.openstack.purgeplan import Kind, Resource, Selection, plan
 from nodegate.tools.openstack.review import to_saved
@@ -94,7 +94,9 @@ def role_looking_at(root: Path) -> Iterator[None]:
 def cluster_secrets(root: Path) -> Secrets:
     """Load the secrets beside the fleet file, and store those that are missing."""
     path = secrets_path(root / FLEET_FILE)
-    return load_secrets(path, datacenter="dc1", servers=["node1"], tokens=["gateway"], save=True)
+    secrets = load_secrets(path, datacenter="dc1", servers=["node1"], tokens=["gateway"])
+    store_secrets(path, secrets)
+    return secrets
 
 
 def resource(kind: Kind, name: str, *, note: str = "", protection: str = "") -> Resource:

@@ -51,6 +51,10 @@ def provision(
     check: Annotated[bool, Option("--check", help="Change nothing; show what would change.")] = False,
     diff: Annotated[bool, Option("--diff", help="Show the changes to files as diffs.")] = False,
     limit: Annotated[list[str] | None, Option(metavar="HOST", help="Only this host. Repeatable.")] = None,
+    rotate_secrets: Annotated[
+        bool,
+        Option("--rotate-secrets", help="Replace the Consul cluster's secrets, and revoke the old ones."),
+    ] = False,
     ask_sudo_password: Annotated[
         bool, Option("--ask-sudo-password", help="Prompt for the hosts' sudo password.")
     ] = False,
@@ -66,6 +70,10 @@ def provision(
     """
     if pin and (init or check):
         raise typer.BadParameter("--pin changes FILE, so it cannot be combined with --init or --check")
+    if rotate_secrets and (init or pin or limit):
+        raise typer.BadParameter(
+            "--rotate-secrets changes all hosts, so it cannot be combined with --init, --pin or --limit"
+        )
     if keep_node and not init:
         raise typer.BadParameter("--keep-node needs --init; in an existing FILE, remove [node]")
     if init:
@@ -84,7 +92,9 @@ def provision(
     password = None
     if ask_sudo_password:
         password = typer.prompt("sudo password", hide_input=True, err=True)
-    options = run.Options(check=check, diff=diff, limit=tuple(limit or ()), sudo_password=password)
+    options = run.Options(
+        check=check, diff=diff, limit=tuple(limit or ()), sudo_password=password, rotate=rotate_secrets
+    )
     with (
         note_on_interrupt("the hosts keep what was changed; the same command goes on from there"),
         show_progress(check=check) as show,

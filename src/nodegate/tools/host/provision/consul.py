@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 
+from nodegate.common.addresses import host_port, is_ipv6
 from nodegate.common.model.companions import LABEL as GRPC_LABEL
+from nodegate.nodes.registry.consul.services import DIGEST_META_KEY
 from nodegate.tools.host.provision import acl
-from nodegate.tools.host.provision.firewall import consul_ports
+from nodegate.tools.host.provision.firewall import GOSSIP_PORT, consul_ports
+from nodegate.tools.host.provision.gateway_config import TOKEN_FILE, TOKEN_PATH
 from nodegate.tools.host.provision.kinds import KINDS
 from nodegate.tools.host.provision.node import Build
 from nodegate.tools.host.provision.reading import required_address
+from nodegate.tools.host.provision.rotation import Step
 from nodegate.tools.host.provision.secrets import MANAGEMENT, Secrets
 from nodegate.tools.render.consul import ConsulHost, render_consul
 
@@ -17,6 +21,8 @@ UNIT = "nodehost-consul.service"
 FOLDER = "/etc/consul.d"
 TLS = f"{FOLDER}/tls"
 CA_FILE = f"{TLS}/ca.pem"
+GOSSIP_FILE = f"{FOLDER}/gossip.hcl"
+TOKENS_FILE = f"{FOLDER}/tokens.json"
 
 
 def add_consul(build: Build) -> None:
@@ -59,33 +65,89 @@ def add_consul(build: Build) -> None:
 def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str]:
     """Add the files of a member of the fleet's own cluster. Returns those whose change needs a restart."""
     fleet, host = build.fleet, build.host
-    tokens = {"agent": secrets.tokens[acl.agent_policy(host)].secret}
-    files = {CA_FILE: secrets.ca.certificate}
-    cluster: dict[str, object] = {"unit": UNIT, "ca_file": CA_FILE}
-    if host in fleet.servers:
-        management = secrets.tokens[MANAGEMENT].secret
-        tokens["initial_management" if modern else "master"] = management
-        files[f"{TLS}/cert.pem"] = secrets.servers[host.name].certificate
-        files[f"{TLS}/key.pem"] = secrets.servers[host.name].key
-        cluster["server"] = {
-            "name": acl.member_name(host),
-            "count": len(fleet.servers),
-            "token": management,
-            "policies": {
-                name: {"rules": rules, **secrets.tokens[name].model_dump()}
-                for name, rules in acl.policies(fleet).items()
-            },
-        }
-    files[f"{FOLDER}/tokens.json"] = _json({"acl": {"tokens": tokens}})
-    # Always there, so that Consul restarts and deregisters a node that the host no longer runs.
-    files[f"{FOLDER}/node.json"] = _json({"services": _node_services(build, secrets)})
+    rotation = build.inputs.rotation
+    step = rotation.step if rotation else ""
+    files = _secret_files(build, secrets, modern=modern)
     for path, text in files.items():
         build.file(path, text, owner="consul", mode="0600")
+    old_ca = rotation.old_ca if rotation and step is not Step.REVOKE else ""
+    build.file(CA_FILE, old_ca + secrets.ca.certificate, owner="consul", mode="0600")
     # Consul reads this only at its start. While a lost server is replaced, a restart of another would cost the majority.
-    servers = {"retry_join": [required_address(each) for each in fleet.servers]}
+    servers = {"retry_join": [_join_address(required_address(each)) for each in fleet.servers]}
     build.file(f"{FOLDER}/join.json", _json(servers), owner="consul", mode="0640")
+    secret_files = [GOSSIP_FILE, *files, *([TOKEN_PATH] if "gateway" in fleet.parts(host) else [])]
+    cluster: dict[str, object] = {
+        "unit": UNIT,
+        "members": [acl.member_name(each) for each in fleet.running("consul")],
+        "secret_files": secret_files,
+        "ca_file": CA_FILE,
+        "tokens_file": TOKENS_FILE,
+        "rotation": str(step),
+    }
+    if host in fleet.servers:
+        cluster["server"] = _server(build, secrets)
+        build.directory(f"/etc/systemd/system/{UNIT}.d")
+        build.file(f"/etc/systemd/system/{UNIT}.d/rejoin.conf", REJOIN_DROP_IN)
+    if gateway := _gateway(build, secrets):
+        cluster["gateway"] = gateway
     build.variables["nodehost_consul"] = cluster
+    if step is not Step.TRUST:
+        return [CA_FILE, *files]
+    # The host goes on with its present secrets, and a reload adds the new CA.
+    for file in build.variables["nodehost_part_files"]:
+        if file["path"] in secret_files:
+            file["keep"] = True
     return list(files)
+
+
+def _join_address(address: str) -> str:
+    """Consul requires brackets around an IPv6 address."""
+    return host_port(address, GOSSIP_PORT) if is_ipv6(address) else address
+
+
+def _secret_files(build: Build, secrets: Secrets, *, modern: bool) -> dict[str, str]:
+    """The host's tokens, and a server's certificate and key, by path."""
+    host = build.host
+    tokens = {"agent": secrets.tokens[acl.agent_policy(host)].secret}
+    files = {}
+    if host in build.fleet.servers:
+        tokens["initial_management" if modern else "master"] = secrets.tokens[MANAGEMENT].secret
+        files[f"{TLS}/cert.pem"] = secrets.servers[host.name].certificate
+        files[f"{TLS}/key.pem"] = secrets.servers[host.name].key
+    files[TOKENS_FILE] = _json({"acl": {"tokens": tokens}})
+    # Always there, so that Consul restarts and deregisters a node that the host no longer runs.
+    files[f"{FOLDER}/node.json"] = _json({"services": _node_services(build, secrets)})
+    return files
+
+
+def _server(build: Build, secrets: Secrets) -> dict[str, object]:
+    """What a server needs to bring the cluster up to date."""
+    return {
+        "name": acl.member_name(build.host),
+        "count": len(build.fleet.servers),
+        "gossip_key": secrets.gossip_key,
+        "token": secrets.tokens[MANAGEMENT].secret,
+        "accessor": secrets.tokens[MANAGEMENT].accessor,
+        "policies": {
+            name: {"rules": rules, **secrets.tokens[name].model_dump()}
+            for name, rules in acl.policies(build.fleet).items()
+        },
+    }
+
+
+def _gateway(build: Build, secrets: Secrets) -> dict[str, str] | None:
+    """What identifies the services of the host's gateway; None without one that uses the token from provisioning."""
+    settings = build.inputs.settings
+    if settings is None or "gateway" not in build.fleet.parts(build.host):
+        return None
+    file = settings.registry.token_file
+    if file is None or file.name != TOKEN_FILE:
+        return None
+    return {
+        "token": secrets.tokens[acl.gateway_policy(build.host)].secret,
+        "service": settings.cluster.service,
+        "digest": DIGEST_META_KEY,
+    }
 
 
 def _node_services(build: Build, secrets: Secrets) -> list[dict[str, object]]:
@@ -109,6 +171,14 @@ def _node_services(build: Build, secrets: Secrets) -> list[dict[str, object]]:
 def _json(document: object) -> str:
     return json.dumps(document, indent=2) + "\n"
 
+
+# Consul's documented way past the limit. Early 1.15 releases would reject the setting, and a drop-in needs no restart.
+REJOIN_DROP_IN = """\
+# Written by `nodegate provision`. A server that was off for longer than server_rejoin_age_max, a week, starts only
+# without this file. The limit keeps retired servers out, which the other hosts' firewalls do here.
+[Service]
+ExecStartPre=/bin/rm -f /var/lib/consul/server_metadata.json
+"""
 
 CONSUL_UNIT = """\
 # Written by `nodegate provision`: Consul's agent. The name is its own, so that a package's unit stays as it is.

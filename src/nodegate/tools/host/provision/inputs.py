@@ -29,6 +29,7 @@ from nodegate.tools.host.provision.downloads import Report, downloaded_files
 from nodegate.tools.host.provision.gateway_config import completed, is_completed
 from nodegate.tools.host.provision.reading import FleetFile
 from nodegate.tools.host.provision.rebased import TOOL
+from nodegate.tools.host.provision.rotation import Rotation
 from nodegate.tools.host.provision.secrets import Secrets, load_secrets, secrets_path
 from nodegate.tools.host.provision.wheel import own_wheel
 
@@ -66,14 +67,16 @@ class Inputs:
     """The text of nodegate.toml, if the fleet file adds settings to it."""
     secrets: Secrets | None = None
     """Those of a Consul cluster that provisioning builds."""
+    rotation: Rotation | None = None
+    """Set while `secrets` replace those that the hosts have."""
 
 
 def read_inputs(
-    source: FleetFile, folder: Path, report: Report = lambda _: None, *, check: bool = False
+    source: FleetFile, folder: Path, report: Report = lambda _: None, *, rotates: bool = False
 ) -> Inputs:
     """Load all inputs. `folder` receives generated files and must outlive the upload. Raises BadDocument with every
-    missing or invalid file, and Unavailable like `own_wheel`. `report` announces each download. With `check`,
-    new secrets are not stored."""
+    missing or invalid file, and Unavailable like `own_wheel`. `report` announces each download. New secrets are
+    not stored; if it `rotates`, they include their successors."""
     fleet = source.fleet
     gateway = source.fleet.gateway
     consul = source.fleet.consul
@@ -122,7 +125,7 @@ def read_inputs(
         settings=settings,
         gossip_key=(gossip or "").strip(),
         config=config_text or "",
-        secrets=_secrets(source, report, save=not check),
+        secrets=_secrets(source, rotates=rotates),
         uploads=uploads,
         tor4=tuple(str(item) for item in tor if item.version == 4),
         tor6=tuple(str(item) for item in tor if item.version == 6),
@@ -149,22 +152,17 @@ def _completed_settings(source: FleetFile, text: str, folder: Path) -> Settings:
     return settings.model_copy(update={"gateway": gateway})
 
 
-def _secrets(source: FleetFile, report: Report, *, save: bool) -> Secrets | None:
+def _secrets(source: FleetFile, *, rotates: bool) -> Secrets | None:
     fleet = source.fleet
     if fleet.consul is None or not fleet.servers:
         return None
-    path = secrets_path(source.folder / Path(source.document.file).name)
-    is_new = not path.exists()
-    secrets = load_secrets(
-        path,
+    return load_secrets(
+        secrets_path(source.file),
         datacenter=fleet.consul.datacenter,
         servers=fleet.consul.servers,
         tokens=policies(fleet),
-        save=save,
+        rotates=rotates,
     )
-    if is_new and save:
-        report(f"{path} has the cluster's new secrets: keep it private, and back it up")
-    return secrets
 
 
 def own_key(path: Path) -> str | None:

@@ -27,6 +27,10 @@ class FleetFile:
     fleet: Fleet
     folder: Path
 
+    @property
+    def file(self) -> Path:
+        return self.folder / Path(self.document.file).name
+
     def path(self, name: str) -> Path:
         """Resolve a path from the file; `~` is the operator's home."""
         return self.folder / os.path.expanduser(name)

@@ -19,11 +19,11 @@ from typing import Any
 
 import yaml
 
-from nodegate.common.errors import NotFound, Refused, Unavailable, install_command
+from nodegate.common.errors import NotFound, Refused, Unavailable, Unsafe, install_command
 from nodegate.tools.host.provision.document import Host
 from nodegate.tools.host.provision.downloads import Report
 from nodegate.tools.host.provision.events import KEY_LOCKED, KEY_REJECTED, HostOutcome, HostReport, Progress
-from nodegate.tools.host.provision.inputs import read_inputs
+from nodegate.tools.host.provision.inputs import Inputs, read_inputs
 from nodegate.tools.host.provision.login import (
     SshLogin,
     agent_keys,
@@ -33,7 +33,9 @@ from nodegate.tools.host.provision.login import (
     remember_port,
 )
 from nodegate.tools.host.provision.reading import FleetFile
-from nodegate.tools.host.provision.stages import needs_stages, stages, why_no_cluster
+from nodegate.tools.host.provision.rotation import TITLES, Rotation, Step
+from nodegate.tools.host.provision.secrets import Secrets, secrets_path, store_secrets
+from nodegate.tools.host.provision.stages import needs_stages, stages, why_not_begin
 from nodegate.tools.host.provision.variables import host_variables
 
 ROLE = Path(__file__).parent / "role"
@@ -44,12 +46,14 @@ WATCH = Callable[[HostReport], None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """Run options. `limit` lists host names (empty: all); `sudo_password` is None for passwordless sudo."""
+    """Run options. `limit` lists host names (empty: all); `sudo_password` is None for passwordless sudo.
+    `rotate` replaces the secrets of the fleet's Consul cluster, and needs all hosts."""
 
     check: bool = False
     diff: bool = False
     limit: tuple[str, ...] = ()
     sudo_password: str | None = None
+    rotate: bool = False
 
 
 def provision(
@@ -59,18 +63,24 @@ def provision(
 
     `watch` is called on every progress event. Raises BadDocument for invalid input files, NotFound if `limit` names
     an unknown host, and Unavailable if Ansible is missing or fails to run. Host failures appear in the reports.
-    `announce` is called before each download.
+    Raises Unsafe if a rotation has to be finished first. `announce` is called before each download and each step
+    of a rotation.
     """
     program = playbook_program()
     hosts = chosen(source, options.limit)
     if any(host.local for host in hosts) and os.geteuid() != 0:
         raise Refused("provisioning this machine needs root: try with sudo")
+    if options.rotate and not source.fleet.servers:
+        raise source.fault(("consul", "servers"), "is missing, so there are no secrets to rotate")
     with tempfile.TemporaryDirectory(prefix="ng-wheel-") as folder:
-        inputs = read_inputs(source, Path(folder), announce, check=options.check)
-        variables = {host.name: host_variables(source, inputs, host) for host in hosts}
-        run = _Run(program, source, variables, options, watch, inputs.own_key, agent_keys())
-        if needs_stages(source.fleet) and not options.check:
-            reports = run.in_stages(hosts)
+        inputs = read_inputs(source, Path(folder), announce, rotates=options.rotate)
+        if inputs.secrets is not None and inputs.secrets.next is not None and not options.rotate:
+            raise Unsafe("a rotation of the cluster's secrets is not finished: add --rotate-secrets")
+        run = _Run(program, source, inputs, options, watch, announce, agent_keys())
+        if options.rotate:
+            reports = run.rotate(hosts)
+        elif needs_stages(source.fleet) and not options.check:
+            reports = run.in_stages(hosts, inputs.secrets)
         else:
             reports = run.together(hosts)
     for host in hosts:
@@ -84,33 +94,75 @@ def provision(
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """One run of the command, which may play the role several times. `variables` are by host name."""
+    """One run of the command, which may play the role several times."""
 
     program: Sequence[str]
     source: FleetFile
-    variables: Mapping[str, Mapping[str, Any]]
+    inputs: Inputs
     options: Options
     watch: WATCH
-    own_key: str | None
+    announce: Report
     in_agent: set[str]
 
-    def in_stages(self, hosts: Sequence[Host]) -> dict[str, HostReport]:
-        """Preview all hosts, and then change them in a safe order. Returns the reports by host name."""
+    def rotate(self, hosts: Sequence[Host]) -> dict[str, HostReport]:
+        """Take all hosts through the steps of a rotation, until one fails. A check previews only the first step."""
+        secrets = self.inputs.secrets
+        assert secrets is not None
+        assert secrets.next is not None
+        reports: dict[str, HostReport] = {}
+        for step in Step:
+            self.announce(TITLES[step])
+            inputs = replace(
+                self.inputs, secrets=secrets.next, rotation=Rotation(step, secrets.ca.certificate)
+            )
+            run = replace(self, inputs=inputs)
+            if self.options.check:
+                return run.together(hosts)
+            reports = run.in_stages(hosts, secrets, reports)
+            if not all(report.is_well for report in reports.values()):
+                self.announce(
+                    "old secrets may still be valid: repair what is reported, and run the same command"
+                )
+                return reports
+        path = secrets_path(self.source.file)
+        store_secrets(path, secrets.next)
+        self.announce(f"the old secrets are revoked, and {path} has the new ones: back it up")
+        return reports
+
+    def store(self, secrets: Secrets) -> None:
+        path = secrets_path(self.source.file)
+        is_new = not path.exists()
+        store_secrets(path, secrets)
+        if is_new and secrets.next is None:
+            self.announce(f"{path} has the cluster's new secrets: keep it private, and back it up")
+
+    def in_stages(
+        self, hosts: Sequence[Host], secrets: Secrets | None, earlier: Mapping[str, HostReport] | None = None
+    ) -> dict[str, HostReport]:
+        """Preview all hosts, store the `secrets`, and then change the hosts in a safe order.
+
+        Returns the reports by host name. They continue the `earlier` ones."""
         silent = replace(self, options=replace(self.options, check=True, diff=False), watch=lambda _: None)
         preview = silent.together(hosts)
-        reports = {
-            name: HostReport(name, login=each.login) if each.is_well else each
-            for name, each in preview.items()
-        }
-        obstacle = why_no_cluster(self.source.fleet, preview)
-        for stage in stages(self.source.fleet, hosts, preview):
+        reports = {}
+        for name, each in preview.items():
+            before = (earlier or {}).get(name) or HostReport(name, login=each.login)
+            reports[name] = before if each.is_well else replace(each, changes=before.changes)
+        obstacle = why_not_begin(self.source.fleet, preview, rotates=self.options.rotate)
+        planned = stages(self.source.fleet, hosts, preview)
+        # Not earlier: a run that changes nothing must leave the file as it fits the hosts.
+        if secrets is not None and obstacle is None and planned:
+            self.store(secrets)
+        for stage in planned:
             ready = [host for host in stage.hosts if reports[host.name].is_well]
             if obstacle is not None:
                 for host in ready:
                     reports[host.name].outcome = HostOutcome.REFUSED
                     reports[host.name].message = obstacle
                 continue
-            extra: dict[str, Any] = {} if stage.gets_certificates else {"nodehost_certificate": {}}
+            extra: dict[str, Any] = {"nodehost_concurrent": stage.is_joining and len(ready) > 1}
+            if not stage.gets_certificates:
+                extra["nodehost_certificate"] = {}
             reports |= self.together(ready, {host.name: reports[host.name] for host in ready}, extra)
             failed = [host.name for host in ready if not reports[host.name].is_well]
             if stage.is_required and failed:
@@ -127,18 +179,20 @@ class _Run:
         source = self.source
         progress = Progress(tuple(host.name for host in hosts))
         progress.hosts.update(earlier or {})
+        variables = {host.name: host_variables(source, self.inputs, host) for host in hosts}
+        has_other_keys = bool(self.in_agent - {self.inputs.own_key})
         reached = {}
         for host, login in zip(hosts, asyncio.run(find_logins(source.fleet, hosts)), strict=True):
             report = progress.hosts[host.name]
             report.is_local = host.local
-            report.login = login_command(source, host, agent_has_others=bool(self.in_agent - {self.own_key}))
+            report.login = login_command(source, host, agent_has_others=has_other_keys)
             if isinstance(login, str):
                 report.outcome = HostOutcome.UNREACHABLE
                 report.message = f"SSH does not respond: {login}"
             else:
                 report.moving = login.port != (host.ssh_port or source.fleet.ssh.port)
                 reached[host.name] = {
-                    **self.variables[host.name],
+                    **variables[host.name],
                     **(extra or {}),
                     **_connection(host, login),
                 }

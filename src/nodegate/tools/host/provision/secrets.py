@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import base64
 import os
-from collections.abc import Iterable
+from collections.abc import Collection
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Literal
+from typing import Literal, Self
 from uuid import uuid4
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from pydantic import BaseModel, Field, ValidationError
+from pydantic import BaseModel, Field, ValidationError, model_validator
 
-from nodegate.common.errors import BadDocument
+from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.systemfile.private import read_private, write_private
 
 MANAGEMENT = "management"
@@ -31,6 +31,17 @@ class KeyPair(BaseModel):
 
     certificate: str
     key: str = Field(repr=False)
+
+    @model_validator(mode="after")
+    def _is_a_pair(self) -> Self:
+        certificate = x509.load_pem_x509_certificate(self.certificate.encode())
+        try:
+            key = serialization.load_pem_private_key(self.key.encode(), None)
+        except TypeError:
+            raise ValueError("the key has a passphrase") from None
+        if key.public_key() != certificate.public_key():
+            raise ValueError("the key is not that of the certificate")
+        return self
 
 
 class Token(BaseModel):
@@ -50,6 +61,8 @@ class Secrets(BaseModel):
     """By host name."""
     tokens: dict[str, Token] = {}
     """By the name of their policy."""
+    next: Secrets | None = None
+    """During a rotation, the secrets that replace these."""
 
 
 def secrets_path(fleet_file: Path) -> Path:
@@ -57,28 +70,39 @@ def secrets_path(fleet_file: Path) -> Path:
 
 
 def load_secrets(
-    path: Path, *, datacenter: str, servers: Iterable[str], tokens: Iterable[str], save: bool
+    path: Path, *, datacenter: str, servers: Collection[str], tokens: Collection[str], rotates: bool = False
 ) -> Secrets:
-    """Read the file, and add the server certificates and tokens that it lacks. With `save`, store the result.
+    """Read the file, and add the server certificates and tokens that it lacks. If it `rotates`, that includes `next`.
 
     Those that are no longer named are dropped, so that a later host of the same name does not inherit them.
     Raises BadDocument for a damaged file, and Unavailable."""
+
+    def completed(known: Secrets | None) -> Secrets:
+        if known is None:
+            key = base64.b64encode(os.urandom(32)).decode()
+            known = Secrets(gossip_key=key, ca=_issue("nodegate Consul CA"))
+        return Secrets(
+            gossip_key=known.gossip_key,
+            ca=known.ca,
+            servers={
+                name: known.servers.get(name) or _issue(f"server.{datacenter}.consul", known.ca)
+                for name in servers
+            },
+            tokens={name: known.tokens.get(name) or Token() for name in (MANAGEMENT, *tokens)},
+        )
+
     stored = _read(path)
-    known = stored or Secrets(
-        gossip_key=base64.b64encode(os.urandom(32)).decode(), ca=_issue("nodegate Consul CA")
-    )
-    secrets = Secrets(
-        gossip_key=known.gossip_key,
-        ca=known.ca,
-        servers={
-            name: known.servers.get(name) or _issue(f"server.{datacenter}.consul", known.ca)
-            for name in servers
-        },
-        tokens={name: known.tokens.get(name) or Token() for name in (MANAGEMENT, *tokens)},
-    )
-    if save and secrets != stored:
-        write_private(path, secrets.model_dump_json(indent=2) + "\n")
+    secrets = completed(stored)
+    begun = stored.next if stored else None
+    if rotates or begun:
+        secrets.next = completed(begun)
     return secrets
+
+
+def store_secrets(path: Path, secrets: Secrets) -> None:
+    """Write the file, unless it has these secrets already. Raises Unavailable."""
+    if secrets != _read(path):
+        write_private(path, secrets.model_dump_json(indent=2, exclude_none=True) + "\n")
 
 
 def _read(path: Path) -> Secrets | None:
@@ -86,8 +110,10 @@ def _read(path: Path) -> Secrets | None:
         return None
     try:
         return Secrets.model_validate_json(read_private(path, errors="replace") or "")
-    except ValidationError:  # its message would quote the secrets
-        raise BadDocument.at(str(path), "is damaged: restore it from your backup") from None
+    except ValidationError as error:  # its message would quote the secrets
+        key = ".".join(map(str, error.errors()[0]["loc"]))
+        message = "is damaged: restore it from your backup, or delete it and use --rotate-secrets"
+        raise BadDocument([Fault(file=str(path), line=None, key=key, message=message)]) from None
 
 
 def _issue(name: str, ca: KeyPair | None = None) -> KeyPair:

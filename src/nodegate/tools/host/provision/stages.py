@@ -1,6 +1,6 @@
 """The order in which a fleet's hosts are provisioned, so that Consul keeps its majority. Pure.
 
-It follows from a preview of all hosts. The role names the two steps that depend on other hosts.
+It follows from a preview of all hosts. The role names the steps that depend on other hosts.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from nodegate.tools.host.provision.events import HostOutcome, HostReport
 
 JOIN = "join"
 CERTIFY = "certificate"
+OTHER_SECRETS = "other_secrets"
 
 
 class Stage(NamedTuple):
@@ -22,10 +23,23 @@ class Stage(NamedTuple):
     gets_certificates: bool = False
     is_required: bool = False
     """If a host fails, the later stages must not run."""
+    is_joining: bool = False
+    """The hosts are servers without a vote, which may have to wait for each other."""
 
 
 def needs_stages(fleet: Fleet) -> bool:
     return bool(fleet.servers) or (fleet.gateway is not None and fleet.gateway.domain is not None)
+
+
+def why_not_begin(fleet: Fleet, preview: Mapping[str, HostReport], *, rotates: bool = False) -> str | None:
+    """The reason to change no host at all."""
+    for name, report in preview.items():
+        # The servers would revoke the tokens that this host still uses, or it would miss the new ones.
+        if OTHER_SECRETS in report.pending_steps:
+            return f"waits until the file of secrets fits {name}"
+        if rotates and not report.is_well:
+            return f"a rotation needs every host, and waits for {name}"
+    return why_no_cluster(fleet, preview)
 
 
 def why_no_cluster(fleet: Fleet, preview: Mapping[str, HostReport]) -> str | None:
@@ -50,7 +64,7 @@ def stages(fleet: Fleet, hosts: Sequence[Host], preview: Mapping[str, HostReport
     joining = tuple(host for host in servers if JOIN in preview[host.name].pending_steps)
     found = [
         *(Stage((host,), is_required=True) for host in servers if host not in joining),
-        Stage(joining, is_required=True),
+        Stage(joining, is_required=True, is_joining=True),
         Stage(tuple(host for host in changing if host not in servers)),
         Stage(
             tuple(host for host in changing if CERTIFY in preview[host.name].pending_steps),

@@ -11,6 +11,7 @@ from nodegate.tools.host.provision import acl, stages
 from nodegate.tools.host.provision.events import HostOutcome, HostReport
 from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.reading import read_fleet
+from nodegate.tools.host.provision.secrets import store_secrets
 from nodegate.tools.host.provision.variables import host_variables
 from support.hosts.rolefiles import put, wanted
 from support.manual import Page
@@ -40,10 +41,11 @@ def source_of(folder, text=FLEET):
     return read_fleet(folder / "fleet.toml")
 
 
-def variables_of(folder, text=FLEET, *, check=False):
+def variables_of(folder, text=FLEET):
     source = source_of(folder, text)
     (folder / "work").mkdir(exist_ok=True)
-    inputs = read_inputs(source, folder / "work", check=check)
+    inputs = read_inputs(source, folder / "work")
+    store_secrets(folder / "fleet.secrets.json", inputs.secrets)
     return {host.name: host_variables(source, inputs, host) for host in source.fleet.hosts}
 
 
@@ -55,9 +57,7 @@ def secrets_of(folder):
     return json.loads((folder / "fleet.secrets.json").read_text())
 
 
-def test_secrets_are_made_once_and_privately_but_not_by_a_check(tmp_path):
-    variables_of(tmp_path, check=True)
-    assert not (tmp_path / "fleet.secrets.json").exists()
+def test_secrets_are_made_once_and_privately(tmp_path):
     assert variables_of(tmp_path) == variables_of(tmp_path)
     assert stat.S_IMODE((tmp_path / "fleet.secrets.json").stat().st_mode) == 0o600
 
@@ -68,6 +68,15 @@ def test_a_damaged_file_of_secrets_is_neither_replaced_nor_quoted(tmp_path):
         variables_of(tmp_path)
     assert "s3cret" not in str(raised.value)
     assert secrets_of(tmp_path) == {"gossip_key": "s3cret"}
+
+
+def test_a_key_that_is_not_its_certificates_is_named(tmp_path):
+    variables_of(tmp_path)
+    secrets = secrets_of(tmp_path)
+    secrets["ca"]["key"] = secrets["servers"]["a"]["key"]
+    (tmp_path / "fleet.secrets.json").write_text(json.dumps(secrets))
+    with pytest.raises(BadDocument, match=r"fleet.secrets.json: ca: is damaged"):
+        variables_of(tmp_path)
 
 
 def test_a_host_gets_only_its_own_secrets_and_only_in_private_files(tmp_path):
@@ -149,6 +158,11 @@ def test_a_host_must_have_the_address_that_consul_binds(state, tmp_path):
     assert "`own`" in refusal
 
 
+def test_a_server_is_joined_at_an_ipv6_address_in_brackets(tmp_path):
+    join = files_of(variables_of(tmp_path)["n.example"])["/etc/consul.d/join.json"]["content"]
+    assert json.loads(join) == {"retry_join": ["192.0.2.1", "192.0.2.2", "[2001:db8::3]:8301"]}
+
+
 def test_only_the_fleet_reaches_consul_and_only_gateways_reach_a_node(tmp_path):
     variables = variables_of(tmp_path)
     server, node = (
@@ -224,6 +238,19 @@ def test_running_servers_change_singly_and_new_ones_together(tmp_path, changes, 
 def test_a_new_cluster_is_not_begun_without_all_its_servers(tmp_path):
     fleet = source_of(tmp_path).fleet
     assert "also needs b, c" in stages.why_no_cluster(fleet, preview(a=NEW, b=None))
+
+
+def test_no_host_changes_while_one_has_other_secrets(tmp_path):
+    fleet = source_of(tmp_path).fleet
+    reports = preview(a=EDIT, b=EDIT, c=EDIT, n=(stages.OTHER_SECRETS,))
+    assert stages.why_not_begin(fleet, reports) == "waits until the file of secrets fits n.example"
+
+
+def test_only_a_rotation_needs_every_host(tmp_path):
+    fleet = source_of(tmp_path).fleet
+    reports = preview(a=EDIT, b=EDIT, c=EDIT, n=None)
+    assert stages.why_not_begin(fleet, reports) is None
+    assert "waits for n.example" in stages.why_not_begin(fleet, reports, rotates=True)
 
 
 @pytest.mark.parametrize("is_new", [True, False])

@@ -193,6 +193,7 @@ def test_the_role_has_built_in_modules_only() -> None:
         "loop_control",
         "register",
         "changed_when",
+        "failed_when",
         "check_mode",
         "diff",
         "block",

@@ -29,5 +29,7 @@ nodehost_pip: ""
 nodehost_local: false
 # For a member of a Consul cluster that provisioning builds; see files/consul.py.
 nodehost_consul: {}
+# True for Consul servers that are changed at the same time, because none of them has a vote.
+nodehost_concurrent: false
 # The gateway's domain, its certificate's file, and the command that gets one.
 nodehost_certificate: {}

@@ -1,12 +1,17 @@
-"""Inspects a member of a Consul cluster that provisioning builds, and brings the cluster's ACLs up to date.
+"""Inspects a member of a Consul cluster that provisioning builds, and brings the cluster up to date.
 
-The `cluster` has Consul's `unit` and its `ca_file`. On a server, `server` has its `name`, the `count`
-of servers, the management `token`, and the `policies` by name, each with `rules` and its token's `accessor` and `secret`.
+The `cluster` has Consul's `unit`, the names of all `members`, and this host's `secret_files`, among them the `ca_file`
+and the `tokens_file`. `rotation` is the present step of a rotation, or empty.
+
+On a server, `server` has its `name`, the `count` of servers, the `gossip_key`, the management `token` with its `accessor`,
+and the `policies` by name, each with `rules` and its token's `accessor` and `secret`. On a gateway, `gateway` has its
+`token`, its `service`, and the meta key of the `digest` on the services that it registers for nodes.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import sys
 import time
 import urllib.error
@@ -15,19 +20,35 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from .facts import Item, has_other_content, text_of
+from .facts import Item, output, text_of
 
 API = "http://127.0.0.1:8500/v1"
 PREFIX = "nodehost-"
 """Marks the policies and tokens that provisioning manages."""
+INITIAL_TOKENS = ("Initial Management Token", "Master Token")
+"""The descriptions that current and old versions of Consul give to the management token of their configuration."""
 JOIN = "join the Consul cluster"
+TRUST, USE, REVOKE = "trust", "use", "revoke"
+"""The steps of a rotation."""
+FORBIDDEN = 403
 UNHEALTHY = 429
 """The status of a health report if any server is unhealthy."""
+ALIVE, FAILED = 1, 4
+"""States of a member."""
 HEALTH_INTERVAL = 3.0
 """Seconds after which the leader's health report shows a restart."""
 SERVER_WAIT = 900.0
 """Seconds that a new server waits for the others, which may still be installing packages."""
 AGENT_WAIT = 120.0
+CRASH_LOOP = 2
+"""The number of automatic restarts after which Consul is not expected to stay up."""
+LOG_LINES = 8
+
+TOKEN = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+PEM = re.compile(r"-----BEGIN [A-Z ]+-----[^-]+-----END [A-Z ]+-----")
+SECRET = re.compile(rf"{TOKEN.pattern}|{PEM.pattern}|[A-Za-z0-9+/]{{22,}}=+")
+"""A token, a certificate or its key, or a gossip key."""
+ROTATE = "`nodegate provision --rotate-secrets`"
 
 
 class Change(NamedTuple):
@@ -42,57 +63,206 @@ class Change(NamedTuple):
 def request(path: str, token: str = "", method: str = "GET", body: Any = None) -> Any:
     """Call the local agent, and return its JSON. Raises OSError and ValueError."""
     data = None if body is None else json.dumps(body).encode()
-    call = urllib.request.Request(API + path, data, {"X-Consul-Token": token}, method=method)  # noqa: S310  # a fixed URL
+    headers = {"X-Consul-Token": token, "Content-Type": "application/json"}
+    call = urllib.request.Request(API + path, data, headers, method=method)  # noqa: S310  # a fixed URL
     try:
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(call, timeout=15) as response:
             return json.loads(response.read() or "null")
     except urllib.error.HTTPError as error:
-        if error.code != UNHEALTHY:
+        with error:
+            if error.code != UNHEALTHY:
+                raise
+            return json.load(error)
+
+
+def accepts(token: str) -> bool:
+    """True if the cluster knows the token. Raises like `request`."""
+    try:
+        request("/acl/token/self", token)
+    except urllib.error.HTTPError as error:
+        if error.code != FORBIDDEN:
             raise
-        return json.load(error)
+        return False
+    return True
 
 
-def health(server: Item) -> Any:
-    return request("/operator/autopilot/health", server["token"])
+def held_tokens(cluster: Item) -> Item:
+    """The tokens in this host's present configuration, by their role."""
+    with suppress(ValueError, KeyError):
+        return dict(json.loads(text_of(cluster["tokens_file"]))["acl"]["tokens"])
+    return {}
+
+
+def held_management_token(cluster: Item) -> str:
+    tokens = held_tokens(cluster)
+    return str(tokens.get("initial_management") or tokens.get("master") or "")
+
+
+def management_token(cluster: Item) -> str:
+    """The token for a server's requests. Raises like `request`.
+
+    A rotation begins with the server's own, so that it needs nothing from the old file of secrets."""
+    token = str(cluster["server"]["token"])
+    if cluster["rotation"] == TRUST and not accepts(token):
+        return held_management_token(cluster)
+    return token
+
+
+# Members
+
+
+def servers(token: str) -> list[Item]:
+    """The servers in the cluster's health report. Raises like `request`."""
+    return request("/operator/autopilot/health", token)["Servers"] or []  # a new leader has no report yet
 
 
 def has_joined(cluster: Item) -> bool:
     """True if the cluster has a leader, and a server also has its vote. Raises like `request`."""
-    server = cluster.get("server")
-    if server is None:
+    if "server" not in cluster:
         return bool(request("/status/leader"))
-    return is_voter(server, health(server))
+    name = cluster["server"]["name"]
+    report = servers(management_token(cluster))
+    return any(each["Name"] == name and each["Healthy"] and each["Voter"] for each in report)
 
 
-def is_voter(server: Item, report: Item) -> bool:
-    """True if the cluster's health report lists the server as a healthy voter."""
-    servers = report["Servers"] or ()  # a new leader has no report yet
-    return any(each["Name"] == server["name"] and each["Healthy"] and each["Voter"] for each in servers)
+def member_states(token: str) -> dict[str, int]:
+    return {each["Name"]: each["Status"] for each in request("/agent/members", token)}
 
 
-def acl_changes(server: Item) -> Iterator[Change]:
-    """The requests that make the ACLs as wanted. Raises like `request`."""
-    wanted = {PREFIX + name: each for name, each in server["policies"].items()}
-    policies = {each["Name"]: each["ID"] for each in request("/acl/policies", server["token"])}
-    tokens = {each["AccessorID"]: each["Description"] for each in request("/acl/tokens", server["token"])}
-    for name, each in wanted.items():
+def removed_members(cluster: Item) -> list[str]:
+    """On a server, the members that are down and that the fleet no longer has."""
+    if "server" not in cluster:
+        return []
+    with suppress(OSError, ValueError):
+        states = member_states(management_token(cluster))
+        return sorted(name for name in states if states[name] == FAILED and name not in cluster["members"])
+    return []
+
+
+def forget(cluster: Item, names: list[str]) -> bool:
+    """Remove those of the members that are still listed. Returns True once none votes. Raises like `request`."""
+    token = management_token(cluster)
+    for name in sorted(set(names) & set(member_states(token))):
+        request(f"/agent/force-leave/{name}?prune", token, "PUT")
+    return not any(each["Name"] in names for each in servers(token))
+
+
+# Changes to the cluster
+
+
+def acl_additions(server: Item, token: str) -> Iterator[Change]:
+    """The requests that make the missing policies and tokens. Raises like `request`."""
+    policies = {each["Name"]: each["ID"] for each in request("/acl/policies", token)}
+    accessors = {each["AccessorID"] for each in request("/acl/tokens", token)}
+    for short_name, each in server["policies"].items():
+        name = PREFIX + short_name
         policy = {"Name": name, "Rules": each["rules"]}
         if name not in policies:
             yield Change(f"add the policy {name}", "PUT", "/acl/policy", policy)
-        elif request(f"/acl/policy/{policies[name]}", server["token"])["Rules"] != each["rules"]:
+        elif request(f"/acl/policy/{policies[name]}", token)["Rules"] != each["rules"]:
             yield Change(f"change the policy {name}", "PUT", f"/acl/policy/{policies[name]}", policy)
-        if each["accessor"] not in tokens:
-            token = {"AccessorID": each["accessor"], "SecretID": each["secret"], "Description": name}
-            yield Change(
-                f"add the token {name}", "PUT", "/acl/token", {**token, "Policies": [{"Name": name}]}
-            )
-    accessors = {each["accessor"] for each in wanted.values()}
-    for accessor, name in tokens.items():
-        if name.startswith(PREFIX) and accessor not in accessors:
-            yield Change(f"revoke the token {name}", "DELETE", f"/acl/token/{accessor}")
-    for name, policy_id in policies.items():
-        if name.startswith(PREFIX) and name not in wanted:
-            yield Change(f"remove the policy {name}", "DELETE", f"/acl/policy/{policy_id}")
+        if each["accessor"] not in accessors:
+            body = token_body(each["accessor"], each["secret"], name, policy=name)
+            yield Change(f"add the token {name}", "PUT", "/acl/token", body)
+    if token != server["token"]:
+        body = token_body(server["accessor"], server["token"], INITIAL_TOKENS[0], policy="global-management")
+        yield Change("add the new management token", "PUT", "/acl/token", body)
+
+
+def token_body(accessor: str, secret: str, description: str, *, policy: str) -> Item:
+    return {
+        "AccessorID": accessor,
+        "SecretID": secret,
+        "Description": description,
+        "Policies": [{"Name": policy}],
+    }
+
+
+def unwanted_tokens(server: Item) -> dict[str, str]:
+    """By accessor, the description of each token of provisioning that is no longer wanted. Raises like `request`."""
+    wanted = {each["accessor"] for each in server["policies"].values()}
+    wanted.add(request("/acl/token/self", server["token"])["AccessorID"])
+    return {
+        each["AccessorID"]: each["Description"]
+        for each in request("/acl/tokens", server["token"])
+        if each["Description"].startswith(PREFIX) or each["Description"] in INITIAL_TOKENS
+        if each["AccessorID"] not in wanted
+    }
+
+
+def acl_removals(server: Item) -> Iterator[Change]:
+    """The requests that remove the tokens and policies that are no longer wanted. Raises like `request`."""
+    for accessor, name in unwanted_tokens(server).items():
+        what = "old management token" if name in INITIAL_TOKENS else f"token {name}"
+        yield Change(f"revoke the {what}", "DELETE", f"/acl/token/{accessor}")
+    wanted = {PREFIX + name for name in server["policies"]}
+    for each in request("/acl/policies", server["token"]):
+        if each["Name"].startswith(PREFIX) and each["Name"] not in wanted:
+            yield Change(f"remove the policy {each['Name']}", "DELETE", f"/acl/policy/{each['ID']}")
+
+
+def keyring(token: str) -> Item:
+    """The gossip keys of the living members, each with the number of those that have it. Raises like `request`."""
+    return dict(next(each for each in request("/operator/keyring", token) if not each["WAN"]))
+
+
+def keyring_changes(cluster: Item, token: str) -> Iterator[Change]:
+    """The requests that bring the gossip keys to the present step of a rotation. Raises like `request`."""
+    key = cluster["server"]["gossip_key"]
+    ring = keyring(token)
+    changes = []
+    if ring["Keys"].get(key) != ring["NumNodes"]:
+        changes.append(Change("install the new gossip key", "POST", "/operator/keyring", {"Key": key}))
+    if ring.get("PrimaryKeys", {}).get(key) != ring["NumNodes"]:
+        changes.append(Change("use the new gossip key", "PUT", "/operator/keyring", {"Key": key}))
+    if cluster["rotation"] == REVOKE:
+        changes += [
+            Change("remove an old gossip key", "DELETE", "/operator/keyring", {"Key": old})
+            for old in sorted(set(ring["Keys"]) - {key})
+        ]
+    # Consul tells only the living members, and one that misses a change is locked out.
+    states = member_states(token)
+    absent = [name for name in cluster["members"] if states.get(name, ALIVE) != ALIVE]
+    if changes and absent:
+        raise ValueError(f"the gossip key cannot change while Consul is down on {', '.join(absent)}")
+    yield from changes
+
+
+def service_changes(gateway: Item) -> Iterator[Change]:
+    """The requests that move the gateway's services to its new token. Raises like `request`.
+
+    The agent syncs each service and check with the token that registered it. If a meta key is missing, the gateway
+    registers the service again, with its checks. That would drop the checks of others, such as a maintenance mode."""
+    checks = request("/agent/checks", gateway["token"]).values()
+    others = {
+        each["ServiceID"] for each in checks if not each["CheckID"].startswith(("service:", "_nodegate"))
+    }
+    for name, service in request("/agent/services", gateway["token"]).items():
+        meta = dict(service["Meta"] or {})
+        if service["Service"] == gateway["service"]:
+            meta.pop("started", None)
+        elif gateway["digest"] not in meta:
+            continue
+        elif name not in others:
+            meta[gateway["digest"]] = ""
+        body = {key: service[key] for key in ("ID", "Tags", "Address", "Port", "Weights") if key in service}
+        body.update(Name=service["Service"], Meta=meta)
+        yield Change(f"register {name} with the new token", "PUT", "/agent/service/register", body)
+
+
+def changes(cluster: Item) -> Iterator[tuple[Change, str]]:
+    """Each pending request, and the token for it. Raises like `request`."""
+    step = cluster["rotation"]
+    if "server" in cluster:
+        token = management_token(cluster)
+        yield from ((each, token) for each in acl_additions(cluster["server"], token))
+        if step:
+            yield from ((each, token) for each in keyring_changes(cluster, token))
+        # Not earlier: hosts still use the old tokens, and a new leader makes the one in its configuration again.
+        if step not in {TRUST, USE}:
+            yield from ((each, token) for each in acl_removals(cluster["server"]))
+    if step == USE and "gateway" in cluster:
+        yield from ((each, cluster["gateway"]["token"]) for each in service_changes(cluster["gateway"]))
 
 
 def pending(cluster: Item) -> list[str]:
@@ -101,51 +271,192 @@ def pending(cluster: Item) -> list[str]:
         return []
     with suppress(OSError, ValueError):
         if has_joined(cluster):
-            return [each.text for each in acl_changes(cluster["server"])] if "server" in cluster else []
+            # No failed request may let a host pass a step, so `main` always runs.
+            if cluster["rotation"]:
+                return [f"{cluster['rotation']} secrets in Consul"]
+            return [change.text for change, _ in changes(cluster)]
     return [JOIN]
 
 
-def consul_refusals(wanted: Item, *, restarts: bool) -> Iterator[str]:
-    """Yield each reason why a change of this host would break the cluster."""
+# Secrets on this host
+
+
+def rotation_texts(wanted: Item) -> dict[str, str]:
+    """By path, the content of the CA's file until a rotation revokes: the host's present CAs, and the new one."""
+    cluster = wanted["consul"]
+    if not cluster or cluster["rotation"] not in {TRUST, USE}:
+        return {}
+    held = PEM.findall(text_of(cluster["ca_file"]))
+    if not held:
+        return {}
+    trusted = dict.fromkeys([*held, new_ca(wanted)])
+    return {cluster["ca_file"]: "".join(f"{each}\n" for each in trusted)}
+
+
+def content_of(wanted: Item, path: str) -> str:
+    return next(str(item["content"]) for item in wanted["files"] if item["path"] == path)
+
+
+def new_ca(wanted: Item) -> str:
+    """The certificate of the CA that is wanted in the end. It is the last in its file."""
+    return str(PEM.findall(content_of(wanted, wanted["consul"]["ca_file"]))[-1])
+
+
+def is_known_valid(token: str) -> bool:
+    with suppress(OSError, ValueError):
+        return accepts(token)
+    return False
+
+
+def has_replaced_secrets(wanted: Item) -> bool:
+    """True if one of this host's secrets would be overwritten although it is still valid."""
+    cluster = wanted["consul"]
+    if "server" in cluster and held_management_token(cluster) not in {"", cluster["server"]["token"]}:
+        return True
+    replaced: set[str] = set()
+    for path in cluster["secret_files"]:
+        held = set(SECRET.findall(text_of(path)))
+        given = set(SECRET.findall(content_of(wanted, path)))
+        if given - held:
+            replaced |= held - given
+    tokens = {each for each in replaced if TOKEN.fullmatch(each)}
+    if any(map(is_known_valid, tokens)):
+        return True
+    replaced -= tokens
+    if held_tokens(cluster).get("agent") in tokens:
+        # The host was removed from the fleet, and returns with a new certificate.
+        replaced = {each for each in replaced if not PEM.fullmatch(each)}
+    return bool(replaced)
+
+
+def has_older_secrets(server: Item) -> bool:
+    """True if the cluster accepts a token or a gossip key in place of a wanted one. Raises like `request`."""
+    replaced = {*INITIAL_TOKENS, *(PREFIX + name for name in server["policies"])}
+    if replaced & set(unwanted_tokens(server).values()):
+        return True
+    accessors = {each["AccessorID"] for each in request("/acl/tokens", server["token"])}
+    existing = [each for each in server["policies"].values() if each["accessor"] in accessors]
+    if not all(accepts(each["secret"]) for each in existing):
+        return True
+    return set(keyring(server["token"])["Keys"]) != {server["gossip_key"]}
+
+
+def secrets_conflict(wanted: Item) -> str:
+    """The reason why the file of secrets does not fit this host or its cluster; empty if it fits."""
+    cluster = wanted["consul"]
+    if not cluster or cluster["rotation"]:
+        return ""
+    if PEM.findall(text_of(cluster["ca_file"])) not in ([], [new_ca(wanted)]):
+        return (
+            f"{cluster['ca_file']} is that of another Consul cluster: restore the file *.secrets.json beside the fleet "
+            f"file, with which this host was provisioned. If it is lost, run {ROTATE}"
+        )
+    differs = has_replaced_secrets(wanted)
+    with suppress(OSError, ValueError):
+        differs = differs or ("server" in cluster and has_older_secrets(cluster["server"]))
+    if differs:
+        return (
+            "the cluster has other secrets than the file *.secrets.json, and they would stay valid: restore the file "
+            f"if it was edited or is outdated, or replace all secrets with {ROTATE}"
+        )
+    return ""
+
+
+# Refusals
+
+
+def consul_refusals(wanted: Item, *, restarts: bool, is_member: bool) -> Iterator[str]:
+    """Yield each reason why a change of this host would break the cluster. It `is_member` if it has joined."""
     cluster = wanted["consul"]
     if not cluster:
         return
-    (ca,) = (item for item in wanted["files"] if item["path"] == cluster["ca_file"])
-    if text_of(ca["path"]) and has_other_content(ca):
+    held = PEM.findall(text_of(cluster["ca_file"]))
+    if cluster["rotation"] == TRUST and held and new_ca(wanted) not in held and not is_member:
         yield (
-            f"{ca['path']} is that of another Consul cluster: restore the file *.secrets.json beside the fleet "
-            "file, with which this host was provisioned"
+            "Consul does not work here, so this host would miss the new gossip key: start it, or remove the host from "
+            f"the fleet file. Its log ends with:\n{last_log(cluster['unit'], time.time() - AGENT_WAIT)}"
         )
-    server = cluster.get("server")
-    if not restarts or not server or server["count"] <= 1:
+    if "server" not in cluster or not is_member:
         return
     with suppress(OSError, ValueError):
-        report = health(server)
-        if is_voter(server, report) and not report["FailureTolerance"]:
-            yield (
-                "this change restarts Consul, which would lose its majority because another server is down: start that "
-                "one, or first replace it in a run without other changes"
-            )
+        if restarts and cluster["server"]["count"] > 1:
+            yield from restart_refusals(cluster)
+        if cluster["rotation"] == TRUST:
+            yield from stranger_refusals(cluster)
+
+
+def restart_refusals(cluster: Item) -> Iterator[str]:
+    """Check that the other servers keep the majority while this voter restarts. Raises like `request`."""
+    removed = removed_members(cluster)
+    report = servers(management_token(cluster))
+    voters = [each for each in report if each["Voter"] and each["Name"] not in removed]
+    staying = [each for each in voters if each["Healthy"] and each["Name"] in cluster["members"]]
+    if cluster.get("is_concurrent"):
+        yield "Consul has recovered meanwhile, so its servers must restart in turn: run the command again"
+    elif len(staying) - 1 <= len(voters) // 2:
+        yield (
+            "this change restarts Consul, which would lose its majority because another server is down: start that "
+            "one, or first replace it in a run without other changes. A server that you remove must be off"
+        )
+
+
+def stranger_refusals(cluster: Item) -> Iterator[str]:
+    """Check that only the fleet's hosts would get the new gossip key. Raises like `request`."""
+    token = management_token(cluster)
+    states = member_states(token)
+    strangers = sorted(name for name in states if states[name] == ALIVE and name not in cluster["members"])
+    if strangers and cluster["server"]["gossip_key"] not in keyring(token)["Keys"]:
+        yield f"{', '.join(strangers)} is not in the fleet file, but would get the new gossip key: turn it off first"
+
+
+# Waiting for Consul
+
+
+def unit_state(unit: str) -> tuple[bool, int]:
+    """Whether systemd has given the unit up, and how often it has restarted it."""
+    shown = output("systemctl", "show", unit, "--property=ActiveState,NRestarts")
+    facts = dict(line.partition("=")[::2] for line in shown.splitlines())
+    return facts.get("ActiveState") in {"failed", "inactive"}, int(facts.get("NRestarts") or 0)
+
+
+def last_log(unit: str, since: float) -> str:
+    """Consul's last distinct lines or, if it has written none, systemd's. Secrets are masked."""
+    output("journalctl", "--sync")
+    journal = ("journalctl", f"--since=@{since:.0f}", "--no-pager", "--quiet", "--output=cat")
+    text = output(*journal, f"_SYSTEMD_UNIT={unit}") or output(*journal, f"--unit={unit}")
+    lines = [re.sub(r"^\s*\d{4}-\S+", "", line).strip() for line in SECRET.sub("***", text).splitlines()]
+    newest_first = list(dict.fromkeys(filter(None, reversed(lines))))
+    return "\n".join(reversed(newest_first[:LOG_LINES]))
 
 
 def settle(cluster: Item) -> bool:
     """Apply the pending changes if the host has joined, and print each. Returns False otherwise. Raises like `request`."""
     if not has_joined(cluster):
         return False
-    server = cluster.get("server", {})
-    for change in acl_changes(server) if server else ():
-        request(change.path, server["token"], change.method, change.body)
+    if "forget" in cluster:
+        return forget(cluster, cluster["forget"])
+    for change, token in changes(cluster):
+        request(change.path, token, change.method, change.body)
         print(json.dumps({"item": change.text}), flush=True)
     return True
 
 
 def main() -> None:
-    """Wait until this host has joined the cluster, and its ACLs are up to date."""
+    """Wait until this host has joined the cluster, and the cluster is up to date.
+
+    With `forget`, only remove these members. `has_failed` says that Consul's start has failed."""
     cluster = json.load(sys.stdin)
-    deadline = time.monotonic() + (SERVER_WAIT if "server" in cluster else AGENT_WAIT)
+    unit = cluster["unit"]
+    since = time.time() - HEALTH_INTERVAL
+    _, earlier_restarts = unit_state(unit)
+    waits_for_others = "server" in cluster and cluster.get("is_concurrent")
+    deadline = time.monotonic() + (SERVER_WAIT if waits_for_others else AGENT_WAIT)
     problem = ""
     while time.monotonic() < deadline:
         time.sleep(HEALTH_INTERVAL)
+        is_stopped, restarts = unit_state(unit)
+        if cluster.get("has_failed") or is_stopped or restarts - earlier_restarts >= CRASH_LOOP:
+            sys.exit(f"{unit} does not stay up:\n{last_log(unit, since)}")
         try:
             if settle(cluster):
                 return
@@ -154,5 +465,5 @@ def main() -> None:
             problem = str(error)
     sys.exit(
         f"Consul does not work here ({problem}): allow ports 8300 and 8301 between the hosts in your provider's "
-        f"firewall, provision a new host together with the servers, and see `journalctl -u {cluster['unit']}`"
+        f"firewall, and provision a new host together with the servers. Its log ends with:\n{last_log(unit, since)}"
     )

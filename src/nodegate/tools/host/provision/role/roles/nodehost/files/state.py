@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from .consul import JOIN, consul_refusals, pending
+from .consul import JOIN, TRUST, consul_refusals, pending, removed_members, rotation_texts, secrets_conflict
 from .existing import inspect
 from .facts import (
     Item,
@@ -193,12 +193,21 @@ def former_texts(wanted: Item) -> dict[str, str]:
     return texts
 
 
+def consul_action(cluster: Item, *, starts: bool, restarts: bool) -> str:
+    """What systemctl has to do with Consul, if anything."""
+    if restarts:
+        return "restart"
+    if starts:
+        return "start"
+    return "reload" if cluster.get("rotation") == TRUST else ""
+
+
 def differences(wanted: Item) -> Item:
     """The role's pending work as lists of names; `steps` names the non-empty ones."""
     before = read()
     edited = wanted["neighbours"].get("file")
     unread = merge(wanted, before)
-    texts = former_texts(wanted)
+    texts = {**former_texts(wanted), **rotation_texts(wanted)}
     files = [item for item in wanted["files"] if item["path"] != wanted["sudo_file"] or sudo_file(wanted)]
     files = [item for item in files if not needless(item)]
     files = [{**item, "content": texts[item["path"]]} if item["path"] in texts else item for item in files]
@@ -234,6 +243,7 @@ def differences(wanted: Item) -> Item:
     ours["files"] += existing["drop_ins"]
     gone["files"] += existing["drop_ins"]
     consul_changes = pending(wanted["consul"])
+    conflict = secrets_conflict(wanted)
     found = {
         "packages": packages,
         "users": [item["name"] for item in wanted["users"] if user(item["name"]) is None],
@@ -255,9 +265,11 @@ def differences(wanted: Item) -> Item:
         "guard": guard_needed(wanted, firewall, guarded) or bool(gone["keys"] or gone["administrators"]),
         "start": [name for name, (start, restart) in units.items() if start and not restart],
         "restart": [name for name, (_, restart) in units.items() if restart],
-        "consul_action": "restart" if restarts_consul else "start" if starts_consul else "",
+        "consul_action": consul_action(wanted["consul"], starts=starts_consul, restarts=restarts_consul),
         "consul": consul_changes,
         "join": JOIN in consul_changes,
+        "forget": [] if JOIN in consul_changes else removed_members(wanted["consul"]),
+        "other_secrets": bool(conflict),
         "certificate": needs_certificate(wanted["certificate"]),
         "record": json.dumps(ours) if after != before else "",
     }
@@ -283,7 +295,8 @@ def differences(wanted: Item) -> Item:
         "refusals": [
             *refusals(wanted, packages, is_waiting=is_waiting),
             *address_refusals(wanted),
-            *consul_refusals(wanted, restarts=restarts_consul),
+            *filter(None, [conflict]),
+            *consul_refusals(wanted, restarts=restarts_consul, is_member=JOIN not in consul_changes),
             *existing["questions"],
         ],
         "steps": steps,

@@ -178,17 +178,40 @@
     daemon_reload: true
   when: nodehost_state.files | select('match', '/etc/systemd/system/') | length > 0
 
+# Before a restart, because a removed server counts towards the majority until then.
+- name: Remove from Consul
+  ansible.builtin.command:
+    argv: "{{ nodehost_settle }}"
+    stdin: "{{ nodehost_cluster | combine({'forget': [item]}) | to_json }}"
+  changed_when: true
+  loop: "{{ nodehost_state.forget }}"
+
+# An agent that is stopped leaves the cluster, and the gateways would lose its node until it is back.
+# It must leave if its name or address changes.
+- name: End Consul's agent without leaving the cluster
+  ansible.builtin.command:
+    argv: [sh, -c, 'systemctl kill --signal=KILL "$1" || true', end, "{{ nodehost_consul.unit }}"]
+  changed_when: false
+  when:
+    - nodehost_state.consul_action == 'restart'
+    - nodehost_consul.rotation | length > 0
+    - "'server' not in nodehost_consul"
+    - "'/etc/consul.d/nodegate.hcl' not in nodehost_state.files"
+
+# The next task reports a failure, with Consul's log.
 - name: Run Consul
   ansible.builtin.command:
     argv: "{{ nodehost_services + [nodehost_state.consul_action, nodehost_consul.unit] }}"
   changed_when: true
+  failed_when: false
+  register: nodehost_consul_run
   when: nodehost_state.consul_action | length > 0
 
 # Also after a restart, so that the next server restarts only when this one votes again.
 - name: Wait for Consul
   ansible.builtin.command:
     argv: "{{ nodehost_settle }}"
-    stdin: "{{ nodehost_consul | to_json }}"
+    stdin: "{{ nodehost_cluster | combine({'has_failed': nodehost_consul_run.rc | default(0) != 0}) | to_json }}"
   changed_when: true
   when: nodehost_state.consul_action | length > 0 or nodehost_state.consul | length > 0
 

@@ -19,6 +19,7 @@
        + (nodehost_state.directories | map('regex_replace', '^', 'make directory ') | list)
        + (nodehost_state.homeless | map('regex_replace', '^', 'write ') | list)
        + (['install nodegate'] if nodehost_state.pip else [])
+       + (nodehost_state.forget | map('regex_replace', '^', 'remove from Consul: ') | list)
        + ([nodehost_state.consul_action + ' ' + nodehost_consul.unit] if nodehost_state.consul_action else [])
        + nodehost_state.consul
        + (['get a certificate'] if nodehost_state.certificate else [])

@@ -141,6 +141,7 @@ nodehost_look:
 # Creates directories and writes files; reads the items from `stdin`.
 nodehost_put: "{{ nodehost_look[:6] + ['put', lookup('ansible.builtin.file', 'put.py')] }}"
 nodehost_settle: "{{ nodehost_look[:6] + ['consul', lookup('ansible.builtin.file', 'consul.py')] }}"
+nodehost_cluster: "{{ nodehost_consul | combine({'is_concurrent': nodehost_concurrent}) if nodehost_consul else {} }}"
 nodehost_services: [sh, -c, "{{ lookup('ansible.builtin.file', 'services.sh') }}", services]
 nodehost_put_how:
   texts: "{{ nodehost_state.texts }}"
@@ -180,5 +181,5 @@ nodehost_wanted:
   pip: "{{ nodehost_pip }}"
   pip_mark: /opt/nodegate/.provisioned
   local: "{{ nodehost_local }}"
-  consul: "{{ nodehost_consul }}"
+  consul: "{{ nodehost_cluster }}"
   certificate: "{{ nodehost_certificate }}"
