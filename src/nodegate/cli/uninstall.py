@@ -101,7 +101,7 @@ def _pool_steps() -> Iterator[Step]:
     except NodegateError:
         if Survey().has_unit(CONTROL):
             yield Step(
-                "The gateway does not respond, so no pool that it has joined is told. Such a pool drops it later."
+                "The gateway does not respond, so no pool that it has joined is notified. Such a pool drops it later."
             )
         return
     for page in pages:

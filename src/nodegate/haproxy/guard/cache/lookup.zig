@@ -502,7 +502,8 @@ pub const Cache = struct {
                 entry.shown != null and pool.branches.isWinner(entry.shown.?.block);
             const may_be_newer =
                 if (call.method.final) may_show_reorg else !pool.identifies(headOf(entry.shown), self.now);
-            client.record(pool, entry.read, entry.shown, may_be_newer and client.tracksOpenReads(pool, self.now), self.now);
+            const is_open = may_be_newer and client.tracksOpenReads(pool, self.now);
+            client.record(pool, entry.read, entry.shown, is_open, self.now);
         }
         return true;
     }

@@ -517,9 +517,9 @@ pub const Client = struct {
 
     /// Record a block from a subscription as seen by the client.
     ///
-    /// A reorg (`is_reorg`) may bring a lower block than the client has seen. Either the chain has become shorter, or the
-    /// supplying node is late with an old reorg. The next head of the node that supplied the higher block tells which,
-    /// so it counts as seen instead of that block. If no single node did, the announcing node's next head decides.
+    /// A reorg (`is_reorg`) may bring a lower block than the client has seen. Either the chain has become shorter, or
+    /// the announcing node is late with an old reorg. The next head of the node that supplied the higher block shows
+    /// which, so it counts as seen instead of that block. If no single node did, the announcing node's head decides.
     pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
         // If the chain has gone back below the block that the subscriber receives, no node may have that block, so the
         // client must not require it. The highest node's next head counts as seen instead.

@@ -20,7 +20,7 @@ TOKEN_FILE = "consul-token"  # noqa: S105  # a file's name
 TOKEN_PATH = f"/etc/nodegate/{TOKEN_FILE}"
 CERTIFICATE_FILE = "certificate.pem"
 NAMED = "# cluster.name is this host's name in the fleet file.\n"
-"""Tells a configuration with that name from an older one. Hosts look for this text, so it must not change."""
+"""Distinguishes a configuration with that name from an older one. Hosts look for this text, so it must not change."""
 
 
 def is_completed(fleet: Fleet) -> bool:

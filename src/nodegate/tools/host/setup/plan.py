@@ -146,7 +146,7 @@ def withdrawals(before: Answers, now: Answers, *, has_https: bool) -> Iterator[s
     if before.pool not in {None, now.pool}:
         yield f"Leave the pool at {before.pool}"
     elif before.pool is not None and (before.domain, before.email) != (now.domain, now.email):
-        yield "Register with the pool again. It mails you a link, and your node's probation begins anew."
+        yield "Register with the pool again. It mails you a link, and your node's probation restarts."
 
 
 def certificate_advice(domain: str, resolved: Collection[str], own: Collection[str], output: str) -> str:

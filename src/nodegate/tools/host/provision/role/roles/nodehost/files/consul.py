@@ -220,7 +220,7 @@ def keyring_changes(cluster: Item, token: str) -> Iterator[Change]:
             Change("remove an old gossip key", "DELETE", "/operator/keyring", {"Key": old})
             for old in sorted(set(ring["Keys"]) - {key})
         ]
-    # Consul tells only the living members, and one that misses a change is locked out.
+    # Consul notifies only the living members, and one that misses a change is locked out.
     states = member_states(token)
     absent = [name for name in cluster["members"] if states.get(name, ALIVE) != ALIVE]
     if changes and absent:
@@ -382,7 +382,7 @@ def consul_refusals(wanted: Item, *, restarts: bool, is_member: bool) -> Iterato
         if restarts and cluster["server"]["count"] > 1:
             yield from restart_refusals(cluster)
         if cluster["rotation"] == TRUST:
-            yield from stranger_refusals(cluster)
+            yield from outsider_refusals(cluster)
 
 
 def restart_refusals(cluster: Item) -> Iterator[str]:
@@ -400,13 +400,13 @@ def restart_refusals(cluster: Item) -> Iterator[str]:
         )
 
 
-def stranger_refusals(cluster: Item) -> Iterator[str]:
+def outsider_refusals(cluster: Item) -> Iterator[str]:
     """Check that only the fleet's hosts would get the new gossip key. Raises like `request`."""
     token = management_token(cluster)
     states = member_states(token)
-    strangers = sorted(name for name in states if states[name] == ALIVE and name not in cluster["members"])
-    if strangers and cluster["server"]["gossip_key"] not in keyring(token)["Keys"]:
-        yield f"{', '.join(strangers)} is not in the fleet file, but would get the new gossip key: turn it off first"
+    outsiders = sorted(name for name in states if states[name] == ALIVE and name not in cluster["members"])
+    if outsiders and cluster["server"]["gossip_key"] not in keyring(token)["Keys"]:
+        yield f"{', '.join(outsiders)} is not in the fleet file, but would get the new gossip key: turn it off first"
 
 
 # Waiting for Consul
