@@ -29,7 +29,6 @@ program = "/usr/bin/nodegate"
 [consul]
 servers = ["a"]
 """
-needs_consul = pytest.mark.extended
 
 
 class Server:
@@ -100,7 +99,6 @@ def server(state, tmp_path):
         yield Server(tmp_path, state, stack)
 
 
-@needs_consul
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_old_secrets_work_until_the_last_step_and_no_step_undoes_a_later_one(server, state, is_lost):
     everybody = {"management", "agent-a", "agent-b", "gateway-a"}
@@ -133,7 +131,6 @@ EDITS = {
 }
 
 
-@needs_consul
 def test_each_edit_of_the_file_is_refused(server, state):
     assert state.secrets_conflict(server.wanted()) == ""
     for name, edit in EDITS.items():
@@ -143,7 +140,6 @@ def test_each_edit_of_the_file_is_refused(server, state):
         assert "--rotate-secrets" in state.secrets_conflict(server.wanted()), name
 
 
-@needs_consul
 @pytest.mark.parametrize("name", ["gossip key", "management token"])
 def test_an_edit_that_an_older_version_has_written_to_the_hosts_is_found(server, state, name):
     document = json.loads(server.file.read_text())
@@ -160,7 +156,6 @@ def test_an_edit_that_an_older_version_has_written_to_the_hosts_is_found(server,
     assert (server.valid(server.first), state.secrets_conflict(server.wanted())) == (set(), "")
 
 
-@needs_consul
 def test_the_gossip_key_waits_for_a_member_that_is_down(server, state):
     server.join("b").kill()
     server.wait_until_failed("b")
@@ -170,7 +165,6 @@ def test_the_gossip_key_waits_for_a_member_that_is_down(server, state):
     assert state.removed_members(server.wanted()["consul"]) == []
 
 
-@needs_consul
 def test_a_removed_host_gets_no_new_key_and_is_forgotten_once_it_is_off(server, state):
     removed = server.join("x")
     cluster = server.wanted()["consul"]
@@ -185,7 +179,6 @@ def test_a_removed_host_gets_no_new_key_and_is_forgotten_once_it_is_off(server, 
     assert server.refusals(Step.TRUST) == []
 
 
-@needs_consul
 def test_the_gateways_services_reach_the_catalogue_with_the_new_token(server):
     old = server.first["tokens"]["gateway-a"]["secret"]
     services = {
@@ -212,7 +205,6 @@ def test_the_gateways_services_reach_the_catalogue_with_the_new_token(server):
     until_sync(lambda: not server.consul.instances("nodegate-evm"))
 
 
-@needs_consul
 def test_three_of_five_servers_can_restart_once_the_others_are_forgotten(state):
     token = str(uuid4())
     servers = ConsulServers(5, acl=token)
