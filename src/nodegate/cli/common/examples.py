@@ -35,6 +35,9 @@ $ nodegate down
 # Install and start the services with this configuration
 $ sudo nodegate install nodegate.toml
 
+# Undo install and setup, and delete the settings and the state too
+$ sudo nodegate uninstall --purge
+
 # Run HAProxy for a gateway with start_haproxy = false
 $ nodegate haproxy -c /etc/nodegate/nodegate.toml --state /var/lib/nodegate
 
