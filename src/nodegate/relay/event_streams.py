@@ -229,7 +229,7 @@ class _Events(Handover[_Link, bytes, bytes]):
         self._members = members
         self._new_reservation = new_reservation
         self._topics: set[bytes] = set()
-        # The events that are due before any other, after a move.
+        # The events that have yet to be written, such as those that were held during a move.
         self._due: list[bytes] = []
         self._writing = asyncio.Lock()
 
@@ -309,8 +309,10 @@ class _Events(Handover[_Link, bytes, bytes]):
         return match[1] if match[1] in self._topics else b""
 
     async def _send(self, text: bytes) -> None:
+        # The text is queued before the wait, because a move cancels the task that reads the former node.
+        self._due.append(text)
         async with self._writing:
-            text = b"".join([*self._due, text])
+            text = b"".join(self._due)
             self._due.clear()
             if text:
                 await self._write(text)

@@ -36,7 +36,7 @@ from nodegate.relay.subscriptions.prefetch import LogPrefetcher, blocks_at
 from nodegate.relay.subscriptions.receipts import ReceiptPublisher
 from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.subscriptions.topics import HEADS, LOGS, RECEIPTS, Topic
-from nodegate.relay.tasks import cancel_all
+from nodegate.relay.tasks import BackgroundTasks, cancel_all
 
 log = logging.getLogger("nodegate.subscriptions")
 
@@ -99,6 +99,7 @@ class Follower:
         # pool; otherwise the relay polls every second.
         self._poll_due_at = 0.0
         self._offering = asyncio.Lock()
+        self._applying = BackgroundTasks()
         self._first_poll = asyncio.Lock()
         # Blocks whose logs have yet to be published: (True if added and False if removed, block).
         self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * MAX_BLOCKS)
@@ -166,6 +167,7 @@ class Follower:
 
     async def close(self) -> None:
         await cancel_all(self._tasks)
+        await self._applying.close()
         await self._forwarder.close()
         await self._prefetcher.clear()
         await self.log_index.close()
@@ -245,43 +247,50 @@ class Follower:
         """Apply a node's head to the chain, publish the change, and return whether any block was added.
 
         Raises Malformed, or Unavailable if no node has the head's ancestors."""
-        async with self._offering:
-            await self._prefetch_ancestors(head, turn)
-            if self.chain.is_jump(head):
-                if self._jumps < JUMP_CONFIRMATIONS or await self._is_lagging(head):
-                    return False
-            elif await self._is_minority_fork(head, turn):
+        await self._offering.acquire()
+        # The caller is cancelled if its client leaves, or if its WebSocket moves to another node. The work goes on, or
+        # else a block could be in the chain without ever being published.
+        applying = self._applying.start(self._apply(head, turn))
+        applying.add_done_callback(lambda _: self._offering.release())
+        return await asyncio.shield(applying)
+
+    async def _apply(self, head: Block, turn: int) -> bool:
+        await self._prefetch_ancestors(head, turn)
+        if self.chain.is_jump(head):
+            if self._jumps < JUMP_CONFIRMATIONS or await self._is_lagging(head):
                 return False
-            if self.chain.head is None:
-                self._positions = dict.fromkeys((HEADS, LOGS), head.hash)
-            while isinstance(change := self.chain.offer(head), str):
-                await self._fetch_ancestor(change, turn)
-            if change.has_gap and change.removed:
-                change = await self._trace_reorg(change, turn)
-            heads = change.added
-            if (top := self.chain.head) and head.hash == top.hash:
-                # Report the new block to HAProxy before notifying subscribers. A client may request it at once, and
-                # HAProxy must then choose a node that has it.
-                await announce_block(
-                    self._path,
-                    self.reads.pool,
-                    height=top.number,
-                    hashes="".join(each.hashes for each in heads[::-1]) or hash_prefix(top.hash),
-                    clients=self.feed.notified_clients,
-                    server=self.reads.source_of(top.hash),
-                    is_reorg=bool(change.removed),
-                )
-            for block in heads:
-                self.reads.best = turn
-                self.feed.publish_head(block)
-                self._positions[HEADS] = block.hash
-            if change.has_gap or len(self._due) + len(change.removed) + len(change.added) > 2 * MAX_BLOCKS:
-                self.feed.lose_logs()
-            self._due += [(False, block) for block in change.removed]
-            self._due += [(True, block) for block in change.added]
-            self._logs_due.set()
-            self._receipts.add(change)
-            return bool(change.added)
+        elif await self._is_minority_fork(head, turn):
+            return False
+        if self.chain.head is None:
+            self._positions = dict.fromkeys((HEADS, LOGS), head.hash)
+        while isinstance(change := self.chain.offer(head), str):
+            await self._fetch_ancestor(change, turn)
+        if change.has_gap and change.removed:
+            change = await self._trace_reorg(change, turn)
+        heads = change.added
+        if (top := self.chain.head) and head.hash == top.hash:
+            # Report the new block to HAProxy before notifying subscribers. A client may request it at once, and
+            # HAProxy must then choose a node that has it.
+            await announce_block(
+                self._path,
+                self.reads.pool,
+                height=top.number,
+                hashes="".join(each.hashes for each in heads[::-1]) or hash_prefix(top.hash),
+                clients=self.feed.notified_clients,
+                server=self.reads.source_of(top.hash),
+                is_reorg=bool(change.removed),
+            )
+        for block in heads:
+            self.reads.best = turn
+            self.feed.publish_head(block)
+            self._positions[HEADS] = block.hash
+        if change.has_gap or len(self._due) + len(change.removed) + len(change.added) > 2 * MAX_BLOCKS:
+            self.feed.lose_logs()
+        self._due += [(False, block) for block in change.removed]
+        self._due += [(True, block) for block in change.added]
+        self._logs_due.set()
+        self._receipts.add(change)
+        return bool(change.added)
 
     async def _trace_reorg(self, change: Change, turn: int) -> Change:
         """Complete a reorg that began before the oldest known block: fetch both branches back to their common ancestor,

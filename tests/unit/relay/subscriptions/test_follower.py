@@ -85,6 +85,27 @@ async def look(follower: Follower, monkeypatch: pytest.MonkeyPatch, *heads: int)
         await follower._poll()
 
 
+async def test_a_block_is_published_although_the_task_that_offers_it_is_cancelled(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heads = wish(follower, "newHeads")
+    await look(follower, monkeypatch, 100)
+    announcing, announced = asyncio.Event(), asyncio.Event()
+
+    async def announce(*_: object, **__: object) -> None:
+        announcing.set()
+        await announced.wait()
+
+    monkeypatch.setattr(module, "announce_block", announce)
+    offering = asyncio.create_task(look(follower, monkeypatch, 101))
+    await announcing.wait()
+    offering.cancel()
+    announced.set()
+    await look(follower, monkeypatch, 102)
+    assert changes(heads) == [hex(101), hex(102)]
+    assert [block.number for _, block in follower._due] == [101, 102]
+
+
 async def test_the_logs_of_new_blocks_are_fetched_only_once_they_have_a_subscriber(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
