@@ -32,13 +32,14 @@ async def highest(ctx: RoutingContext, lacking: str) -> str:
     retry is possible.
 
     The result may be `lacking` itself, which may have got the block since its response."""
-    servers = [each for each in _servers(ctx) if ctx.offers_method(each) and not ctx.has_failed(each)]
+    known = _servers(ctx)
+    servers = [each for each in known if ctx.offers_method(each) and not ctx.has_failed(each)]
     if ctx.referral.is_paid or not ctx.referral.retries or servers in ([], [lacking]):
         return ""
-    heights = await current_heights(ctx)
-    # One lost packet must not hide the only node with the item. A node that was unreachable before gets no second probe.
-    silent = [each for each in _servers(ctx)[:MAX_ASKED] if each in servers and each not in heights]
-    heights = heights | await _heights(ctx, [each for each in silent if ctx.members[each].is_reachable])
+    shared = ctx.recent.heads.setdefault(ctx.referral.pool, HeadsRound())
+    heights = await shared.current(
+        partial(_ask_all, ctx, known[:MAX_ASKED]), ctx.gateway.now, ctx.gateway.sleep
+    )
     top = max((heights[server] for server in servers if server in heights), default=None)
     best = [server for server in servers if top is not None and heights.get(server) == top]
     # Among equally high nodes, prefer one other than the node that has just returned "not found", and then the least
@@ -46,11 +47,12 @@ async def highest(ctx: RoutingContext, lacking: str) -> str:
     return min(best, key=lambda each: (each == lacking, ctx.holdings_of(each).ranks), default="")
 
 
-async def current_heights(ctx: RoutingContext) -> dict[str, int]:
+async def _ask_all(ctx: RoutingContext, servers: list[str]) -> dict[str, int]:
     """Ask the nodes for their heads, and return the heights by server."""
-    shared = ctx.recent.heads.setdefault(ctx.referral.pool, HeadsRound())
-    ask = partial(_heights, ctx, _servers(ctx)[:MAX_ASKED])
-    return await shared.current(ask, ctx.gateway.now, ctx.gateway.sleep)
+    heights = await _heights(ctx, servers)
+    # One lost packet must not hide the only node with the item. A node that was unreachable before gets no second probe.
+    silent = [each for each in servers if each not in heights and ctx.members[each].is_reachable]
+    return heights | await _heights(ctx, silent)
 
 
 async def _heights(ctx: RoutingContext, servers: list[str]) -> dict[str, int]:
