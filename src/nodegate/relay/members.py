@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 import msgspec
@@ -39,6 +39,8 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
     holdings: dict[str, Holdings] = {}
     """The range of old blocks and state that each node keeps, by HAProxy's server name; empty while all nodes keep the
     same."""
+    longer_indexes: tuple[str, ...] = ()
+    """The ids of the nodes that find older transactions than the nodes with the most blocks, even if they are down."""
     indexing_blocks: int = MIN_INDEXING_BLOCKS
     """The number of newest blocks whose logs a node may not have indexed yet, even if the blocks are finalized."""
     distant: frozenset[str] = frozenset()
@@ -58,6 +60,10 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
         """Those of the `nodes` that are in service, sorted. Nodes on standby count only if there are no others."""
         serving = self.servers.keys() & nodes
         return sorted(serving - self.backups or serving)
+
+    def servers_of(self, nodes: Iterable[str]) -> list[str]:
+        """HAProxy's names of those of the `nodes` that are in service."""
+        return [self.servers[node] for node in nodes if node in self.servers]
 
     def is_out(self, server: str) -> bool:
         """True if this server is out of service, and another one is in service."""

@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import count
 from typing import Any
 
 import aiohttp
@@ -126,6 +127,74 @@ async def test_a_node_with_fewer_blocks_serves_its_longer_index_while_the_comple
                 for found in await posted(clients, batch):
                     assert [bool(each.get("result")) for each in found] == expected
                     assert "error" in found[-1]
+
+
+@asynccontextmanager
+async def with_longer_index(lab: Any, **options: Any) -> AsyncIterator[tuple[Gateway, Clients, NodeServer]]:
+    """Two nodes have all blocks and index 30. The node that is returned has only 88 blocks, and indexes them all."""
+    *short, longer = nodes = await lab.start(3, "evm")
+    for node in short:
+        await lab.fault(node.id, "pruned-index", milestones=30)
+    await lab.fault(longer.id, "pruned", milestones=88)
+    async with Gateway(nodes, **options) as gateway, clients_of(gateway) as clients:
+        await gateway.until_history(*ids(short), lane="receipts")
+        old = receipt_at(longer.simulated.height(lab.now()) - 70)
+
+        async def is_reviewed() -> bool:
+            return all(each.get("result", True) for each in await posted(clients, old))
+
+        await until(is_reviewed, what="the gateway has found the longer index")
+        yield gateway, clients, longer
+
+
+def outcome_of(response: Any) -> str:
+    return "error" if "error" in response else "found" if response["result"] else "null"
+
+
+async def test_a_node_with_fewer_blocks_serves_what_only_its_index_has_in_every_form() -> None:
+    async with calm_lab() as lab, with_longer_index(lab) as (gateway, clients, longer):
+        head = longer.simulated.height(lab.now())
+        logs = evm_call("eth_getLogs", {"fromBlock": hex(head - 95), "toBlock": hex(head - 95)})
+        no_block = evm_call("eth_getBlockByHash", "0x" + "ab" * 32, False) | {"id": 2}
+        uncached_depths = count(60)
+
+        async def check(*expected: str) -> None:
+            depths = (3, next(uncached_depths), -500)
+            calls = [*(receipt_at(head - depth, depth) for depth in depths), logs, no_block]
+            for body, outcome in zip(calls, expected, strict=True):
+                responses = await posted(clients, body)
+                assert set(map(outcome_of, responses)) == {outcome}, responses
+                async with clients[0].ws_connect("/") as socket:
+                    await socket.send_json(body)
+                    assert outcome_of(await socket.receive_json()) == outcome, body
+            for size in (3, 3, 3, 3, 3, 5):  # small batches soon bypass the relay
+                for found in await posted(clients, calls[:size]):
+                    assert tuple(map(outcome_of, found)) == expected[:size]
+
+        await check("found", "found", "null", "found", "null")
+        many = [receipt_at(head - depth, depth) for depth in (*range(3, 60), *range(66, 80))]
+        assert {outcome_of(each) for found in await posted(clients[:3], many) for each in found} == {"found"}
+
+        await lab.fault(longer.id, "lag", milestones=1)
+        await posted(clients, evm_call("eth_blockNumber"))
+        await check("found", "found", "null", "found", "null")
+
+        await lab.fault(longer.id, "refuse")
+        await check("found", "error", "error", "found", "null")
+        await gateway.until_out(longer.id)
+        await check("found", "error", "error", "found", "null")
+
+        await cut_off_relay(gateway)
+        for depth, outcome in ((3, "found"), (next(uncached_depths), "error")):
+            assert set(map(outcome_of, await posted(clients, receipt_at(head - depth)))) == {outcome}
+
+
+async def test_a_quorums_null_needs_the_node_with_fewer_blocks_and_a_longer_index() -> None:
+    policy = 'kind = "evm"\n[methods.eth_getTransactionReceipt]\nquorum = 2\n'
+    async with calm_lab() as lab, with_longer_index(lab, policy=policy) as (_, clients, longer):
+        head = longer.simulated.height(lab.now())
+        for depth, outcome in ((3, "found"), (70, "error"), (-500, "null")):
+            assert set(map(outcome_of, await posted(clients, receipt_at(head - depth)))) == {outcome}
 
 
 async def test_a_lagging_node_with_the_whole_index_serves_batches_of_old_receipts() -> None:
@@ -274,10 +343,7 @@ async def test_a_quorum_for_a_receipt_needs_the_whole_index_only_for_a_null() ->
             async def outcomes(depth: int) -> set[str]:
                 height = complete.simulated.height(lab.now()) - depth
                 body = receipt_at(height)
-                found = await posted(clients, body)
-                return {
-                    "error" if "error" in each else "found" if each["result"] else "null" for each in found
-                }
+                return set(map(outcome_of, await posted(clients, body)))
 
             assert (await outcomes(3), await outcomes(60), await outcomes(-500)) == (
                 {"found"},

@@ -29,6 +29,10 @@ transactions (`nodegate.haproxy.config.retries.pruned`)."""
 FALLBACK_FIRST = ":fallback-first"
 """Suffix of its key `POOL`: the entry exists if calls start in that lane even while a node with the longest index is up."""
 
+LONGER_INDEXES = ":longer-indexes"
+"""Suffix of its key `POOL`: the value has the ids of nodes that find older transactions than the nodes with the most
+blocks, separated by commas."""
+
 UNSCREENED = "unscreened"
 """The ids of the own nodes and providers in pools with third parties (`nodegate.haproxy.config.backend.screening`)."""
 

@@ -43,6 +43,7 @@ from nodegate.common.model.runtime_maps import (
     FALLBACK_FIRST,
     HOLDINGS,
     ISSUERS,
+    LONGER_INDEXES,
     RECEIPTS_FALLBACK,
     issuer_key,
 )
@@ -57,7 +58,7 @@ from nodegate.core.planner.holdings import (
     with_unequal_starts,
 )
 from nodegate.core.planner.methods import nodes_for_lane
-from nodegate.core.planner.reaches import reach_of, short_nodes
+from nodegate.core.planner.reaches import longer_indexes, reach_of, short_nodes
 from nodegate.core.planner.third_parties import within_share
 from nodegate.core.planner.validators import validator_nodes
 
@@ -136,7 +137,8 @@ def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> 
 def with_receipts_fallbacks(
     wanted: Routing, eligible: Mapping[str, frozenset[str]], facts: ReconcileFacts
 ) -> Routing:
-    """Add to HAProxy's map which lane can serve a pool's receipts and logs in place of the nodes with the longest index.
+    """Add to HAProxy's map which lane can serve a pool's receipts and logs in place of the nodes with the longest index,
+    and which nodes with fewer blocks have an even longer one.
 
     - `eligible`: the ids of the nodes that may serve each lane, by backend."""
     if HOLDINGS not in wanted.maps:
@@ -151,7 +153,16 @@ def with_receipts_fallbacks(
             entries[pool + RECEIPTS_FALLBACK] = lane
             if any(_lacks_only_transactions(node, facts) for node in nodes if node.id not in longest):
                 entries[pool + FALLBACK_FIRST] = lane
+        pruned = {node.id: _pruned_height(OLD_RECEIPTS, node, facts) for node in nodes}
+        if longer := longer_indexes(nodes, longest, pruned, facts):
+            entries[pool + LONGER_INDEXES] = ",".join(longer)
     return replace(wanted, maps={**wanted.maps, HOLDINGS: dict(sorted(entries.items()))})
+
+
+def longer_indexes_in(routing: Routing, pool: str) -> tuple[str, ...]:
+    """Return the ids of the nodes that find older transactions than the pool's nodes with the most blocks."""
+    entry = routing.maps.get(HOLDINGS, {}).get(pool + LONGER_INDEXES)
+    return tuple(entry.split(",")) if entry else ()
 
 
 def _lacks_only_transactions(node: Node, facts: ReconcileFacts) -> bool:

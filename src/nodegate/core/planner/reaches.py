@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from nodegate.common.model import Node
 from nodegate.common.model.lanes import OLD_RECEIPTS, OLD_STATE
@@ -11,6 +11,9 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.holdings import confirmed, is_declared_archive
 
 _UNKNOWN = Reach()
+
+MAX_LONGER_INDEXES = 4
+"""The most nodes that are tried in turn for a transaction that the nodes with the most blocks have not found."""
 
 
 def reach_of(feature: str, node: Node, facts: ReconcileFacts) -> Reach:
@@ -42,6 +45,32 @@ def short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> s
     if short and credited.keys() - short - trust.owners.keys():
         short |= {node.id for node in nodes} - credited.keys()
     return short
+
+
+def longer_indexes(
+    nodes: Sequence[Node], lane: Collection[str], pruned: Mapping[str, int], facts: ReconcileFacts
+) -> list[str]:
+    """Return the ids of the trusted nodes that find the oldest transactions, if no node of the `lane` finds as many.
+
+    - `lane`: the ids of the nodes that serve old receipts.
+    - `pruned`: the height up to which each node lacks blocks or receipts, where its index is of no use."""
+    reaches = {node.id: reach_of(OLD_RECEIPTS, node, facts) for node in nodes}
+    if not nodes or not all(reaches.get(name, _UNKNOWN).lost for name in lane):
+        return []
+    head = _head(nodes[0].pool, facts)
+    depths = {
+        node.id: min(reaches[node.id].kept, head - pruned[node.id])
+        for node in nodes
+        if node.id not in lane and not node.is_third_party
+    }
+    usable = {name: Reach(kept=depth, lost=depth + 1) for name, depth in sorted(depths.items())}
+    best = max(usable.values(), key=lambda reach: reach.kept, default=_UNKNOWN)
+    longest = [
+        name
+        for name, reach in usable.items()
+        if not reach.is_shorter_than(best) and all(reaches[each].is_shorter_than(reach) for each in lane)
+    ]
+    return longest[:MAX_LONGER_INDEXES]
 
 
 def _head(pool: str, facts: ReconcileFacts) -> int:

@@ -15,6 +15,7 @@ from nodegate.common.model.lanes import backend_name
 from nodegate.common.systemfile.kept import keep
 from nodegate.common.systemfile.reserve import Purpose
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.features import longer_indexes_in
 from nodegate.core.planner.holdings import PoolHoldings
 from nodegate.core.planner.plan import Key
 from nodegate.haproxy.config.backend.server_names import server_name
@@ -50,6 +51,7 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
                 else node: own
                 for node, own in holdings.get(pool, {}).items()
             },
+            longer_indexes=longer_indexes_in(routing, pool),
             indexing_blocks=indexing_blocks(view.step) if view.step else MIN_INDEXING_BLOCKS,
             distant=frozenset(names[node] for node in distant & names.keys()),
         )

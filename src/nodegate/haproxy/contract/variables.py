@@ -332,6 +332,10 @@ class Var(StrEnum):
     """The name of the least-pruned nodes' lane, for a lookup by hash that HAProxy first lets any node try, because most
     items are recent. A "not found" is retried at that lane's nodes (see `retries/pruned.py`)."""
 
+    LONGER_INDEXES = "txn.longer_indexes"
+    """Set for a lookup if nodes with fewer blocks find older transactions than the least-pruned ones. The relay then
+    reviews a "not found"."""
+
     # Monotonic reads (`monotonic`).
     FLOOR = "txn.floor"
     """The guard's note of the newest block that the client had seen when the request arrived (`Ticket` in

@@ -174,6 +174,7 @@ local Var = {
   INDEXED = "txn.indexed",
   UNINDEXED = "txn.unindexed",
   HISTORY_LANE = "txn.history_lane",
+  LONGER_INDEXES = "txn.longer_indexes",
   FLOOR = "txn.floor",
   FORMER_FLOOR = "txn.former_floor",
   RESPONSE_MS = "txn.response_ms",

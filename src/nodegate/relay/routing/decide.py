@@ -22,6 +22,7 @@ from nodegate.relay.routing import (
     keepers,
     lagging_archive,
     logs,
+    longer_index,
     lookups,
     nonces,
     preference,
@@ -117,6 +118,7 @@ async def _after_lookup(ctx: RoutingContext) -> Instruction | None:
         (referral.lacks_old_item, history.find_old_item),
         (is_open, lookups.search),
         (is_open, history.await_history),
+        (referral.may_be_old, longer_index.search),
     ):
         if applies and (instruction := await policy(ctx)):
             return instruction

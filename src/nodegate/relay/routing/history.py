@@ -258,17 +258,18 @@ async def find_old_item(ctx: RoutingContext) -> Instruction | None:
 
 
 async def refuse_lacking_calls(ctx: RoutingContext, reason: RetryReason) -> Instruction:
-    """Give the client an error for the calls whose data no usable node has. A batch's other calls keep their results,
-    because the executor (the relay's retry loop) repeats each failed call alone."""
-    referral = ctx.referral
-    if len(ctx.gateway.calls_in(referral)) <= 1:
+    """Give the client an error for the calls whose data no usable node has. A batch's other calls keep their results."""
+    if len(ctx.gateway.calls_in(ctx.referral)) <= 1:
         return steps.refuse(NO_HISTORY)
-    if not referral.has_executor:
-        return await steps.hand_over(ctx, reason) or steps.refuse(NO_HISTORY)
+    return await repeat_calls_alone(ctx, reason)
+
+
+async def repeat_calls_alone(ctx: RoutingContext, reason: RetryReason) -> Instruction:
+    """Have the executor (the relay's retry loop) repeat each failed call of a batch alone."""
     # The executor checks the beginning of a response only after a retry.
-    if has_retried_calls(ctx.attempts):
+    if ctx.referral.has_executor and has_retried_calls(ctx.attempts):
         return Instruction()
-    return await steps.take(ctx, Step(reason, Advice(referral.server), NO_HISTORY))
+    return await steps.take_in_executor(ctx, Step(reason, Advice(ctx.referral.server), NO_HISTORY))
 
 
 async def await_history(ctx: RoutingContext) -> Instruction | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 
+from nodegate.common.model import BlockRef
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE
 from nodegate.haproxy.contract.attempts import Advice, Attempt
@@ -161,6 +162,14 @@ def has_found_more(ctx: RoutingContext) -> bool:
     item, such as a transaction. False if there were none."""
     earlier = [each.found for each in ctx.attempts if each.reason is RetryReason.BEHIND]
     return bool(earlier) and ctx.found > max(earlier)
+
+
+async def has_block(ctx: RoutingContext, server: str, block: BlockRef) -> bool | None:
+    """Ask a node whether its block at that height is this one; None if it returns no block there."""
+    own = await ctx.ask(server, block.height)
+    if own.height != block.height or own.body is None:
+        return None
+    return block.hash.encode() in own.body.lower()
 
 
 async def settle_branches(ctx: RoutingContext, *, may_be_pruned: bool = False) -> Instruction:

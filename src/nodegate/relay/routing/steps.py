@@ -94,6 +94,13 @@ async def hand_over(ctx: RoutingContext, reason: RetryReason, server: str = "") 
     return _respond(ctx, response) if response and response.body is not None and is_result(response) else None
 
 
+async def take_in_executor(ctx: RoutingContext, step: Step) -> Instruction:
+    """Retry a batch like `take`, but always through the executor, which then repeats each failed call alone."""
+    if ctx.referral.has_executor:
+        return await take(ctx, step)
+    return await hand_over(ctx, step.reason, step.advice.server) or refuse(step.refusal)
+
+
 async def resend(ctx: RoutingContext) -> Instruction | None:
     """Send a request to another node, because its own could not be reached. Return None if that is impossible."""
     if ctx.referral.body is None or not faults.may_retry(ctx, RetryReason.FAILED):

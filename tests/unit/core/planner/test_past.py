@@ -33,7 +33,12 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import HISTORY_FEATURES, OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneConfig
 from nodegate.common.model.reach import Reach
 from nodegate.common.model.runtime_maps import FALLBACK_FIRST, HOLDINGS, RECEIPTS_FALLBACK
-from nodegate.core.planner.features import heights_of_pools, nodes_with_history, with_receipts_fallbacks
+from nodegate.core.planner.features import (
+    heights_of_pools,
+    longer_indexes_in,
+    nodes_with_history,
+    with_receipts_fallbacks,
+)
 from support.daemon.planning import facts_of
 
 LANE = "pool_main:archive"
@@ -203,19 +208,48 @@ def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
 def test_receipts_start_at_the_longest_index_only_if_the_other_nodes_report_theirs(
     short: Reading, keys: set[str]
 ) -> None:
-    readings = {"a": Reading(transactions=Reach(kept=HEAD)), "b": short}
+    wanted = with_fallbacks({"a": Reading(transactions=Reach(kept=HEAD)), "b": short})
+    assert wanted.maps[HOLDINGS] == {f"main{key}": "heavy" for key in keys}
+
+
+def with_fallbacks(readings: dict[str, Reading]) -> Routing:
+    """The routing of a pool whose lane for receipts has only the node `a`."""
     nodes = [Node(id=name, url="http://192.0.2.1", kind="evm") for name in readings]
     seen = {
         name: Observation(node_id=name, at=Instant(0.0), duration=Seconds(0.0), outcome=reading)
         for name, reading in readings.items()
     }
     health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD)})
-    wanted = with_receipts_fallbacks(
+    return with_receipts_fallbacks(
         Routing(config_hash="s", maps={HOLDINGS: {}}),
         {"pool_main:receipts": frozenset("a")},
         facts_of(nodes, health=health, observations=seen),
     )
-    assert wanted.maps[HOLDINGS] == {f"main{key}": "heavy" for key in keys}
+
+
+SHORT = Reach(kept=100, lost=101)
+WHOLE = Reach(kept=HEAD)
+
+
+@pytest.mark.parametrize(
+    ("in_lane", "others", "expected"),
+    [
+        (SHORT, {"b": (500, WHOLE), "c": (495, WHOLE), "d": (300, WHOLE)}, ("b", "c")),
+        (SHORT, {"b": (500, SHORT)}, ()),
+        (SHORT, {"b": (110, WHOLE)}, ()),
+        (SHORT, {"b": (500, None)}, ()),
+        (WHOLE, {"b": (500, WHOLE)}, ()),
+        (None, {"b": (500, WHOLE)}, ()),
+    ],
+    ids=["longest", "equal index", "as few blocks", "unknown", "complete lane", "unknown lane"],
+)
+def test_a_node_with_fewer_blocks_is_named_if_it_finds_older_transactions(
+    in_lane: Reach | None, others: dict[str, tuple[int, Reach | None]], expected: tuple[str, ...]
+) -> None:
+    readings = {"a": Reading(transactions=in_lane)}
+    for name, (blocks, index) in others.items():
+        readings[name] = Reading(first_block=HEAD - blocks, transactions=index)
+    assert longer_indexes_in(with_fallbacks(readings), "main") == expected
 
 
 def routed(lane: str, consensus: Consensus, **pruned: int) -> tuple[set[str], Heights]:

@@ -9,7 +9,7 @@ relay what to do (see `referrals.py`). See docs/decisions/failover.md."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.cluster import tips
@@ -101,9 +101,10 @@ def lane_lines(
             # Read the other gateways' newest blocks again before checking the response: one may have published a newer
             # block while the node had the request.
             *(tips.merging_lines(gateway, "tcp-response", "content") if has_tips else ()),
-            *_lookup_rules(referrals, pruned.review_condition(gateway, pool, lane)),
+            *_lookup_rules(referrals, pruned.review_conditions(gateway, pool, lane)),
             *lines,
             set_var(Var.LOOKUPS, LOOKUPS),
+            *pruned.lookup_lines(gateway, pool, lane),
             # Pass the newest blocks that other gateways have published to the guard before the request is routed,
             # because they can affect which node gets a batch.
             *(tips.merging_lines(gateway, "http-request") if has_tips else ()),
@@ -160,17 +161,18 @@ def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     )
 
 
-def _lookup_rules(referrals: Referrals, by_history: Words) -> tuple[Words, ...]:
+def _lookup_rules(referrals: Referrals, by_history: Iterable[Words]) -> tuple[Words, ...]:
     """Rules that ask the relay whether to retry after a node has not found an item, such as a transaction, that another
     node may have. They precede the check for node errors, which would blame a node that is only behind.
 
-    - `by_history`: a further condition for asking, which holds if the node may have pruned the item."""
+    - `by_history`: further conditions for asking, each of which holds if the node may have pruned the item."""
     missed = (*if_found(Var.LOOKUPS), *cond(FOUND_ELSEWHERE, "-m", "found"))
     # Once a response is discarded for a retry, an `accept` rule skips its remaining checks. Returning `act.STOP` from
     # Lua would save that rule, but HAProxy would also apply it to the request's later Lua actions.
     retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind"), *cond("status", RETRIED_STATUS))
+    alternatives = (word for condition in by_history for word in ("or", *condition))
     return (
-        referrals.review("lookup", *missed, *(("or", *by_history) if by_history else ())),
+        referrals.review("lookup", *missed, *alternatives),
         words("tcp-response", "content", "accept", "if", *retried, "or", *IS_REJECTED),
     )
 

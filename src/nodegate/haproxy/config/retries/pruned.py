@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, RECEIPTS_LANE, backend_name
-from nodegate.common.model.runtime_maps import FALLBACK_FIRST, HOLDINGS, RECEIPTS_FALLBACK
+from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
+from nodegate.common.model.runtime_maps import FALLBACK_FIRST, HOLDINGS, LONGER_INDEXES, RECEIPTS_FALLBACK
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -129,9 +129,23 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]
     yield set_var(Var.DECISION, f"var({Var.DECISION}),{in_this_lane}", *has_left)
 
 
-def review_condition(gateway: GatewaySpec, pool: str, lane: str) -> Words:
-    """The condition that a lookup by hash was diverted from the least-pruned nodes' lane. Empty if `lane` gets no
-    diverted lookups."""
+def _may_have_longer_index(gateway: GatewaySpec, pool: str, lane: str) -> bool:
+    """Lookups of transactions leave the main lane as soon as the pool's nodes differ in their blocks."""
+    return lane != MAIN_LANE and _has_fallback(gateway, pool)
+
+
+def lookup_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
+    """Rules that mark a lookup if a node with fewer blocks has a longer index. They must follow the rule that sets
+    `Var.LOOKUPS`."""
+    if _may_have_longer_index(gateway, pool, lane):
+        entry = f"str({pool}{LONGER_INDEXES}),map_str({map_reference(HOLDINGS)})"
+        yield set_var(Var.LONGER_INDEXES, entry, *if_found(Var.LOOKUPS))
+
+
+def review_conditions(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
+    """The conditions under which a lookup's "not found" may be due to pruning: the lookup was diverted from the
+    least-pruned nodes' lane, or another node has a longer index."""
     if _diverted_from(gateway, pool, lane):
-        return (*if_found(Var.HISTORY_LANE), *if_found(Var.LOOKUPS))
-    return ()
+        yield (*if_found(Var.HISTORY_LANE), *if_found(Var.LOOKUPS))
+    if _may_have_longer_index(gateway, pool, lane):
+        yield if_found(Var.LONGER_INDEXES)

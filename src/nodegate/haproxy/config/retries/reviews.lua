@@ -72,6 +72,9 @@ do
     end
   end
 
+  -- Whether a node with fewer blocks may find a transaction that the responding node has not.
+  local function may_be_unindexed(txn, found) return found.may_be_old and txn:get_var(Var.LONGER_INDEXES) ~= nil end
+
   function checks.lookup(txn)
     if not txn:get_var(Var.LOOKUPS) then return end
     local found = read_lookups(txn)
@@ -79,6 +82,7 @@ do
     if txn:get_var(Var.PINNED) then return end
     found.lacks_old_item = found.may_be_old and txn:get_var(Var.HISTORY_LANE) ~= nil
     if found.alternatives ~= "" or found.lacks_old_item or found.needs_heads then return found end
+    if may_be_unindexed(txn, found) then return found end
   end
 
   function checks.fault(txn, is_counted)
@@ -205,6 +209,7 @@ do
   local function review_without_relay(txn, lane, referral)
     local cause = referral.cause
     if cause == "history" and referral.pool then return history_without_relay(txn, referral) end
+    if cause == "lookup" and may_be_unindexed(txn, referral) then return { action = "repeat", refusal = NO_HISTORY } end
     if cause == "lookup" and referral.lacks_old_item then return old_item_without_relay(txn, referral) end
     if cause == "older" then
       failover.close_lost_reads(txn)

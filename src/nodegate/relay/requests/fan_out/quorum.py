@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import re
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
 from nodegate.nodes.kinds.differences import Differences, differences_of
+from nodegate.nodes.kinds.evm.lookups import TRANSACTION_LOOKUPS, is_miss
 from nodegate.relay.announcements import announce_block, sessions_of
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.fan_out import fan_out
@@ -67,12 +67,6 @@ _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
 """The HTTP statuses with which a node's response counts as a vote in a quorum read. 500 is included, because Bitcoin
 nodes use it for ordinary errors, such as an invalid parameter."""
 
-_TRANSACTION_LOOKUPS = ("eth_getTransactionByHash", "eth_getTransactionReceipt")
-"""A pruned node returns their results whole or not at all. The compiled policy cannot list them, because a new key would
-change its version, and gateways of 0.8.0 forward clients only between equal versions."""
-
-_NULL_RESULT = re.compile(rb'"result"\s*:\s*null')
-
 _EVM_METHODS = ("eth_", "debug_", "trace_")
 
 
@@ -88,7 +82,7 @@ class _Round:
     keepers: Collection[str] | None = None
     """The picks of the least-pruned nodes, if other nodes vote on a call for receipts or logs too."""
     is_lookup: bool = False
-    """The call's method is one of `_TRANSACTION_LOOKUPS`."""
+    """The call's method is one of `TRANSACTION_LOOKUPS`."""
     doubtful: list[tuple[str, str, str, HttpResponse]] = field(default_factory=list)
     """The votes of nodes that may have pruned the requested data, as (node id, header that selects the node, vote,
     response). Each counts only once a node that keeps the data has voted the same."""
@@ -140,7 +134,7 @@ class _Round:
         """True if a response that begins with `start` may lack what the least-pruned nodes have."""
         if self.keepers is None or pick in self.keepers:
             return False
-        return not self.is_lookup or _NULL_RESULT.search(start) is not None
+        return not self.is_lookup or is_miss(start)
 
     def add(self, node: str, pick: str, vote: str, response: HttpResponse) -> None:
         # A node's second vote is ignored. It can get the call twice, because HAProxy redispatches a call whose chosen
@@ -213,8 +207,8 @@ async def _decide(
     if is_evm:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
     query = sender.results and sender.results.query(decision.call.method, call.params)
-    decision, keepers = await _with_enough_voters(sender, lanes, decision, needed)
-    is_lookup = decision.call.method in _TRANSACTION_LOOKUPS
+    decision, keepers = await _with_enough_voters(sender, lanes, decision, needed, members)
+    is_lookup = decision.call.method in TRANSACTION_LOOKUPS
     new_round = partial(_Round, needed, members, differences, query, keepers, is_lookup)
     picks = await _picks(sender, lanes, decision, members, 2 * needed - 1 + SPARE_NODES)
     picks += [pick for pick in keepers or () if pick not in picks]
@@ -265,12 +259,14 @@ def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> 
 
 
 async def _with_enough_voters(
-    sender: Sender, lanes: Lanes, decision: Decision, needed: int
+    sender: Sender, lanes: Lanes, decision: Decision, needed: int, members: Members
 ) -> tuple[Decision, list[str] | None]:
     """Move an EVM call for old receipts to a lane with all nodes if too few keep them, because most hashes are recent.
     The second result then has the picks of those that do."""
     if decision.call.lane != RECEIPTS_LANE or not decision.call.method.startswith(_EVM_METHODS):
         return decision, None
+    if members.longer_indexes and decision.call.method in TRANSACTION_LOOKUPS:
+        return decision.in_lane(HEAVY_LANE), [*map(named_pick, members.servers_of(members.longer_indexes))]
     keepers = await lanes.picks(sender, decision, random.randrange(1000))
     return (decision.in_lane(HEAVY_LANE), keepers) if len(keepers) < needed else (decision, None)
 

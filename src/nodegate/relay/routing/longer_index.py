@@ -1,0 +1,59 @@
+"""Policy: a transaction that the nodes with the most blocks have not found is sought at a node with a longer index.
+
+For example, node A has all blocks, but indexes only the last year's transactions. Node B has pruned its oldest blocks,
+but indexes all that it has. Receipts and logs come from A. If A returns `null` for a hash, the relay asks B. If B is
+down, the client gets an error."""
+
+from __future__ import annotations
+
+from nodegate.common.model.call_stats import CallOutcome, RetryReason
+from nodegate.common.model.lanes import HEAVY_LANE
+from nodegate.haproxy.contract.attempts import Advice
+from nodegate.haproxy.contract.headers import SERVER
+from nodegate.haproxy.contract.referrals import Instruction
+from nodegate.nodes.kinds.evm.lookups import TRANSACTION_LOOKUPS, block_of, is_miss
+from nodegate.relay.requests.results.gaps import NO_HISTORY
+from nodegate.relay.routing import history, lookups, steps
+from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext
+from nodegate.relay.routing.ports import NodeRequest, Response
+from nodegate.relay.routing.probes import form_headers
+from nodegate.relay.routing.steps import Step
+
+
+async def search(ctx: RoutingContext) -> Instruction | None:
+    """Decide about a "not found" for an item that may be old. Return None to accept it."""
+    referral = ctx.referral
+    members = ctx.gateway.members(referral.pool)
+    if not members.longer_indexes or members.node_of(referral.server) in members.longer_indexes:
+        return None
+    calls = ctx.gateway.calls_in(referral)
+    if not any(call.decision.call.method in TRANSACTION_LOOKUPS for call in calls):
+        return None
+    if len(calls) > 1:
+        return await history.repeat_calls_alone(ctx, RetryReason.BEHIND)
+    request = NodeRequest(body=referral.body or b"", headers=form_headers(referral))
+    for server in members.servers_of(members.longer_indexes):
+        # A client's request would wait until the node has the client's block, but its lag hides no old transaction.
+        response = await ctx.read({SERVER: server}, request, SHORT_WAIT)
+        if response is not None and _is_valid(ctx, response):
+            return _deliver(ctx, response) if await _has_found(ctx, response) else None
+    return steps.refuse(NO_HISTORY)
+
+
+def _is_valid(ctx: RoutingContext, response: Response) -> bool:
+    return ctx.gateway.classify(ctx.referral.pool, response.status, response.start).outcome is CallOutcome.OK
+
+
+def _deliver(ctx: RoutingContext, response: Response) -> Instruction:
+    ctx.discard(RetryReason.BEHIND)
+    step = Step(RetryReason.BEHIND, Advice(response.server, HEAVY_LANE), history.TOO_LARGE)
+    fits = len(response.start) <= ctx.referral.max_reply_bytes
+    return steps.deliver(ctx, step, response._replace(is_whole=fits))
+
+
+async def _has_found(ctx: RoutingContext, response: Response) -> bool:
+    """True if the `response` has the transaction, and not from a branch that the first node has left."""
+    if is_miss(response.start):
+        return False
+    block = block_of(response.start)
+    return block is None or await lookups.has_block(ctx, ctx.referral.server, block) is not False
