@@ -218,7 +218,9 @@ def test_a_cluster_gets_new_secrets_and_loses_a_host(tmp_path: Path) -> None:
         gateways_have_the_names_of_their_entries(cluster)
         a_rotation_revokes_the_old_secrets_while_the_gateways_serve(cluster)
         a_gateways_failure_still_reaches_the_others(cluster)
-        an_edited_file_is_refused(cluster)
+        an_edited_token_of_a_gateway_replaces_the_old_one(cluster)
+        a_gateways_failure_still_reaches_the_others(cluster)
+        an_edited_management_token_is_refused(cluster)
         a_host_is_removed(cluster)
         a_consul_that_keeps_exiting_is_reported(cluster)
         a_lost_file_is_replaced_despite_an_interruption(cluster)
@@ -259,7 +261,18 @@ def a_gateways_failure_still_reaches_the_others(cluster: Cluster) -> None:
     until_sync(lambda: cluster.live_gateways() == {"gate1", "edge"}, within=60, every=1)
 
 
-def an_edited_file_is_refused(cluster: Cluster) -> None:
+def an_edited_token_of_a_gateway_replaces_the_old_one(cluster: Cluster) -> None:
+    edited, starts = cluster.secrets(), cluster.consul_starts()
+    old = edited["tokens"].pop("gateway-edge")["secret"]
+    cluster.file.write_text(json.dumps(edited))
+    with no_call_fails([cluster.servers[0], cluster.edge]):
+        assert "register nodegate-edge with the new token" in cluster.typed(PROVISION)
+    assert api(cluster.servers[0], "acl/token/self", old)[0] == 403
+    assert cluster.consul_starts() == starts
+    until_sync(lambda: cluster.live_gateways() == {"gate1", "edge"}, within=60, every=1)
+
+
+def an_edited_management_token_is_refused(cluster: Cluster) -> None:
     text, starts = cluster.file.read_text(), cluster.consul_starts()
     edited = cluster.secrets()
     del edited["tokens"]["management"]

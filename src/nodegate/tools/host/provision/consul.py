@@ -75,12 +75,11 @@ def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str
     # Consul reads this only at its start. While a lost server is replaced, a restart of another would cost the majority.
     servers = {"retry_join": [_join_address(required_address(each)) for each in fleet.servers]}
     build.file(f"{FOLDER}/join.json", _json(servers), owner="consul", mode="0640")
-    secret_files = [GOSSIP_FILE, *files, *([TOKEN_PATH] if "gateway" in fleet.parts(host) else [])]
     cluster: dict[str, object] = {
         "unit": UNIT,
         "members": [acl.member_name(each) for each in fleet.running("consul")],
-        "secret_files": secret_files,
         "ca_file": CA_FILE,
+        "gossip_file": GOSSIP_FILE,
         "tokens_file": TOKENS_FILE,
         "rotation": str(step),
     }
@@ -95,7 +94,7 @@ def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str
         return [CA_FILE, *files]
     # The host goes on with its present secrets, and a reload adds the new CA.
     for file in build.variables["nodehost_part_files"]:
-        if file["path"] in secret_files:
+        if file["path"] in {GOSSIP_FILE, TOKEN_PATH, *files}:
             file["keep"] = True
     return list(files)
 
@@ -145,6 +144,7 @@ def _gateway(build: Build, secrets: Secrets) -> dict[str, str] | None:
         return None
     return {
         "token": secrets.tokens[acl.gateway_policy(build.host)].secret,
+        "token_file": TOKEN_PATH,
         "service": settings.cluster.service,
         "digest": DIGEST_META_KEY,
     }

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import base64
 import os
+import re
 from collections.abc import Collection
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Literal, Self
+from typing import Literal
 from uuid import uuid4
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from pydantic import BaseModel, Field, ValidationError, model_validator
+from pydantic import BaseModel, Field, ValidationError, field_validator
 
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.systemfile.private import read_private, write_private
@@ -25,6 +28,9 @@ MANAGEMENT = "management"
 LIFETIME = timedelta(days=20 * 365)
 """Of the certificates. Nothing renews them, and an expired one would stop the cluster."""
 
+_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+_DAMAGED = "is damaged: restore it from your backup, or delete it and use --rotate-secrets"
+
 
 class KeyPair(BaseModel):
     """A certificate and its private key, as PEM."""
@@ -32,16 +38,17 @@ class KeyPair(BaseModel):
     certificate: str
     key: str = Field(repr=False)
 
-    @model_validator(mode="after")
-    def _is_a_pair(self) -> Self:
-        certificate = x509.load_pem_x509_certificate(self.certificate.encode())
-        try:
+    @field_validator("certificate")
+    @classmethod
+    def _is_a_certificate(cls, text: str) -> str:
+        x509.load_pem_x509_certificate(text.encode())
+        return text
+
+    def has_its_key(self) -> bool:
+        with suppress(ValueError, TypeError, UnsupportedAlgorithm):  # TypeError: the key has a passphrase
             key = serialization.load_pem_private_key(self.key.encode(), None)
-        except TypeError:
-            raise ValueError("the key has a passphrase") from None
-        if key.public_key() != certificate.public_key():
-            raise ValueError("the key is not that of the certificate")
-        return self
+            return key.public_key() == x509.load_pem_x509_certificate(self.certificate.encode()).public_key()
+        return False
 
 
 class Token(BaseModel):
@@ -92,11 +99,24 @@ def load_secrets(
         )
 
     stored = _read(path)
+    if stored is not None and (key := _unusable(stored, servers, tokens)):
+        raise BadDocument([Fault(file=str(path), line=None, key=key, message=_DAMAGED)])
     secrets = completed(stored)
     begun = stored.next if stored else None
     if rotates or begun:
         secrets.next = completed(begun)
     return secrets
+
+
+def _unusable(secrets: Secrets, servers: Collection[str], tokens: Collection[str]) -> str | None:
+    """The key of a needed value that would stop a host. The CA's own key is needed only for a new certificate."""
+    for name in servers:
+        if not secrets.servers.get(name, secrets.ca).has_its_key():
+            return f"servers.{name}" if name in secrets.servers else "ca"
+    for name, token in secrets.tokens.items():
+        if name in tokens and not (_UUID.fullmatch(token.accessor) and _UUID.fullmatch(token.secret)):
+            return f"tokens.{name}"
+    return None
 
 
 def store_secrets(path: Path, secrets: Secrets) -> None:
@@ -112,8 +132,7 @@ def _read(path: Path) -> Secrets | None:
         return Secrets.model_validate_json(read_private(path, errors="replace") or "")
     except ValidationError as error:  # its message would quote the secrets
         key = ".".join(map(str, error.errors()[0]["loc"]))
-        message = "is damaged: restore it from your backup, or delete it and use --rotate-secrets"
-        raise BadDocument([Fault(file=str(path), line=None, key=key, message=message)]) from None
+        raise BadDocument([Fault(file=str(path), line=None, key=key, message=_DAMAGED)]) from None
 
 
 def _issue(name: str, ca: KeyPair | None = None) -> KeyPair:

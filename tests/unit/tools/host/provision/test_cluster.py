@@ -70,13 +70,30 @@ def test_a_damaged_file_of_secrets_is_neither_replaced_nor_quoted(tmp_path):
     assert secrets_of(tmp_path) == {"gossip_key": "s3cret"}
 
 
-def test_a_key_that_is_not_its_certificates_is_named(tmp_path):
+@pytest.mark.parametrize(
+    ("key", "edit"),
+    [
+        ("servers.b", lambda file: file["servers"]["b"].update(key=file["servers"]["a"]["key"])),
+        ("ca", lambda file: file["ca"].update(key=file["servers"].pop("a")["key"])),
+        ("ca.certificate", lambda file: file["ca"].update(certificate="")),
+        ("tokens.gateway-a", lambda file: file["tokens"]["gateway-a"].update(secret="no UUID")),
+    ],
+)
+def test_a_value_that_would_stop_a_host_is_named(tmp_path, key, edit):
     variables_of(tmp_path)
     secrets = secrets_of(tmp_path)
-    secrets["ca"]["key"] = secrets["servers"]["a"]["key"]
+    edit(secrets)
     (tmp_path / "fleet.secrets.json").write_text(json.dumps(secrets))
-    with pytest.raises(BadDocument, match=r"fleet.secrets.json: ca: is damaged"):
+    with pytest.raises(BadDocument, match=f"fleet.secrets.json: {key}: is damaged"):
         variables_of(tmp_path)
+
+
+def test_the_cas_key_may_be_kept_elsewhere_while_no_server_is_added(tmp_path):
+    before = variables_of(tmp_path)
+    secrets = secrets_of(tmp_path)
+    secrets["ca"]["key"] = ""
+    (tmp_path / "fleet.secrets.json").write_text(json.dumps(secrets))
+    assert variables_of(tmp_path) == before
 
 
 def test_a_host_gets_only_its_own_secrets_and_only_in_private_files(tmp_path):

@@ -79,6 +79,22 @@ class Server:
         self.write(wanted)
         assert self.state.settle(wanted["consul"])
 
+    def edit(self, change):
+        document = json.loads(self.file.read_text())
+        change(document)
+        self.file.write_text(json.dumps(document))
+
+    def provision(self):
+        """An ordinary run. Returns the secrets that it leaves."""
+        wanted = self.wanted()
+        assert self.state.secrets_conflict(wanted) == ""
+        pending = self.state.pending(wanted["consul"])
+        assert self.state.JOIN not in pending
+        self.write(wanted)
+        assert self.state.settle({**wanted["consul"], "pending": pending})
+        assert self.state.pending(wanted["consul"]) == []
+        return json.loads(self.file.read_text())
+
     def finish(self):
         self.file.write_text(json.dumps(json.loads(self.file.read_text())["next"]))
 
@@ -121,39 +137,106 @@ def test_old_secrets_work_until_the_last_step_and_no_step_undoes_a_later_one(ser
     assert state.accepts(own)
 
 
+NEW_KEY = base64.b64encode(bytes(32)).decode()
 EDITS = {
-    "gossip key": lambda file: file.update(gossip_key=base64.b64encode(bytes(32)).decode()),
+    "gossip key": lambda file: file.update(gossip_key=NEW_KEY),
     "management token": lambda file: file["tokens"].pop("management"),
-    "own token": lambda file: file["tokens"].pop("gateway-a"),
-    "another host's token": lambda file: file["tokens"].pop("agent-b"),
-    "secret of another host's token": lambda file: file["tokens"]["agent-b"].update(secret=str(uuid4())),
-    "certificate": lambda file: file["servers"].pop("a"),
 }
 
 
-def test_each_edit_of_the_file_is_refused(server, state):
+@pytest.mark.parametrize("name", ["gateway-a", "agent-b"])
+def test_an_edited_token_of_a_host_replaces_the_old_one(server, state, name):
+    edits = (
+        lambda file: file["tokens"].pop(name),
+        lambda file: file["tokens"][name].update(secret=str(uuid4())),
+        lambda file: file["tokens"][name].update(accessor=str(uuid4())),
+    )
+    old = server.first["tokens"][name]
+    for edit in edits:
+        server.edit(edit)
+        secrets = server.provision()
+        new = secrets["tokens"][name]
+        assert new != old
+        assert server.valid(secrets) == secrets["tokens"].keys()
+        assert state.request("/acl/token/self", new["secret"])["AccessorID"] == new["accessor"]
+        assert state.accepts(old["secret"]) == (old["secret"] == new["secret"])
+        old = new
+
+
+def test_a_gateways_services_move_to_its_edited_token(server):
+    service = {"Name": "nodegate", "Port": 1, "Meta": {"name": "a", "started": "1.000"}}
+    server.consul.put(
+        "/v1/agent/service/register", service, token=server.first["tokens"]["gateway-a"]["secret"]
+    )
+    server.edit(lambda file: file["tokens"].pop("gateway-a"))
+    server.provision()
+    until_sync(
+        lambda: [each["ServiceMeta"] for each in server.consul.instances("nodegate")] == [{"name": "a"}]
+    )
+
+
+def test_a_servers_deleted_certificate_is_issued_again(server):
+    server.edit(lambda file: file["servers"].pop("a"))
+    certificate = server.provision()["servers"]["a"]["certificate"]
+    assert certificate != server.first["servers"]["a"]["certificate"]
+    assert (server.root / "etc/consul.d/tls/cert.pem").read_text() == certificate
+
+
+def test_a_file_of_several_cas_fits_the_hosts_that_have_it(server, state):
+    server.edit(lambda file: file["ca"].update(certificate=file["ca"]["certificate"] * 2))
+    assert "another Consul cluster" in state.secrets_conflict(server.wanted())
+    server.write(server.wanted())
+    server.provision()
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize("name", EDITS)
+def test_an_edit_that_would_leave_the_old_secret_in_use_is_refused(server, state, name, is_down):
+    if is_down:
+        server.consul.kill()
     assert state.secrets_conflict(server.wanted()) == ""
-    for name, edit in EDITS.items():
-        document = json.loads(json.dumps(server.first))
-        edit(document)
-        server.file.write_text(json.dumps(document))
-        assert "--rotate-secrets" in state.secrets_conflict(server.wanted()), name
+    server.edit(EDITS[name])
+    assert "--rotate-secrets" in state.secrets_conflict(server.wanted())
 
 
-@pytest.mark.parametrize("name", ["gossip key", "management token"])
-def test_an_edit_that_an_older_version_has_written_to_the_hosts_is_found(server, state, name):
-    document = json.loads(server.file.read_text())
-    EDITS[name](document)
-    server.file.write_text(json.dumps(document))
+def test_the_file_may_follow_secrets_that_were_replaced_in_consul(server, state):
+    for method, key in (("POST", NEW_KEY), ("PUT", NEW_KEY), ("DELETE", server.first["gossip_key"])):
+        state.request("/operator/keyring", server.consul.acl, method, {"Key": key})
+    body = {"Policies": [{"Name": "global-management"}]}
+    token = state.request("/acl/token", server.consul.acl, "PUT", body)["SecretID"]
+    server.edit(EDITS["gossip key"])
+    server.edit(lambda file: file["tokens"]["management"].update(secret=token))
+    server.provision()
+    assert not state.accepts(server.consul.acl)
+
+
+def edit_as_release_0_8_did(server, name):
+    server.edit(EDITS[name])
     server.write(server.wanted())
     server.consul.acl = server.wanted()["consul"]["server"]["token"]
     server.consul.restart()
-    assert "would stay valid" in state.secrets_conflict(server.wanted())
-    until_sync(lambda: state.has_joined(server.wanted()["consul"]))
+    until_sync(lambda: server.state.JOIN not in server.state.pending(server.wanted()["consul"]))
+
+
+def test_a_management_token_that_an_older_version_left_valid_is_revoked(server):
+    edit_as_release_0_8_did(server, "management token")
+    assert "management" in server.valid(server.first)
+    server.provision()
+    assert "management" not in server.valid(server.first)
+
+
+def test_a_gossip_key_that_an_older_version_did_not_install_stops_only_a_new_host(server, state):
+    edit_as_release_0_8_did(server, "gossip key")
+    assert "--rotate-secrets" in state.secrets_conflict(server.wanted())
+    server.join("b")
+    until_sync(lambda: "b" in state.member_states(server.consul.acl))
+    server.provision()
     for step in Step:
         server.take(step)
     server.finish()
-    assert (server.valid(server.first), state.secrets_conflict(server.wanted())) == (set(), "")
+    secrets = server.provision()
+    assert server.valid(server.first) == set()
+    assert list(state.keyring(secrets["tokens"]["management"]["secret"])["Keys"]) == [secrets["gossip_key"]]
 
 
 def test_the_gossip_key_waits_for_a_member_that_is_down(server, state):

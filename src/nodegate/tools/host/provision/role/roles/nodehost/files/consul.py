@@ -1,11 +1,11 @@
 """Inspects a member of a Consul cluster that provisioning builds, and brings the cluster up to date.
 
-The `cluster` has Consul's `unit`, the names of all `members`, and this host's `secret_files`, among them the `ca_file`
-and the `tokens_file`. `rotation` is the present step of a rotation, or empty.
+The `cluster` has Consul's `unit`, the names of all `members`, and this host's `ca_file`, `gossip_file` and `tokens_file`.
+`rotation` is the present step of a rotation, or empty.
 
 On a server, `server` has its `name`, the `count` of servers, the `gossip_key`, the management `token` with its `accessor`,
 and the `policies` by name, each with `rules` and its token's `accessor` and `secret`. On a gateway, `gateway` has its
-`token`, its `service`, and the meta key of the `digest` on the services that it registers for nodes.
+`token` and `token_file`, its `service`, and the meta key of the `digest` on the services that it registers for nodes.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ PREFIX = "nodehost-"
 INITIAL_TOKENS = ("Initial Management Token", "Master Token")
 """The descriptions that current and old versions of Consul give to the management token of their configuration."""
 JOIN = "join the Consul cluster"
+REGISTER = "register the gateway's services with its new token"
 TRUST, USE, REVOKE = "trust", "use", "revoke"
 """The steps of a rotation."""
 FORBIDDEN = 403
@@ -44,10 +45,11 @@ CRASH_LOOP = 2
 """The number of automatic restarts after which Consul is not expected to stay up."""
 LOG_LINES = 8
 
-TOKEN = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 PEM = re.compile(r"-----BEGIN [A-Z ]+-----[^-]+-----END [A-Z ]+-----")
-SECRET = re.compile(rf"{TOKEN.pattern}|{PEM.pattern}|[A-Za-z0-9+/]{{22,}}=+")
-"""A token, a certificate or its key, or a gossip key."""
+SECRET = re.compile(
+    r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[A-Za-z0-9+/]{22,}=+|" + PEM.pattern
+)
+"""A token, a gossip key, or a certificate or its key."""
 ROTATE = "`nodegate provision --rotate-secrets`"
 
 
@@ -86,16 +88,12 @@ def accepts(token: str) -> bool:
     return True
 
 
-def held_tokens(cluster: Item) -> Item:
-    """The tokens in this host's present configuration, by their role."""
-    with suppress(ValueError, KeyError):
-        return dict(json.loads(text_of(cluster["tokens_file"]))["acl"]["tokens"])
-    return {}
-
-
 def held_management_token(cluster: Item) -> str:
-    tokens = held_tokens(cluster)
-    return str(tokens.get("initial_management") or tokens.get("master") or "")
+    """The management token in this host's present configuration; empty if it has none."""
+    with suppress(ValueError, KeyError):
+        tokens = json.loads(text_of(cluster["tokens_file"]))["acl"]["tokens"]
+        return str(tokens.get("initial_management") or tokens["master"])
+    return ""
 
 
 def management_token(cluster: Item) -> str:
@@ -153,7 +151,7 @@ def forget(cluster: Item, names: list[str]) -> bool:
 def acl_additions(server: Item, token: str) -> Iterator[Change]:
     """The requests that make the missing policies and tokens. Raises like `request`."""
     policies = {each["Name"]: each["ID"] for each in request("/acl/policies", token)}
-    accessors = {each["AccessorID"] for each in request("/acl/tokens", token)}
+    tokens = {each["AccessorID"]: each["Description"] for each in request("/acl/tokens", token)}
     for short_name, each in server["policies"].items():
         name = PREFIX + short_name
         policy = {"Name": name, "Rules": each["rules"]}
@@ -161,7 +159,16 @@ def acl_additions(server: Item, token: str) -> Iterator[Change]:
             yield Change(f"add the policy {name}", "PUT", "/acl/policy", policy)
         elif request(f"/acl/policy/{policies[name]}", token)["Rules"] != each["rules"]:
             yield Change(f"change the policy {name}", "PUT", f"/acl/policy/{policies[name]}", policy)
-        if each["accessor"] not in accessors:
+        held = {
+            accessor: request(f"/acl/token/{accessor}", token)["SecretID"]
+            for accessor, description in tokens.items()
+            if description == name or accessor == each["accessor"]
+        }
+        if held.get(each["accessor"]) != each["secret"]:
+            # Consul changes neither half of a token, and lets no two tokens share one.
+            for accessor, secret in held.items():
+                if accessor == each["accessor"] or secret == each["secret"]:
+                    yield Change(f"revoke the token {name}", "DELETE", f"/acl/token/{accessor}")
             body = token_body(each["accessor"], each["secret"], name, policy=name)
             yield Change(f"add the token {name}", "PUT", "/acl/token", body)
     if token != server["token"]:
@@ -178,23 +185,15 @@ def token_body(accessor: str, secret: str, description: str, *, policy: str) -> 
     }
 
 
-def unwanted_tokens(server: Item) -> dict[str, str]:
-    """By accessor, the description of each token of provisioning that is no longer wanted. Raises like `request`."""
-    wanted = {each["accessor"] for each in server["policies"].values()}
-    wanted.add(request("/acl/token/self", server["token"])["AccessorID"])
-    return {
-        each["AccessorID"]: each["Description"]
-        for each in request("/acl/tokens", server["token"])
-        if each["Description"].startswith(PREFIX) or each["Description"] in INITIAL_TOKENS
-        if each["AccessorID"] not in wanted
-    }
-
-
 def acl_removals(server: Item) -> Iterator[Change]:
     """The requests that remove the tokens and policies that are no longer wanted. Raises like `request`."""
-    for accessor, name in unwanted_tokens(server).items():
-        what = "old management token" if name in INITIAL_TOKENS else f"token {name}"
-        yield Change(f"revoke the {what}", "DELETE", f"/acl/token/{accessor}")
+    accessors = {each["accessor"] for each in server["policies"].values()}
+    accessors.add(request("/acl/token/self", server["token"])["AccessorID"])
+    for each in request("/acl/tokens", server["token"]):
+        name = each["Description"]
+        if each["AccessorID"] not in accessors and (name.startswith(PREFIX) or name in INITIAL_TOKENS):
+            what = "old management token" if name in INITIAL_TOKENS else f"token {name}"
+            yield Change(f"revoke the {what}", "DELETE", f"/acl/token/{each['AccessorID']}")
     wanted = {PREFIX + name for name in server["policies"]}
     for each in request("/acl/policies", server["token"]):
         if each["Name"].startswith(PREFIX) and each["Name"] not in wanted:
@@ -261,7 +260,7 @@ def changes(cluster: Item) -> Iterator[tuple[Change, str]]:
         # Not earlier: hosts still use the old tokens, and a new leader makes the one in its configuration again.
         if step not in {TRUST, USE}:
             yield from ((each, token) for each in acl_removals(cluster["server"]))
-    if step == USE and "gateway" in cluster:
+    if "gateway" in cluster and (step == USE or REGISTER in cluster.get("pending", ())):
         yield from ((each, cluster["gateway"]["token"]) for each in service_changes(cluster["gateway"]))
 
 
@@ -274,7 +273,9 @@ def pending(cluster: Item) -> list[str]:
             # No failed request may let a host pass a step, so `main` always runs.
             if cluster["rotation"]:
                 return [f"{cluster['rotation']} secrets in Consul"]
-            return [change.text for change, _ in changes(cluster)]
+            gateway = cluster.get("gateway")
+            has_new_token = gateway and text_of(gateway["token_file"]).strip() not in {"", gateway["token"]}
+            return [change.text for change, _ in changes(cluster)] + ([REGISTER] if has_new_token else [])
     return [JOIN]
 
 
@@ -289,56 +290,30 @@ def rotation_texts(wanted: Item) -> dict[str, str]:
     held = PEM.findall(text_of(cluster["ca_file"]))
     if not held:
         return {}
-    trusted = dict.fromkeys([*held, new_ca(wanted)])
+    trusted = dict.fromkeys([*held, wanted_cas(wanted)[-1]])
     return {cluster["ca_file"]: "".join(f"{each}\n" for each in trusted)}
 
 
-def content_of(wanted: Item, path: str) -> str:
-    return next(str(item["content"]) for item in wanted["files"] if item["path"] == path)
+def wanted_cas(wanted: Item) -> list[str]:
+    """The certificates in the wanted file of CAs. During a rotation, the new one is the last."""
+    (file,) = (item for item in wanted["files"] if item["path"] == wanted["consul"]["ca_file"])
+    return PEM.findall(file["content"])
 
 
-def new_ca(wanted: Item) -> str:
-    """The certificate of the CA that is wanted in the end. It is the last in its file."""
-    return str(PEM.findall(content_of(wanted, wanted["consul"]["ca_file"]))[-1])
-
-
-def is_known_valid(token: str) -> bool:
-    with suppress(OSError, ValueError):
-        return accepts(token)
-    return False
-
-
-def has_replaced_secrets(wanted: Item) -> bool:
-    """True if one of this host's secrets would be overwritten although it is still valid."""
-    cluster = wanted["consul"]
-    if "server" in cluster and held_management_token(cluster) not in {"", cluster["server"]["token"]}:
-        return True
-    replaced: set[str] = set()
-    for path in cluster["secret_files"]:
-        held = set(SECRET.findall(text_of(path)))
-        given = set(SECRET.findall(content_of(wanted, path)))
-        if given - held:
-            replaced |= held - given
-    tokens = {each for each in replaced if TOKEN.fullmatch(each)}
-    if any(map(is_known_valid, tokens)):
-        return True
-    replaced -= tokens
-    if held_tokens(cluster).get("agent") in tokens:
-        # The host was removed from the fleet, and returns with a new certificate.
-        replaced = {each for each in replaced if not PEM.fullmatch(each)}
-    return bool(replaced)
-
-
-def has_older_secrets(server: Item) -> bool:
-    """True if the cluster accepts a token or a gossip key in place of a wanted one. Raises like `request`."""
-    replaced = {*INITIAL_TOKENS, *(PREFIX + name for name in server["policies"])}
-    if replaced & set(unwanted_tokens(server).values()):
-        return True
-    accessors = {each["AccessorID"] for each in request("/acl/tokens", server["token"])}
-    existing = [each for each in server["policies"].values() if each["accessor"] in accessors]
-    if not all(accepts(each["secret"]) for each in existing):
-        return True
-    return set(keyring(server["token"])["Keys"]) != {server["gossip_key"]}
+def needs_rotation(cluster: Item) -> bool:
+    """True if a server would get a management token or a gossip key that the cluster is not known to accept."""
+    server = cluster["server"]
+    gossip = text_of(cluster["gossip_file"])
+    has_new_token = held_management_token(cluster) not in {"", server["token"]}
+    has_new_key = bool(gossip) and server["gossip_key"] not in gossip
+    try:
+        if has_new_token and not accepts(server["token"]):
+            return True
+        # The servers may have the key only in their configuration, which Consul ignores after its first start.
+        has_new_host = not member_states(server["token"]).keys() >= set(cluster["members"])
+        return (has_new_key or has_new_host) and server["gossip_key"] not in keyring(server["token"])["Keys"]
+    except (OSError, ValueError):
+        return has_new_token or has_new_key
 
 
 def secrets_conflict(wanted: Item) -> str:
@@ -346,18 +321,15 @@ def secrets_conflict(wanted: Item) -> str:
     cluster = wanted["consul"]
     if not cluster or cluster["rotation"]:
         return ""
-    if PEM.findall(text_of(cluster["ca_file"])) not in ([], [new_ca(wanted)]):
+    if PEM.findall(text_of(cluster["ca_file"])) not in ([], wanted_cas(wanted)):
         return (
             f"{cluster['ca_file']} is that of another Consul cluster: restore the file *.secrets.json beside the fleet "
             f"file, with which this host was provisioned. If it is lost, run {ROTATE}"
         )
-    differs = has_replaced_secrets(wanted)
-    with suppress(OSError, ValueError):
-        differs = differs or ("server" in cluster and has_older_secrets(cluster["server"]))
-    if differs:
+    if "server" in cluster and needs_rotation(cluster):
         return (
-            "the cluster has other secrets than the file *.secrets.json, and they would stay valid: restore the file "
-            f"if it was edited or is outdated, or replace all secrets with {ROTATE}"
+            "the cluster has another gossip key or management token than the file *.secrets.json, and it would stay "
+            f"valid: restore the file if it was edited, or replace all secrets with {ROTATE}"
         )
     return ""
 
@@ -371,7 +343,7 @@ def consul_refusals(wanted: Item, *, restarts: bool, is_member: bool) -> Iterato
     if not cluster:
         return
     held = PEM.findall(text_of(cluster["ca_file"]))
-    if cluster["rotation"] == TRUST and held and new_ca(wanted) not in held and not is_member:
+    if cluster["rotation"] == TRUST and held and wanted_cas(wanted)[-1] not in held and not is_member:
         yield (
             "Consul does not work here, so this host would miss the new gossip key: start it, or remove the host from "
             f"the fleet file. Its log ends with:\n{last_log(cluster['unit'], time.time() - AGENT_WAIT)}"
@@ -444,7 +416,8 @@ def settle(cluster: Item) -> bool:
 def main() -> None:
     """Wait until this host has joined the cluster, and the cluster is up to date.
 
-    With `forget`, only remove these members. `has_failed` says that Consul's start has failed."""
+    With `forget`, only remove these members. `has_failed` says that Consul's start has failed. `pending` is the result
+    of that function from before the host's files were written."""
     cluster = json.load(sys.stdin)
     unit = cluster["unit"]
     since = time.time() - HEALTH_INTERVAL

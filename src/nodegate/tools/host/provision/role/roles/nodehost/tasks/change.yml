@@ -211,7 +211,9 @@
 - name: Wait for Consul
   ansible.builtin.command:
     argv: "{{ nodehost_settle }}"
-    stdin: "{{ nodehost_cluster | combine({'has_failed': nodehost_consul_run.rc | default(0) != 0}) | to_json }}"
+    stdin: "{{ nodehost_cluster
+               | combine({'has_failed': nodehost_consul_run.rc | default(0) != 0, 'pending': nodehost_state.consul})
+               | to_json }}"
   changed_when: true
   when: nodehost_state.consul_action | length > 0 or nodehost_state.consul | length > 0
 
