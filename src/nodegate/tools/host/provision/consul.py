@@ -172,7 +172,9 @@ def _json(document: object) -> str:
     return json.dumps(document, indent=2) + "\n"
 
 
-# Consul's documented way past the limit. Early 1.15 releases would reject the setting, and a drop-in needs no restart.
+# Consul's manual names this file, and its deletion as the way past the limit: see server_rejoin_age_max in
+# https://developer.hashicorp.com/consul/docs/reference/agent/configuration-file/general
+# Raising that setting would restart every server, and releases that predate it would reject it.
 REJOIN_DROP_IN = """\
 # Written by `nodegate provision`. A server that was off for longer than server_rejoin_age_max, a week, starts only
 # without this file. The limit keeps retired servers out, which the other hosts' firewalls do here.
