@@ -270,6 +270,9 @@ def an_edited_token_of_a_gateway_replaces_the_old_one(cluster: Cluster) -> None:
     assert api(cluster.servers[0], "acl/token/self", old)[0] == 403
     assert cluster.consul_starts() == starts
     until_sync(lambda: cluster.live_gateways() == {"gate1", "edge"}, within=60, every=1)
+    # The gateway restores this key when it registers its checks again, which it does after the run.
+    services = "catalog/service/nodegate"
+    until_sync(lambda: all("started" in each["ServiceMeta"] for each in cluster.ask(services)), within=60)
 
 
 def an_edited_management_token_is_refused(cluster: Cluster) -> None:
