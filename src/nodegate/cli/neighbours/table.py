@@ -17,6 +17,8 @@ from nodegate.tools.host.neighbours.watch import PollResult
 SHOWN = ("all", "new", "invalid", "stale", "known", "sent")
 STYLES: Mapping[State, str] = {State.LIVE: "green", State.QUIET: "yellow", State.DEAD: "bold red"}
 
+CUT_OFF = "none has anything new: the node is cut off, or its network is quiet; none is removed"
+
 
 def list_table(found: Sequence[Neighbour]) -> Table:
     names = _present(COUNTERS, [one.counters for one in found])
@@ -50,11 +52,7 @@ def watch_view(node: str, seen: PollResult, *, events: Sequence[str], width: int
     if seen.trouble:
         parts.append(Text(cell(seen.trouble).plain, "bold red"))
     if cut_off(rows):
-        parts.append(
-            Text(
-                "none has anything new: the node is cut off, or its network is quiet; none is removed", "red"
-            )
-        )
+        parts.append(Text(CUT_OFF, "red"))
     sparks = max(6, min(SPARKS, width - 72))
     names = _present(SHOWN, [row.neighbour.counters for row in rows])
     shown = []

@@ -160,9 +160,10 @@ def _lines(url: str) -> Callable[[PollResult], None]:
             output.note(f"watching {len(seen.rows)} neighbours of {url}")
         for line in _events(seen):
             output.note(line)
-        if seen.trouble and seen.trouble != (last or [""])[-1]:
-            output.note(seen.trouble)
-        last[:] = [seen.trouble]
+        trouble = seen.trouble or (table.CUT_OFF if cut_off(seen.rows) else "")
+        if trouble and trouble != (last or [""])[-1]:
+            output.note(trouble)
+        last[:] = [trouble]
 
     return report
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from nodegate.cli.common.connection import Target
@@ -83,6 +85,13 @@ def test_the_log_gets_each_event_and_each_error_once(capsys: pytest.CaptureFixtu
     ]
     _json_line("http://node", seen())
     assert '"trouble": null' in capsys.readouterr().out
+
+
+def test_the_log_says_once_that_the_node_is_cut_off(capsys: pytest.CaptureFixture[str]) -> None:
+    report = _lines("http://node")
+    for _ in range(2):
+        report(replace(seen(), rows=(DEAD,)))
+    assert capsys.readouterr().err.count("the node is cut off") == 1
 
 
 async def test_the_gateway_gets_what_it_missed_in_order(capsys: pytest.CaptureFixture[str]) -> None:
