@@ -30,7 +30,7 @@ threadlocal var server_ids: [sightings.max_alternatives]u64 = undefined;
 fn contextOf(backend: []const u8, decision: []const u8) ?lookups.Context {
     const pool = failover.poolOf(backend);
     const policy = pools.policyOf(pool) orelse return null;
-    return .{ .pool = pool, .policy = policy, .decision = decision };
+    return .{ .pool = pool, .policy = policy, .decision = decision, .find_recent = recent_hashes.find };
 }
 
 /// Extracts the items that a request asks for, such as transaction hashes. If parsing panics, the request is treated as

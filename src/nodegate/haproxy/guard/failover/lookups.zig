@@ -10,6 +10,7 @@ const policies = @import("../validation/policy.zig");
 const shown_block = @import("../chain/shown_block.zig");
 const Block = @import("../chain/block_history.zig").Block;
 const Document = @import("../cache/keys.zig").Document;
+const Recent = @import("../chain/recent_hashes.zig").Recent;
 const find = @import("../validation/headers.zig").find;
 const rawText = @import("../validation/compare.zig").rawText;
 const Value = json.Value;
@@ -41,7 +42,8 @@ const not_found_status = 404;
 /// - `key`: a hash that identifies the item across all pools.
 /// - `call`: the hash of its JSON-RPC call's id.
 /// - `method`: the index of the call's method in the policy.
-pub const Item = extern struct { key: u64, call: u32 = 0, method: u32 = 0 };
+/// - `is_new`: 1 if a batch's call names a hash that has just been sent or mined, so that no node has pruned the item.
+pub const Item = extern struct { key: u64, call: u32 = 0, method: u16 = 0, is_new: u16 = 0 };
 
 /// The items that a request asks for, such as transactions. HAProxy keeps this struct, without its unused slots, in a
 /// variable, so that the guard can check the response for missing items.
@@ -91,6 +93,7 @@ pub const Context = struct {
     decision: []const u8,
     /// The guard steered the request to a node with a new enough block, but HAProxy has sent it to another node.
     is_diverted: bool = false,
+    find_recent: ?*const fn ([]const u8, []const u8) Recent = null,
 
     /// The policy's entry for the request's method. A batch is represented by one of its methods, the one whose class
     /// (such as `read` or `heavy`) ranks highest in the policy.
@@ -134,6 +137,15 @@ pub const Context = struct {
         if (decisions.newestOf(self.decision) != 0) return .batch;
         for (self.policy.methods) |*each| if (each.batch and self.isLookup(each)) return .batch;
         return null;
+    }
+
+    /// True if a batch's call has the hash of a new block or transaction as its first argument. A single call needs no
+    /// such test, because it would not have been sent to the nodes with old data.
+    fn namesNewHash(self: Context, document: Document, arguments: *const Value) bool {
+        const find_recent = self.find_recent orelse return false;
+        if (!self.isBatch() or arguments.kind != .array or arguments.count == 0) return false;
+        const first = &document.values[document.firstChild(arguments)];
+        return first.kind == .string and find_recent(self.pool, first.text).is_new;
     }
 
     /// The key under which the guard tracks an id from a call's arguments, such as a transaction hash. All spellings of
@@ -209,6 +221,7 @@ fn readCall(context: Context, document: Document, call: *const Value, request: *
         .key = context.keyOf(method.name, arguments.text),
         .call = if (document.field(call, "id")) |id| hashOfCall(rawText(id)) else 0,
         .method = @intCast(method - context.policy.methods.ptr),
+        .is_new = @intFromBool(context.namesNewHash(document, arguments)),
     };
     const before = request.count;
     for (method.lookup_ids) |path| {

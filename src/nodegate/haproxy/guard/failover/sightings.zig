@@ -156,10 +156,10 @@ pub const Response = struct {
     }
 
     /// True if the node has not found a requested item, such as a transaction, that may be old enough to be pruned. Any
-    /// item may be, unless a client has submitted it through this gateway lately.
+    /// item may be, unless it is new, or a client has submitted it through this gateway lately.
     pub fn lacksOldItem(self: Response) bool {
         for (self.request.all(), self.results) |item, result| {
-            if (result == .not_found and self.sightingOf(item).written_to == 0) return true;
+            if (result == .not_found and item.is_new == 0 and self.sightingOf(item).written_to == 0) return true;
         }
         return false;
     }
