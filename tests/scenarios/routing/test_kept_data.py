@@ -184,9 +184,27 @@ async def test_a_node_with_fewer_blocks_serves_what_only_its_index_has_in_every_
         await gateway.until_out(longer.id)
         await check("found", "error", "error", "found", "null")
 
+        sent = (await posted(clients[:1], evm_call("eth_sendRawTransaction", "0x02" + "ab" * 60)))[0][
+            "result"
+        ]
+        polls = [evm_call("eth_getTransactionReceipt", sent), receipt_at(head - 3, 2)]
+        assert {tuple(map(outcome_of, found)) for found in await posted(clients, polls)} == {
+            ("null", "found")
+        }
+
         await cut_off_relay(gateway)
         for depth, outcome in ((3, "found"), (next(uncached_depths), "error")):
             assert set(map(outcome_of, await posted(clients, receipt_at(head - depth)))) == {outcome}
+
+
+async def test_a_receipt_from_a_longer_index_is_never_ahead_of_the_clients_next_head() -> None:
+    async with calm_lab() as lab, with_longer_index(lab) as (_, clients, longer):
+        for node in ("evm-1", "evm-2"):
+            await lab.fault(node, "lag", milestones=1)
+        newest = longer.simulated.height(lab.now())
+        receipts = await posted(clients, receipt_at(newest))
+        for receipt, head in zip(receipts, await posted(clients, evm_call("eth_blockNumber")), strict=True):
+            assert receipt["result"] is None or int(head["result"], 16) >= newest
 
 
 async def test_a_quorums_null_needs_the_node_with_fewer_blocks_and_a_longer_index() -> None:

@@ -12,7 +12,7 @@ from nodegate.core.planner.holdings import confirmed, is_declared_archive
 
 _UNKNOWN = Reach()
 
-MAX_LONGER_INDEXES = 4
+MAX_LONGER_INDEXES = 2
 """The most nodes that are tried in turn for a transaction that the nodes with the most blocks have not found."""
 
 
@@ -52,6 +52,8 @@ def longer_indexes(
 ) -> list[str]:
     """Return the ids of the trusted nodes that find the oldest transactions, if no node of the `lane` finds as many.
 
+    Providers that count calls are left out, because any client could use up their quota with unknown hashes.
+
     - `lane`: the ids of the nodes that serve old receipts.
     - `pruned`: the height up to which each node lacks blocks or receipts, where its index is of no use."""
     reaches = {node.id: reach_of(OLD_RECEIPTS, node, facts) for node in nodes}
@@ -61,7 +63,7 @@ def longer_indexes(
     depths = {
         node.id: min(reaches[node.id].kept, head - pruned[node.id])
         for node in nodes
-        if node.id not in lane and not node.is_third_party
+        if node.id not in lane and not node.is_third_party and node.paid_plan is None
     }
     usable = {name: Reach(kept=depth, lost=depth + 1) for name, depth in sorted(depths.items())}
     best = max(usable.values(), key=lambda reach: reach.kept, default=_UNKNOWN)

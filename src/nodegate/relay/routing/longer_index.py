@@ -14,10 +14,13 @@ from nodegate.haproxy.contract.referrals import Instruction
 from nodegate.nodes.kinds.evm.lookups import TRANSACTION_LOOKUPS, block_of, is_miss
 from nodegate.relay.requests.results.gaps import NO_HISTORY
 from nodegate.relay.routing import history, lookups, steps
-from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext
+from nodegate.relay.routing.context import MAX_WAIT, RoutingContext
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
+
+RECENT_BLOCKS = 16
+"""Every node's index has so many of the newest blocks."""
 
 
 async def search(ctx: RoutingContext) -> Instruction | None:
@@ -34,9 +37,9 @@ async def search(ctx: RoutingContext) -> Instruction | None:
     request = NodeRequest(body=referral.body or b"", headers=form_headers(referral))
     for server in members.servers_of(members.longer_indexes):
         # A client's request would wait until the node has the client's block, but its lag hides no old transaction.
-        response = await ctx.read({SERVER: server}, request, SHORT_WAIT)
+        response = await ctx.read({SERVER: server}, request, MAX_WAIT)
         if response is not None and _is_valid(ctx, response):
-            return _deliver(ctx, response) if await _has_found(ctx, response) else None
+            return await _decide(ctx, response)
     return steps.refuse(NO_HISTORY)
 
 
@@ -44,16 +47,23 @@ def _is_valid(ctx: RoutingContext, response: Response) -> bool:
     return ctx.gateway.classify(ctx.referral.pool, response.status, response.start).outcome is CallOutcome.OK
 
 
+async def _decide(ctx: RoutingContext, response: Response) -> Instruction | None:
+    """Deliver the other node's `response` only if the first node has lacked the transaction because of its index."""
+    if is_miss(response.start):
+        return None
+    if (block := block_of(response.start)) is None:
+        return _deliver(ctx, response)
+    # The guard does not see this response, so the client's next read could go to a node without a new block.
+    if block.height > (ctx.query.heights.head or 0) - RECENT_BLOCKS:
+        return None
+    has_block = await lookups.has_block(ctx, ctx.referral.server, block)
+    if has_block is None:
+        return steps.refuse(lookups.UNDECIDED)
+    return _deliver(ctx, response) if has_block else None
+
+
 def _deliver(ctx: RoutingContext, response: Response) -> Instruction:
     ctx.discard(RetryReason.BEHIND)
     step = Step(RetryReason.BEHIND, Advice(response.server, HEAVY_LANE), history.TOO_LARGE)
     fits = len(response.start) <= ctx.referral.max_reply_bytes
     return steps.deliver(ctx, step, response._replace(is_whole=fits))
-
-
-async def _has_found(ctx: RoutingContext, response: Response) -> bool:
-    """True if the `response` has the transaction, and not from a branch that the first node has left."""
-    if is_miss(response.start):
-        return False
-    block = block_of(response.start)
-    return block is None or await lookups.has_block(ctx, ctx.referral.server, block) is not False

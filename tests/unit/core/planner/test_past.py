@@ -22,6 +22,7 @@ from nodegate.common.model import (
     NodeHealth,
     Observation,
     PoolView,
+    Provider,
     Reading,
     Retention,
     Routing,
@@ -212,9 +213,9 @@ def test_receipts_start_at_the_longest_index_only_if_the_other_nodes_report_thei
     assert wanted.maps[HOLDINGS] == {f"main{key}": "heavy" for key in keys}
 
 
-def with_fallbacks(readings: dict[str, Reading]) -> Routing:
+def with_fallbacks(readings: dict[str, Reading], provider: Provider | None = None) -> Routing:
     """The routing of a pool whose lane for receipts has only the node `a`."""
-    nodes = [Node(id=name, url="http://192.0.2.1", kind="evm") for name in readings]
+    nodes = [Node(id=name, url="http://192.0.2.1", kind="evm", provider=provider) for name in readings]
     seen = {
         name: Observation(node_id=name, at=Instant(0.0), duration=Seconds(0.0), outcome=reading)
         for name, reading in readings.items()
@@ -250,6 +251,11 @@ def test_a_node_with_fewer_blocks_is_named_if_it_finds_older_transactions(
     for name, (blocks, index) in others.items():
         readings[name] = Reading(first_block=HEAD - blocks, transactions=index)
     assert longer_indexes_in(with_fallbacks(readings), "main") == expected
+
+
+def test_a_providers_longer_index_is_not_named_because_unknown_hashes_would_use_up_its_quota() -> None:
+    readings = {"a": Reading(transactions=SHORT), "b": Reading(first_block=HEAD - 500, transactions=WHOLE)}
+    assert longer_indexes_in(with_fallbacks(readings, Provider(requests_per_day=400)), "main") == ()
 
 
 def routed(lane: str, consensus: Consensus, **pruned: int) -> tuple[set[str], Heights]:
