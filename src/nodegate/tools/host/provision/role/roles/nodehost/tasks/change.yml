@@ -186,22 +186,17 @@
   changed_when: true
   loop: "{{ nodehost_state.forget }}"
 
-# An agent that is stopped leaves the cluster, and the gateways would lose its node until it is back.
-# It must leave if its name or address changes.
-- name: End Consul's agent without leaving the cluster
-  ansible.builtin.command:
-    argv: [sh, -c, 'systemctl kill --signal=KILL "$1" || true', end, "{{ nodehost_consul.unit }}"]
-  changed_when: false
-  when:
-    - nodehost_state.consul_action == 'restart'
-    - nodehost_consul.rotation | length > 0
-    - "'server' not in nodehost_consul"
-    - "'/etc/consul.d/nodegate.hcl' not in nodehost_state.files"
-
-# The next task reports a failure, with Consul's log.
+# An agent that is stopped leaves the cluster, and the gateways would lose its node until it is back. So a rotation kills
+# it, unless its name or address changes. The next task reports a failure, with Consul's log.
 - name: Run Consul
+  vars:
+    nodehost_stays_member: "{{ nodehost_state.consul_action == 'restart'
+                               and nodehost_consul.rotation | default('') | length > 0
+                               and 'server' not in nodehost_consul
+                               and '/etc/consul.d/nodegate.hcl' not in nodehost_state.files }}"
   ansible.builtin.command:
-    argv: "{{ nodehost_services + [nodehost_state.consul_action, nodehost_consul.unit] }}"
+    argv: "{{ nodehost_services
+              + ['replace' if nodehost_stays_member | bool else nodehost_state.consul_action, nodehost_consul.unit] }}"
   changed_when: true
   failed_when: false
   register: nodehost_consul_run
