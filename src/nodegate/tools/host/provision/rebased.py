@@ -12,6 +12,8 @@ import yaml
 CONFIG = "config/fullnode.yaml"
 TOOL = "iota-tool"
 RELEASES = "https://github.com/iotaledger/iota/releases"
+RELEASE_FILES = frozenset(("iota-node", TOOL, "fullnode.yaml", "genesis.blob", "migration.blob"))
+"""What the downloads of a `Release` supply."""
 
 _PRUNING = "authority-store-pruning-config"
 _KEEP_ALL = dict.fromkeys(("num-epochs-to-retain", "num-epochs-to-retain-for-checkpoints"), 2**64 - 1)

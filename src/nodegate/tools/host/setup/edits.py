@@ -10,8 +10,9 @@ import tomlkit
 from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.errors import BadDocument
 from nodegate.common.model.companions import LABEL, PRIMARY_KIND
+from nodegate.tools.host.provision.document import Download
 from nodegate.tools.host.provision.gateway_config import ACME_PORT, CERTIFICATE_FILE, HTTPS_PORT
-from nodegate.tools.host.provision.rebased import Release
+from nodegate.tools.host.provision.rebased import RELEASE_FILES, Release
 from nodegate.tools.host.rules import WANTED
 from nodegate.tools.host.setup.plan import Ports
 
@@ -108,13 +109,21 @@ def with_admin(fleet: str, admin: str) -> str:
 
 
 def with_release(fleet: str, release: Release | None) -> str:
-    """Have the fleet file install this release of IOTA's node, or none. One that names the release stays as it is."""
+    """Have the fleet file install this release of IOTA's node, or none. One that names the release stays as it is, and so
+    do the owner's own downloads."""
     if release is not None and all(
         each in fleet for each in (f"v{release.version.removeprefix('v')}-", release.network)
     ):
         return fleet
     document = tomlkit.parse(fleet)
-    for table in ("node", "downloads"):
-        document.pop(table, None)
+    if release is None and document.get("node", {}).get("kind") != PRIMARY_KIND:
+        return fleet
+    document.pop("node", None)
+    downloads = document.get("downloads", [])
+    for number in reversed(range(len(downloads))):
+        if RELEASE_FILES.intersection(Download.model_validate(downloads[number].unwrap()).names):
+            del downloads[number]
+    if not downloads:
+        document.pop("downloads", None)
     text = tomlkit.dumps(document)
     return text if release is None else f'{text}\n[node]\nkind = "rebased"\n{release.toml()}\n'

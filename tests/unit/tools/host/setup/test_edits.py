@@ -72,3 +72,17 @@ def test_a_mistyped_release_is_replaced_with_all_its_downloads():
     corrected = tomllib.loads(edits.with_release(mistyped, release("1.36.2")))
     assert corrected == tomllib.loads(edits.with_release(FLEET, release("1.36.2")))
     assert tomllib.loads(edits.with_release(mistyped, None)) == tomllib.loads(FLEET)
+
+
+def test_the_owners_own_downloads_outlast_a_release():
+    fleet = f'{FLEET}\n[[downloads]]\nurl = "https://example.org/consul"\nsha256 = ""\n'
+    first = edits.with_release(fleet, Release(network="mainnet", version="1.3.62", architecture="x86_64"))
+    testnet = Release(network="testnet", version="1.36.2", architecture="x86_64")
+    second = edits.with_release(first, testnet)
+    assert tomllib.loads(second) == tomllib.loads(edits.with_release(fleet, testnet))
+    assert tomllib.loads(edits.with_release(second, None)) == tomllib.loads(fleet)
+
+
+def test_the_owners_own_node_of_another_kind_stays():
+    fleet = f'{FLEET}\n[node]\nkind = "geth"\n'
+    assert edits.with_release(fleet, None) == fleet
