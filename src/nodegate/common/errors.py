@@ -6,6 +6,7 @@ defined here so that no interface invents its own mapping.
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -60,13 +61,22 @@ def installer_command() -> str:
     return f"{sys.executable} -m pip install"
 
 
+def read_origin() -> tuple[str, Path] | None:
+    """The installer command and the program of the installation that this one is a copy of; None if it is no copy."""
+    try:
+        installer, line = (Path(sys.prefix) / ORIGIN_FILE).read_text().splitlines()
+        (program,) = shlex.split(line)
+    except (OSError, ValueError):
+        return None
+    return installer, Path(program)
+
+
 def install_command(requirement: str) -> str:
     """The command that adds a Python package. The services' copy has no installer, and is made again from its original."""
-    try:
-        installer, program = (Path(sys.prefix) / ORIGIN_FILE).read_text().splitlines()
-    except (OSError, ValueError):
+    if (origin := read_origin()) is None:
         return f"{installer_command()} '{requirement}'"
-    return f"{installer} '{requirement}' && sudo {program} install"
+    installer, program = origin
+    return f"{installer} '{requirement}' && sudo {shlex.quote(str(program))} install"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from nodegate.common.errors import ORIGIN_FILE
 from nodegate.common.systemfile.private import owner_name
 from nodegate.gateway.daemon.state import SERVICE_STATE
 from nodegate.tools.host.provision.variables import GATEWAY
@@ -53,7 +54,7 @@ _ENVIRONMENT_ENTRIES = {
     "lib64",
     "pyvenv.cfg",
     ".gitignore",
-    "copied-from",
+    ORIGIN_FILE,
     PROVISIONED,
 }
 _MOVE = "move it to another path"

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
-from contextlib import suppress
 from pathlib import Path
 
 from nodegate import __version__
-from nodegate.common.errors import ORIGIN_FILE
+from nodegate.common.errors import read_origin
 from nodegate.core.health.formats import parse_version
 
 
@@ -20,11 +18,8 @@ def is_older(version: str, than: str = __version__) -> bool:
 
 def original_program() -> Path | None:
     """The program of uv or pipx from which `install` has copied this nodegate; None if this is no copy."""
-    with suppress(OSError, ValueError):
-        _, line = (Path(sys.prefix) / ORIGIN_FILE).read_text().splitlines()
-        (program,) = shlex.split(line)
-        return Path(program)
-    return None
+    origin = read_origin()
+    return origin[1] if origin else None
 
 
 def upgrade_advice(command: str) -> str | None:

@@ -79,8 +79,8 @@ def closes_ports() -> bool:
 
 def own_firewall_files() -> list[str]:
     """The owner's rules for nftables, which provisioning would otherwise ask about."""
-    is_own = firewalls.in_charge() == "nftables" and firewalls.is_foreign_ruleset()
-    return [firewalls.NFTABLES] if is_own else []
+    has_rules = firewalls.in_charge() == "nftables" and firewalls.is_foreign_ruleset()
+    return [firewalls.NFTABLES] if has_rules else []
 
 
 def is_managed_remotely() -> bool:

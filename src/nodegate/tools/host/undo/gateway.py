@@ -16,6 +16,7 @@ from nodegate.tools.host.commands import run, unit_property
 from nodegate.tools.host.copies import copies_of
 from nodegate.tools.host.packages import HAPROXY_UNIT
 from nodegate.tools.host.provision.gateway_config import CERTIFICATE_FILE
+from nodegate.tools.host.provision.role.roles.nodehost.files import record
 from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY
 from nodegate.tools.host.services import CONFIG
 from nodegate.tools.host.setup.machine import ACCOUNT_FILE, DOWNLOADS
@@ -23,7 +24,7 @@ from nodegate.tools.host.survey import FIRST_LOGIN_UID, REPAIR_PROGRAM, USER, is
 from nodegate.tools.host.undo.steps import Step, delete, delete_if_empty, listed, put_back
 from nodegate.tools.render.systemd import UNITS
 
-UNIT_FOLDER = Path("/etc/systemd/system")
+UNIT_FOLDER = Path(record.UNITS)
 
 
 def service_steps() -> Iterator[Step]:

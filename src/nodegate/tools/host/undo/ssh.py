@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -19,7 +18,6 @@ from nodegate.tools.host.undo.steps import Step, delete, delete_if_empty, listed
 
 LISTEN_TIMEOUT = 5.0
 _FILES = (Path(SSHD_FILE), Path(sshd.SOCKET_FILE))
-_PORT = re.compile(r"(?im)^\s*Port[\s=]+(\d+)")
 
 
 def ports_afterwards(*, restore: bool) -> set[int]:
@@ -60,7 +58,7 @@ def steps(*, restore: bool, command: str) -> Iterator[Step]:
 def _former_ports() -> set[int]:
     drop_ins = (path for path in Path(refusals.DROP_INS).glob("*.conf") if path != _FILES[0])
     texts = map(text_of, (Path(refusals.SSHD_CONFIG), *drop_ins))
-    return {int(port) for text in texts for port in _PORT.findall(text)} or {DEFAULT_SSH_PORT}
+    return {port for text in texts for port in sshd.ports_in(text)} or {DEFAULT_SSH_PORT}
 
 
 def _restore(ports: set[int], former: set[int]) -> None:

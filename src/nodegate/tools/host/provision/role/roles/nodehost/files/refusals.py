@@ -29,7 +29,7 @@ from .firewalls import (
     zones,
 )
 from .listeners import Listener, listeners
-from .sshd import next_login_options, present_login, values_of
+from .sshd import next_login_options, ports_in, present_login, values_of
 
 SSHD_CONFIG = "/etc/ssh/sshd_config"
 DROP_INS = "/etc/ssh/sshd_config.d"
@@ -276,10 +276,9 @@ def sshd_refusals(wanted: Item) -> Iterator[str]:
         yield f"{SSHD_CONFIG} does not include {DROP_INS}/*.conf; add `Include {DROP_INS}/*.conf` as its first line"
     drop_ins = [f"{DROP_INS}/{file}" for file in names_in(DROP_INS) if file.endswith(".conf")]
     for path in (SSHD_CONFIG, *drop_ins):
-        ports = re.findall(r"^\s*Port[\s=]+(\d+)", text_of(path), re.MULTILINE | re.IGNORECASE)
-        for port in ports if path != wanted["sshd_file"] else ():
-            if int(port) != wanted["ssh_port"]:
-                remedy = "take it out" if port == "22" else f"set `ssh_port = {port}` for this host"
+        for port in ports_in(text_of(path)) if path != wanted["sshd_file"] else ():
+            if port != wanted["ssh_port"]:
+                remedy = "take it out" if port == 22 else f"set `ssh_port = {port}` for this host"
                 yield f"{path} sets `Port {port}`, which would stay open beside {wanted['ssh_port']}: {remedy}"
     yield from override_refusals(wanted, main, drop_ins)
     yield from port_refusals(wanted["ssh_port"], listeners())

@@ -66,6 +66,11 @@ def values_of(name: str, options: str) -> list[str]:
     return " ".join(re.findall(rf"(?m)^{name} (.*)", options)).split()
 
 
+def ports_in(config: str) -> list[int]:
+    """The ports that one of sshd's files sets."""
+    return [int(port) for port in re.findall(r"(?im)^\s*Port[\s=]+(\d+)", config)]
+
+
 @lru_cache(maxsize=None)  # noqa: UP033
 def present_ports() -> set[int]:
     """The ports of SSH. With `ssh.socket`, the login's may not be among sshd's own."""
