@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 from collections.abc import Iterator
 from functools import partial
@@ -10,22 +9,19 @@ from typing import Annotated
 
 from typer import Option
 
-from nodegate.cli.common.options import DaemonOptions
 from nodegate.cli.common.output import confirm, note
 from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.join import leave
-from nodegate.common.errors import Conflict, NodegateError, Refused, Unavailable
-from nodegate.gateway.daemon.state import SERVICE_STATE
+from nodegate.cli.up import SERVICE
+from nodegate.common.errors import Conflict, NodegateError
 from nodegate.tools.host.provision.role.roles.nodehost.files import firewalls, record
-from nodegate.tools.host.services import SYSTEMD, own_program
+from nodegate.tools.host.services import begin_as_root, own_program
 from nodegate.tools.host.setup import machine
 from nodegate.tools.host.survey import Survey
 from nodegate.tools.host.undo import firewall, gateway, hardening, ssh
 from nodegate.tools.host.undo.steps import Step
 from nodegate.tools.host.versions import original_program
 from nodegate.tools.render.systemd import CONTROL
-
-GATEWAY = DaemonOptions(state=SERVICE_STATE)
 
 
 def uninstall(
@@ -63,10 +59,7 @@ def uninstall(
 
 
 def _check_host() -> None:
-    if os.geteuid() != 0:
-        raise Refused(f"this needs root: sudo {own_program()} uninstall")
-    if not SYSTEMD.is_dir():
-        raise Unavailable("systemd does not run here, so nodegate is not installed as a service")
+    begin_as_root("uninstall")
     if CONTROL in record.read()["units"]:
         raise Conflict(
             "`nodegate provision` has installed this gateway: take it out of the fleet file instead"
@@ -96,7 +89,7 @@ def _steps(*, purge: bool, restore_ssh: bool) -> Iterator[Step]:
 
 def _pool_steps() -> Iterator[Step]:
     try:
-        with GATEWAY.client() as daemon:
+        with SERVICE.client() as daemon:
             pages = sorted({each.page for each in daemon.status().memberships})
     except NodegateError:
         if Survey().has_unit(CONTROL):
@@ -105,4 +98,4 @@ def _pool_steps() -> Iterator[Step]:
             )
         return
     for page in pages:
-        yield Step(f"Leave the pool at {page}", partial(leave, page, options=GATEWAY))
+        yield Step(f"Leave the pool at {page}", partial(leave, page, options=SERVICE))

@@ -33,6 +33,9 @@ from nodegate.monitoring.telemetry.logs import configure_logging
 if TYPE_CHECKING:
     from nodegate.common.settings import Settings
 
+SERVICE = DaemonOptions(state=SERVICE_STATE)
+"""Selects the gateway that runs as this host's service."""
+
 ConfigFile = Annotated[
     Path | None,
     Option(
@@ -242,7 +245,7 @@ def install(
         replace=force,
         answers=Answers(adopt=adopt or (), give_up=give_up or ()),
         report=note,
-        responds=partial(wait_until_healthy, DaemonOptions(state=SERVICE_STATE)),
+        responds=partial(wait_until_healthy, SERVICE),
     )
     try:
         status(options=JsonOptions(state=SERVICE_STATE))

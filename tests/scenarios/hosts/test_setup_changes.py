@@ -191,6 +191,8 @@ def test_obstacles_are_named_before_any_change_and_an_interruption_is_repaired(t
         ):
             code, text = typed(host, command)
             assert (code, advice in text, state_of(host)) == (error.exit_code, True, before)
+        # The owner could neither upgrade nor remove an installation with folders of root's.
+        assert host.must("find", f"/home/{hostimage.USER}/.local", "-type", "d", "-user", "root") == ""
 
         host.must("rm", "/etc/ssh/sshd_config.d/00-cloud.conf")
         host.must("systemctl", "stop", "website")

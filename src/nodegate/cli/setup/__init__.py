@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import platform
 from typing import Annotated, Literal
 
@@ -14,10 +13,10 @@ from nodegate.cli.common.detection import NamedNode
 from nodegate.cli.common.output import confirm, is_interactive, note
 from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.setup import drafts, questions, steps
-from nodegate.common.errors import Conflict, Refused, Unavailable
+from nodegate.common.errors import Conflict
 from nodegate.common.settings import Settings
 from nodegate.tools.host.provision.rebased import Release
-from nodegate.tools.host.services import SYSTEMD, own_program
+from nodegate.tools.host.services import begin_as_root
 from nodegate.tools.host.setup import machine, preflight
 from nodegate.tools.host.setup.answers import Answers, read_answers
 
@@ -72,10 +71,7 @@ def setup(
     changes its answer, and an empty one takes it back. The exit code is 1 while something is left to do, as when the
     node does not serve at its public URL. `nodegate uninstall` undoes it.
     """
-    if os.geteuid() != 0:
-        raise Refused(f"this needs root: sudo {own_program()} setup")
-    if not SYSTEMD.is_dir():
-        raise Unavailable("systemd does not run here; `nodegate up` runs nodegate and its HAProxy without it")
+    begin_as_root("setup")
     if machine.is_managed_remotely():
         raise Conflict(
             f"a fleet file that is not {machine.FLEET} has set this server up: go on with that file and `nodegate provision`"

@@ -10,14 +10,13 @@ from functools import partial
 from ipaddress import ip_address
 
 from nodegate import __version__
-from nodegate.cli.common.options import DaemonOptions
 from nodegate.cli.common.output import note
 from nodegate.cli.doctor import show_findings
 from nodegate.cli.nodes.naming import companions_of
 from nodegate.cli.provision import show_progress
 from nodegate.cli.setup import membership
 from nodegate.cli.setup.drafts import Draft, has_text
-from nodegate.cli.up import wait_until_healthy
+from nodegate.cli.up import SERVICE, wait_until_healthy
 from nodegate.common.addresses import is_address, url_host_port
 from nodegate.common.errors import NodegateError, Unavailable, Unsafe
 from nodegate.common.families import loopback
@@ -46,7 +45,6 @@ from nodegate.tools.host.survey import Survey
 from nodegate.tools.host.versions import is_older, upgrade_advice
 from nodegate.tools.render.systemd import CONTROL
 
-GATEWAY = DaemonOptions(state=SERVICE_STATE)
 CALL_TIMEOUT = 30.0
 """Seconds until the gateway must serve. It loads a new certificate within ten."""
 AGAIN = "sudo nodegate setup"
@@ -85,16 +83,16 @@ def carry_out(draft: Draft, stored: Answers | None, answers: Answers, *, ends_ht
     _heading("Service")
     service_problem = _run_services(draft.settings)
     if leaves_pool:
-        membership.leave_former(before, GATEWAY)
+        membership.leave_former(before, SERVICE)
         _store(answers)
     _heading("Firewall and hardening")
     _harden()
     problem = _certify(answers) or _call(draft.url)
     if not problem and answers.pool is not None:
         _heading("Pool")
-        problem = membership.join_chosen(before, answers, draft.url, GATEWAY)
+        problem = membership.join_chosen(before, answers, draft.url, SERVICE)
     problem = problem or service_problem
-    membership.note_others(answers, GATEWAY)
+    membership.note_others(answers, SERVICE)
     _heading("Security check")
     _check_security()
     _heading("Result")
@@ -135,7 +133,7 @@ def _store(answers: Answers) -> None:
 
 
 def _running_version() -> str | None:
-    with suppress(NodegateError), GATEWAY.client() as daemon:
+    with suppress(NodegateError), SERVICE.client() as daemon:
         return daemon.status().version
     return None
 
@@ -151,7 +149,7 @@ def _run_services(settings: Settings) -> str | None:
     if is_current and not lacks_package():
         note("The gateway runs.")
     else:
-        services.install(None, replace=False, report=note, responds=partial(wait_until_healthy, GATEWAY))
+        services.install(None, replace=False, report=note, responds=partial(wait_until_healthy, SERVICE))
     if lacks_package():
         return "HTTPS uses the bundled HAProxy, which gets no security updates, because apt cannot install the package haproxy."
     if needs_package:
@@ -221,7 +219,7 @@ def _certify(answers: Answers) -> str | None:
 def _call(url: str) -> str | None:
     """Call the node through the public URL, as a client would. Returns an explanation if that fails."""
     _heading("A call through the gateway")
-    with GATEWAY.client() as daemon:
+    with SERVICE.client() as daemon:
         nodes = daemon.nodes().nodes
     if not any(node.serving for node in nodes):
         note("No node serves yet.")

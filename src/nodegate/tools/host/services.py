@@ -100,6 +100,16 @@ def closed_to(user: str, path: Path) -> Path | None:
     return None
 
 
+def begin_as_root(*arguments: str) -> None:
+    """Begin the command with these `arguments`, which changes the services. Raises Refused unless run as root, and
+    Unavailable without systemd."""
+    if os.geteuid() != 0:
+        raise Refused(f"this needs root: {shlex.join(['sudo', str(own_program()), *arguments])}")
+    disown_bytecode(Path(sys.prefix))
+    if not SYSTEMD.is_dir():
+        raise Unavailable("systemd does not run here; `nodegate up` runs nodegate and its HAProxy without it")
+
+
 def install(
     given: Path | None,
     *,
@@ -115,15 +125,7 @@ def install(
     and has no answer, BadDocument if the services could not use the configuration, Unsafe if nodegate cannot be
     copied, and Unavailable, with the last log lines, if a service does not stay up.
     """
-    if os.geteuid() != 0:
-        argv = ["sudo", str(own_program()), "install"]
-        if given:
-            argv.append(str(given))
-        argv += answers.options()
-        raise Refused(f"this needs root: {shlex.join(argv)}")
-    disown_bytecode(Path(sys.prefix))
-    if not SYSTEMD.is_dir():
-        raise Unavailable("systemd does not run here; `nodegate up` runs nodegate and its HAProxy without it")
+    begin_as_root("install", *([str(given)] if given else []), *answers.options())
     source = given or CONFIG
     if given is None and not source.exists():
         raise NotFound(f"there is no {source}: name the file that `nodegate init` has written")
