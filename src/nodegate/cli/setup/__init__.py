@@ -15,6 +15,7 @@ from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.setup import drafts, questions, steps
 from nodegate.common.errors import Conflict
 from nodegate.common.settings import Settings
+from nodegate.tools.host.provision.document import User
 from nodegate.tools.host.provision.rebased import Release
 from nodegate.tools.host.services import begin_as_root
 from nodegate.tools.host.setup import machine, preflight
@@ -78,6 +79,7 @@ def setup(
         )
     preflight.check_system()
     grpc = grpc and questions.checked("--grpc", grpc, Annotated[int, Field(ge=1, le=65_535)])
+    admin = None if admin is None else questions.checked("--admin", admin, User)
     stored = read_answers()
     may_prompt = not yes and is_interactive()
     may_ask = stored is None and may_prompt
@@ -93,7 +95,7 @@ def setup(
         admin=admin,
         ends_https=domain == "" and stored is not None and _has_own_https(stored, settings),
     )
-    draft = drafts.draft(stored, answers, choices)
+    draft = drafts.draft(stored, settings, answers, choices)
     preflight.check_plan(draft.settings, draft.fleet, with_certbot=answers.domain is not None)
     has_options = any(each is not None for each in (node, grpc, admin))
     has_new_answers = answers != stored or (has_options and not draft.is_stored)
@@ -106,7 +108,7 @@ def setup(
         if may_prompt or (has_new_answers and not yes):
             confirm()
     with note_on_interrupt("the server keeps what was changed; the same command goes on from there"):
-        is_finished = steps.carry_out(draft, stored, answers, ends_https=choices.ends_https)
+        is_finished = steps.carry_out(draft, stored, answers)
     if not is_finished:
         raise typer.Exit(EXIT_UNFINISHED)
 

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import socket
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from nodegate.cli import init
 from nodegate.cli.common.detection import NamedNode
 from nodegate.cli.setup.questions import checked
 from nodegate.common.addresses import host_port, is_loopback, split_host_port, url_host_port
 from nodegate.common.errors import Conflict
+from nodegate.common.kind_files import FOLDER_VARIABLE, kind_folder
 from nodegate.common.model.companions import COMPANION_KIND, LABEL, PRIMARY_KIND
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import Settings, load_settings
@@ -29,6 +32,8 @@ from nodegate.tools.host.services import CONFIG
 from nodegate.tools.host.setup import edits, machine, plan
 from nodegate.tools.host.setup.answers import Answers
 from nodegate.tools.host.setup.machine import FLEET
+
+T = TypeVar("T")
 
 NEW_ADMIN = "admin"
 
@@ -60,6 +65,7 @@ class Draft:
     """At which clients reach the first pool."""
     plan: tuple[str, ...]
     replaces_node: bool
+    ends_https: bool
 
     @property
     def is_stored(self) -> bool:
@@ -75,20 +81,18 @@ def stored_settings() -> Settings | None:
     return load_settings(CONFIG, {}, try_files=False) if CONFIG.exists() else None
 
 
-def draft(stored: Answers | None, answers: Answers, choices: Choices) -> Draft:
-    """Draft the files, and the plan that leads to them from the `stored` answers. Without a node or a release among the
-    `choices`, nodegate.toml must exist.
+def draft(stored: Answers | None, before: Settings | None, answers: Answers, choices: Choices) -> Draft:
+    """Draft the files, and the plan that leads to them from the `stored` answers and the settings `before`. Without those
+    settings, the `choices` must have a node or a release.
 
     Raises BadDocument for an invalid file, and Conflict if it has several nodes, of which one is to be replaced."""
-    before = stored_settings()
     config = _config(answers, choices, before)
     settings = _settings_of(config)
     address = next(iter(machine.own_addresses()), socket.gethostname())
-    text = _fleet_text(address, choices)
-    ports = _ports(_fleet_of(text), before, settings)
-    text = edits.with_host_ports(text, ports)
+    ports = _ports(before, settings)
+    text = edits.with_host_ports(_fleet_text(address, choices), ports)
     text = edits.with_open_ports(text, set(public_ports(settings)), public_ports(before) if before else ())
-    fleet = _fleet_of(text)
+    fleet = _loaded(read_fleet, FLEET, text).fleet
     url = _public_url(settings, answers.domain or address)
     replaced = _names_of(before) if before and (choices.node or choices.release) else []
     replaced = [name for name in replaced if name not in _names_of(settings)]
@@ -120,6 +124,7 @@ def draft(stored: Answers | None, answers: Answers, choices: Choices) -> Draft:
         url=url,
         plan=tuple(lines),
         replaces_node=bool(replaced),
+        ends_https=choices.ends_https and settings.gateway.tls_certificate is None,
     )
 
 
@@ -150,11 +155,10 @@ def _fleet_text(address: str, choices: Choices) -> str:
     """The stored fleet file or a new one, with the chosen administrator and release."""
     if FLEET.exists():
         text = read_text(FLEET)
-        read_fleet(FLEET)  # so that an error names this file
     else:
         text = plan.fleet_text(
             address=address,
-            admin=checked("--admin", choices.admin or machine.sudo_user() or NEW_ADMIN, User),
+            admin=choices.admin or checked("--admin", machine.sudo_user() or NEW_ADMIN, User),
             ssh_port=plan.ssh_port_for(machine.ssh_ports()),
             kept_files=machine.own_firewall_files(),
             interfaces=plan.container_interfaces(machine.other_interfaces())
@@ -162,31 +166,37 @@ def _fleet_text(address: str, choices: Choices) -> str:
             else (),
         )
     if choices.admin is not None:
-        text = edits.with_admin(text, checked("--admin", choices.admin, User))
+        text = edits.with_admin(text, choices.admin)
     if (choices.node or choices.release) and not machine.has_installed_node():
         text = edits.with_release(text, choices.release)
     return text
 
 
-def _ports(fleet: Fleet, before: Settings | None, settings: Settings) -> plan.Ports:
+def _ports(before: Settings | None, settings: Settings) -> plan.Ports:
     """Decide about the ports of the host's other programs. A firewall that runs gains only the ports that the gateway
     has left to one of them, because the owner may want the rest closed."""
-    host = fleet.hosts[0]
-    kept, closed = (
-        tuple(each for each in names if not each.startswith("/")) for names in (host.keep, host.give_up)
-    )
     listening = machine.ports_at_risk(list(public_ports(settings)))
     former = before if FLEET.exists() else None
     added = listening
     if former is not None and machine.is_hardened():
         added = [name for name in listening if name in {f"{port}/tcp" for port in public_ports(former)}]
     return plan.ports_for(
-        plan.Ports(kept=kept, closed=closed),
+        _stored_ports(),
         nodes=_local_nodes(settings),
         former_nodes=_local_nodes(former) if former else [],
         listening=listening,
         added=added,
     )
+
+
+def _stored_ports() -> plan.Ports:
+    if not FLEET.exists():
+        return plan.Ports()
+    host = read_fleet(FLEET).fleet.hosts[0]
+    kept, closed = (
+        tuple(each for each in names if not each.startswith("/")) for names in (host.keep, host.give_up)
+    )
+    return plan.Ports(kept=kept, closed=closed)
 
 
 def _kept_listeners(settings: Settings, answers: Answers) -> Iterator[str]:
@@ -200,19 +210,18 @@ def _names_of(settings: Settings) -> list[str]:
 
 
 def _settings_of(config: str) -> Settings:
-    if has_text(CONFIG, config):
-        return load_settings(CONFIG, {}, try_files=False)
-    with tempfile.TemporaryDirectory() as folder:
-        file = Path(folder, CONFIG.name)
-        file.write_text(config)
-        return load_settings(file, {}, try_files=False)
+    own_kinds = {FOLDER_VARIABLE: str(kind_folder(CONFIG, {}))}
+    return _loaded(partial(load_settings, environ=own_kinds, try_files=False), CONFIG, config)
 
 
-def _fleet_of(text: str) -> Fleet:
+def _loaded(load: Callable[[Path], T], file: Path, text: str) -> T:
+    """What `load` will make of `file` once that has this `text`."""
+    if has_text(file, text):
+        return load(file)
     with tempfile.TemporaryDirectory() as folder:
-        file = Path(folder, FLEET.name)
-        file.write_text(text)
-        return read_fleet(file).fleet
+        copy = Path(folder, file.name)
+        copy.write_text(text)
+        return load(copy)
 
 
 def _local_nodes(settings: Settings) -> list[tuple[str, int]]:

@@ -62,12 +62,12 @@ def pending_changes() -> Iterator[str]:
         yield f"Upgrade the gateway from {running} to {__version__}."
 
 
-def carry_out(draft: Draft, stored: Answers | None, answers: Answers, *, ends_https: bool) -> bool:
+def carry_out(draft: Draft, stored: Answers | None, answers: Answers) -> bool:
     """Do what is still missing, and report the result. Returns False if something is left to do.
 
     Raises the errors of `install` and `provision`, which must be put right before anything else can follow."""
     before = stored or answers
-    if ends_https and draft.settings.gateway.tls_certificate is None:
+    if draft.ends_https:
         _retire_certificates()
     _write_files(draft)
     # The former pool stays an answer until it is left, so that an interruption cannot make the command forget it.
