@@ -18,7 +18,7 @@ from nodegate.tools.host.provision.role.roles.nodehost.files import firewalls, r
 from nodegate.tools.host.services import begin_as_root, own_program
 from nodegate.tools.host.setup import machine
 from nodegate.tools.host.survey import Survey
-from nodegate.tools.host.undo import firewall, gateway, hardening, ssh
+from nodegate.tools.host.undo import data, firewall, gateway, hardening, ssh
 from nodegate.tools.host.undo.steps import Step
 from nodegate.tools.host.versions import original_program
 from nodegate.tools.render.systemd import CONTROL
@@ -83,7 +83,7 @@ def _steps(*, purge: bool, restore_ssh: bool) -> Iterator[Step]:
         yield Step("The hardening stays, because it comes from a fleet file on another machine.")
     # Without its fleet file, a later `setup` would remove the node's service.
     has_node = is_local and bool(record.read()["units"])
-    yield from gateway.data_steps(purge=purge, kept=machine.FLEET if has_node else None)
+    yield from data.steps(purge=purge, keeps_fleet=has_node)
     yield from gateway.program_steps()
 
 

@@ -158,12 +158,18 @@ def is_superseded(renewed: Path, paths: GatewayPaths) -> bool:
     return any(_names_in(CERTBOT / each / "cert.pem") == served for each in lineages)
 
 
-def remove(file: Path) -> None:
-    """Delete the gateway's certificate, if `install` has put it there."""
+def installed_files(file: Path) -> list[Path]:
+    """The gateway's certificate and its receipt, if `install` has put it there."""
     with suppress(OSError):
         if _digest(file.read_bytes()) == _receipt(file).read_bytes():
-            file.unlink()
-            _receipt(file).unlink()
+            return [file, _receipt(file)]
+    return []
+
+
+def remove(file: Path) -> None:
+    """Delete the gateway's certificate, if `install` has put it there."""
+    for path in installed_files(file):
+        path.unlink()
 
 
 def covers(file: Path, name: str) -> bool:

@@ -39,6 +39,7 @@ from nodegate.tools.host.copies import keep_copy, move_aside
 from nodegate.tools.host.packages import install_haproxy
 from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY
 from nodegate.tools.host.survey import (
+    ADOPTED,
     LAUNCHER,
     PROVISIONED,
     REPAIR_PROGRAM,
@@ -47,6 +48,7 @@ from nodegate.tools.host.survey import (
     differ,
     is_disposable,
     is_readable,
+    owners_entries,
     text_of,
 )
 from nodegate.tools.host.takeover import NO_ANSWERS, Answers, Obstacle, settle
@@ -154,6 +156,8 @@ def install(
     _copy_config(files, report)
     _check(program)
     _give_up(given_up, report)  # only now, so that a bad configuration stops nobody's service
+    if any(each.name == str(SERVICE_STATE) and answers.adopts(each) for each in obstacles):
+        note_adopted(SERVICE_STATE)
     for each in filter(answers.adopts, prepared):
         report(f"{each.name} was there already, and is used: {each.adopt}")
     changed = {file.path for file in (user, *units, _repair_program()) if _write(file, report)}
@@ -175,6 +179,12 @@ def disown_bytecode(environment: Path) -> None:
     for folder in environment.rglob("__pycache__"):
         with suppress(OSError):
             os.chown(folder, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+
+def note_adopted(state: Path) -> None:
+    """Note what the owner has in the future state directory, so that `uninstall --purge` leaves it."""
+    if names := owners_entries(state):
+        write_private(state / ADOPTED, "\0".join(names))
 
 
 def _give_up(obstacles: Sequence[Obstacle], report: Callable[[str], None]) -> None:

@@ -26,6 +26,10 @@ FIRST_LOGIN_UID = 1000
 REPAIR_PROGRAM = "/usr/local/sbin/nodegate-repair"
 PROVISIONED = ".provisioned"
 """Marks an environment that `provision` has made."""
+STATE_FILES = ("registry.db", "metrics-token", "api-keys.db", "passwords", "restored-config")
+"""A gateway's state directory has at least one of these."""
+ADOPTED = ".adopted"
+"""In the state directory: the names of the owner's entries from before the installation, separated by NUL."""
 LAUNCHER = "from nodegate.cli import main\n\nmain()\n"
 """The program in the services' copy of nodegate, after its first line."""
 
@@ -44,7 +48,6 @@ _OWN_LINE = re.compile(
     re.MULTILINE | re.VERBOSE,
 )
 _OTHER_PROGRAM = re.compile(r"^\s*ExecStart\s*=(?!.*nodegate)[ \t]*\S", re.MULTILINE)
-_STATE_FILES = ("registry.db", "metrics-token", "api-keys.db", "passwords", "restored-config")
 _PREPARED_ENTRIES = {"token", "metrics-token", "passwords", "policies", "keys", "lost+found"}
 """What a script may put into the state directory before the first start."""
 _ENVIRONMENT_ENTRIES = {
@@ -179,7 +182,7 @@ class Survey:
                     )
 
     def _account(self) -> Iterator[Obstacle]:
-        account = _service_account()
+        account = service_account()
         if account is None or account.pw_uid < FIRST_LOGIN_UID or self._was_installed():
             return
         if not account.pw_shell.endswith(("/nologin", "/false")):
@@ -192,12 +195,9 @@ class Survey:
 
     def _state(self) -> Iterator[Obstacle]:
         path = self._at(str(SERVICE_STATE))
-        if _is_vacant(path):
+        if _is_vacant(path) or is_gateway_state(path, self.root):
             return
         owner = owner_name(path)
-        is_state = any((path / name).exists() for name in _STATE_FILES)
-        if is_state and owner in {USER, owner_name(self.root)}:
-            return
         yield Obstacle(
             name=str(path),
             problem=f"has data of the user {owner}, and would become the gateway's state directory",
@@ -205,7 +205,7 @@ class Survey:
             adopt=f"the user {USER} becomes the owner of all of it" if path.is_dir() else "",
             give_up="" if path.is_mount() else _RENAMED,
             moves=True,
-            is_prepared=path.is_dir() and (owner == USER or _has_only_prepared_files(path)),
+            is_prepared=path.is_dir() and (owner == USER or not owners_entries(path)),
         )
 
     def _has_service(self) -> bool:
@@ -249,6 +249,17 @@ def is_disposable(environment: Path) -> bool:
     return not entries or (_is_own_environment(environment) and entries <= _ENVIRONMENT_ENTRIES)
 
 
+def is_gateway_state(path: Path, root: Path = Path("/")) -> bool:
+    """Whether the services, or a gateway of root's, have their state in this directory."""
+    has_state = any((path / name).exists() for name in STATE_FILES)
+    return has_state and owner_name(path) in {USER, owner_name(root)}
+
+
+def owners_entries(state: Path) -> list[str]:
+    """The names in a future state directory that are not meant for a gateway."""
+    return sorted({entry.name for entry in state.iterdir()} - _PREPARED_ENTRIES)
+
+
 def differ(target: Path, origin: Path) -> bool:
     """Whether copying the file `origin` would replace something else."""
     if not target.exists() or not origin.is_file():
@@ -259,7 +270,7 @@ def differ(target: Path, origin: Path) -> bool:
 def is_readable(path: Path) -> bool:
     """Whether the file's owner and mode let the services read it."""
     facts = path.stat()
-    if account := _service_account():
+    if account := service_account():
         if facts.st_uid == account.pw_uid:
             return True
         if facts.st_gid in os.getgrouplist(USER, account.pw_gid):
@@ -267,7 +278,7 @@ def is_readable(path: Path) -> bool:
     return bool(facts.st_mode & stat.S_IROTH)
 
 
-def _service_account() -> pwd.struct_passwd | None:
+def service_account() -> pwd.struct_passwd | None:
     try:
         return pwd.getpwnam(USER)
     except KeyError:
@@ -303,10 +314,6 @@ def _other_state(unit_file: Path) -> Iterator[Obstacle]:
 
 def _is_own_environment(path: Path) -> bool:
     return (path / PROVISIONED).exists() or text_of(path / "bin/nodegate").partition("\n")[2] == LAUNCHER
-
-
-def _has_only_prepared_files(state: Path) -> bool:
-    return {entry.name for entry in state.iterdir()} <= _PREPARED_ENTRIES
 
 
 def _is_vacant(path: Path) -> bool:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
-import pwd
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
-from nodegate.gateway.daemon.state import SERVICE_STATE
 from nodegate.tools.host import certificate
 from nodegate.tools.host.commands import run, unit_property
 from nodegate.tools.host.copies import copies_of
@@ -19,8 +17,8 @@ from nodegate.tools.host.provision.gateway_config import CERTIFICATE_FILE
 from nodegate.tools.host.provision.role.roles.nodehost.files import record
 from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY
 from nodegate.tools.host.services import CONFIG
-from nodegate.tools.host.setup.machine import ACCOUNT_FILE, DOWNLOADS
-from nodegate.tools.host.survey import FIRST_LOGIN_UID, REPAIR_PROGRAM, USER, is_disposable, is_own, text_of
+from nodegate.tools.host.setup.machine import ACCOUNT_FILE
+from nodegate.tools.host.survey import REPAIR_PROGRAM, is_disposable, is_own, text_of
 from nodegate.tools.host.undo.steps import Step, delete, delete_if_empty, listed, put_back
 from nodegate.tools.render.systemd import UNITS
 
@@ -37,20 +35,6 @@ def service_steps() -> Iterator[Step]:
         yield Step(f"Delete the certificates of {listed(lineages)}.", partial(_retire, lineages))
     if is_own(ACCOUNT_FILE) and unit_property(HAPROXY_UNIT, "UnitFileState") == "masked":
         yield Step(f"Unmask {HAPROXY_UNIT}. It stays disabled.", _unmask_haproxy)
-
-
-def data_steps(*, purge: bool, kept: Path | None) -> Iterator[Step]:
-    """The steps for the gateway's settings, state and account. `kept` is a file among the settings that must stay."""
-    folders = [path for path in (CONFIG.parent, SERVICE_STATE, DOWNLOADS) if os.path.lexists(path)]
-    if folders and not purge:
-        yield Step(
-            f"The gateway's settings and state stay: {listed(folders)}, and the user {USER}. --purge deletes them."
-        )
-    elif folders and (contents := [path for path in folders if path != CONFIG.parent or _entries(kept)]):
-        apart = f", apart from {kept}" if kept else ""
-        yield Step(f"Delete everything in {listed(contents)}{apart}.", partial(_purge, kept))
-    if purge and _has_service_account():
-        yield Step(f"Delete the user {USER}.", partial(run, "userdel", "--force", USER))
 
 
 def program_steps() -> Iterator[Step]:
@@ -89,24 +73,6 @@ def _unmask_haproxy() -> None:
     run("systemctl", "unmask", HAPROXY_UNIT)
     with suppress(Unavailable):  # the package may be missing
         run("systemctl", "disable", "--quiet", HAPROXY_UNIT)
-
-
-def _entries(kept: Path | None) -> list[Path]:
-    """What a purge deletes of the settings: their folder, or else its entries apart from `kept`."""
-    return [CONFIG.parent] if kept is None else [path for path in CONFIG.parent.iterdir() if path != kept]
-
-
-def _purge(kept: Path | None) -> None:
-    put_back(_original_of(SERVICE_STATE), SERVICE_STATE)
-    for path in (*_entries(kept), DOWNLOADS):
-        delete(path)
-
-
-def _has_service_account() -> bool:
-    """False for a login account that the services have adopted."""
-    with suppress(KeyError):
-        return pwd.getpwnam(USER).pw_uid < FIRST_LOGIN_UID
-    return False
 
 
 def _is_ours(path: Path) -> bool:

@@ -38,7 +38,7 @@ def delete(path: Path) -> None:
 
 
 def delete_if_empty(folder: Path) -> None:
-    if folder.is_dir() and not folder.is_symlink() and not any(folder.iterdir()):
+    if folder.is_dir() and not folder.is_symlink() and not folder.is_mount() and not any(folder.iterdir()):
         folder.rmdir()
 
 
