@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -17,7 +18,9 @@ from nodegate import __version__
 from nodegate.common.errors import Conflict, Unsafe
 from nodegate.tools.host.provision.wheel import own_wheel
 from released.sources import last_release, sources_of
-from support import until_sync
+from support import free_port, until_sync
+from support.daemon.portal_rig import MailServer, portal_toml, submit
+from support.gateway import Gateway
 from support.hosts import hostimage, hostlab, netlab
 from support.hosts.acme import AcmeServer, needs_pebble
 from support.hosts.setupbed import SIMULATOR, SSH_PORT, install_nodegate, login_methods, start_service, typed
@@ -34,8 +37,10 @@ NODEGATE = "sudo ~/.local/bin/nodegate"
 SETUP = f"{NODEGATE} setup --yes"
 UNINSTALL = f"{NODEGATE} uninstall --yes"
 ONE, TWO = "one.example.org", "two.example.org"
-NODE_PORTS = {"rebased": 9000, "evm": 8545}
+OWNER = "you@example.org"
+NODE_PORTS = {"rebased": 9000, "evm": 8545, "rebased-grpc": 50051}
 PORTS = (22, 80, 443, *NODE_PORTS.values(), 14267, SSH_PORT)
+BRIDGES = {"docker0": "172.17.0", "br-compose": "172.18.0", "guests": "172.19.0"}
 PLACES = (
     "/etc/apt/apt.conf.d /etc/letsencrypt/live /etc/letsencrypt/renewal /etc/nftables* /etc/nodegate /etc/ssh /etc/sudoers.d "
     "/etc/sysctl.d /etc/systemd /etc/sysusers.d /usr/local/bin /usr/local/sbin /var/lib/nodehost"
@@ -131,14 +136,34 @@ def succeeds(host: hostlab.Debian, command: str, **options: object) -> str:
     return " ".join(text.split())
 
 
+def differences_after(
+    host: hostlab.Debian,
+    base: dict[str, str],
+    changes: list[dict[str, str]],
+    state: Callable[[hostlab.Debian], set[str]] = state_of,
+) -> dict[str, set[str]]:
+    """What differs from a first run, after each of the `changes` to the `base` answers and after the way back."""
+
+    def after_run(answers: dict[str, str]) -> set[str]:
+        succeeds(host, " ".join([SETUP, *(f"{option} {value}" for option, value in answers.items())]))
+        return state(host)
+
+    first_of_base = after_run(base)
+    differences = {}
+    for change in changes:
+        ((option, value),) = change.items()
+        second = after_run(base | change)
+        assert second != first_of_base
+        succeeds(host, f"{UNINSTALL} --purge --restore-ssh")
+        differences[f"{option} {base[option]} -> {value}"] = second ^ after_run(base | change)
+        differences[f"{option} {value} -> {base[option]}"] = first_of_base ^ after_run(base)
+    print(*(f"matrix: {name}: {sorted(lines) or 'equal'}" for name, lines in differences.items()), sep="\n")
+    return differences
+
+
 def test_a_changed_answer_ends_where_a_first_run_would(tmp_path: Path) -> None:
-    base = {
-        "--domain": ONE,
-        "--node": "http://127.0.0.1:9000",
-        "--email": "you@example.org",
-        "--admin": "ops",
-    }
-    changes = [{"--domain": TWO}, {"--domain": "''"}, {"--node": "http://127.0.0.1:8545"}, {"--email": "''"}]
+    base = {"--domain": ONE, "--node": "http://127.0.0.1:9000", "--email": OWNER, "--admin": "ops"}
+    changes = [{"--domain": TWO}, {"--node": "http://127.0.0.1:8545"}, {"--email": "''"}, {"--domain": "''"}]
     kept_for_present_clients = {
         "open 14267",
         "/etc/nodegate/fleet.toml .firewall.open.port = 14267",
@@ -147,24 +172,41 @@ def test_a_changed_answer_ends_where_a_first_run_would(tmp_path: Path) -> None:
         '/etc/nodegate/nodegate.toml .gateway.tls_listen = "[::]:443"',
     }
     with server(tmp_path, "rebased", "evm") as host:
+        differences = differences_after(host, base, changes)
+    assert differences.pop(f"--domain '' -> {ONE}") == kept_for_present_clients
+    assert not any(differences.values())
 
-        def after_run(answers: dict[str, str]) -> set[str]:
-            succeeds(host, " ".join([SETUP, *(f"{option} {value}" for option, value in answers.items())]))
-            return state_of(host)
 
-        first_of_base = after_run(base)
-        differences = {}
-        for change in changes:
-            second = after_run(base | change)
-            succeeds(host, f"{UNINSTALL} --purge --restore-ssh")
-            differences[f"to {change}"] = second ^ after_run(base | change)
-            differences[f"from {change}"] = first_of_base ^ after_run(base)
-            if change == {"--domain": "''"}:
-                assert differences.pop(f"from {change}") == kept_for_present_clients
-                succeeds(host, f"{UNINSTALL} --purge --restore-ssh")
-                after_run(base)
-        print(*(f"{name}: {sorted(lines) or 'equal'}" for name, lines in differences.items()), sep="\n")
-        assert not any(differences.values())
+async def test_a_changed_pool_grpc_or_administrator_ends_where_a_first_run_would(tmp_path: Path) -> None:
+    with server(tmp_path, "rebased", "rebased-grpc") as host, MailServer() as mails:
+        pool = Gateway(toml='[pools.main]\nkind = "rebased"\n', start=False)
+        pool.listen = f"{host.ssh('echo $SSH_CLIENT').stdout.split()[0]}:{free_port()}"
+        page = f"http://{pool.listen}/join"
+        portal = portal_toml(mails.port, f"127.0.0.1:{free_port()}", public_url=page, more='path = "/join"')
+        pool.config.write_text(pool.config.read_text() + portal.replace("127.0.0.0/8", f"{host.address}/32"))
+        loop = asyncio.get_running_loop()
+
+        def with_memberships(host: hostlab.Debian) -> set[str]:
+            status = json.loads(host.inside("nodegate", "status", "--json").stdout)
+            listed = asyncio.run_coroutine_threadsafe(pool.api("GET", "/api/v1/registrations"), loop).result()
+            active = sum(each["state"] == "active" for each in listed["registrations"])
+            pages = [each["page"] for each in status["memberships"]]
+            return state_of(host) | {f"member of {pages}", f"the pool lists {active}"}
+
+        base = {"--pool": page, "--email": OWNER, "--grpc": "50051", "--admin": "ops"}
+        changes = [{"--pool": "''"}, {"--grpc": "''"}, {"--admin": "keeper"}]
+        async with pool:
+            await pool.start()
+            runs = asyncio.create_task(
+                asyncio.to_thread(differences_after, host, base, changes, with_memberships)
+            )
+            confirmed = set()
+            while not runs.done():
+                for link in {mail.link for mail in mails.mails if "Confirm" in mail.subject} - confirmed:
+                    await submit(link)
+                    confirmed.add(link)
+                await asyncio.wait([runs], timeout=0.5)
+            assert not any(runs.result().values())
 
 
 def test_obstacles_are_named_before_any_change_and_an_interruption_is_repaired(tmp_path: Path) -> None:
@@ -200,6 +242,36 @@ def test_obstacles_are_named_before_any_change_and_an_interruption_is_repaired(t
         text = succeeds(host, f"{chosen} --domain {ONE}")
         assert "Publish the rebased node at http://127.0.0.1:9000" in text
         assert ("bundled" in text, "critical" in text) == (False, False)
+
+
+def test_containers_keep_their_access_to_the_node(tmp_path: Path) -> None:
+    with server(tmp_path, "rebased") as host:
+        for bridge, subnet in BRIDGES.items():
+            add_container(host, bridge, subnet)
+        assert (host.answers(9000), bridges_that_reach(host, 9000)) == (True, set(BRIDGES))
+        assert "containers on this server keep their access" in succeeds(host, SETUP)
+        assert (host.answers(9000), bridges_that_reach(host, 9000)) == (False, {"docker0", "br-compose"})
+
+
+def add_container(host: hostlab.Debian, bridge: str, subnet: str) -> None:
+    """A network namespace behind a bridge, as Docker makes it. Both have the same name."""
+    for command in (
+        f"link add {bridge} up type bridge",
+        f"address add {subnet}.1/24 dev {bridge}",
+        f"netns add {bridge}",
+        f"link add v{bridge} up master {bridge} type veth peer name eth0 netns {bridge}",
+        f"-n {bridge} address add {subnet}.2/24 dev eth0",
+        f"-n {bridge} link set eth0 up",
+    ):
+        host.must("ip", *command.split())
+
+
+def bridges_that_reach(host: hostlab.Debian, port: int) -> set[str]:
+    def reaches(bridge: str) -> bool:
+        call = ("socat", "/dev/null", f"TCP:{BRIDGES[bridge]}.1:{port},connect-timeout=5")
+        return host.inside("nsenter", f"--net=/run/netns/{bridge}", *call).returncode == 0
+
+    return set(filter(reaches, BRIDGES))
 
 
 @pytest.mark.parametrize("firewall", ["nftables", "ufw", "firewalld"])
