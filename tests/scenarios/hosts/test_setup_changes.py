@@ -23,7 +23,15 @@ from support.daemon.portal_rig import MailServer, portal_toml, submit
 from support.gateway import Gateway
 from support.hosts import hostimage, hostlab, netlab
 from support.hosts.acme import AcmeServer, needs_pebble
-from support.hosts.setupbed import SIMULATOR, SSH_PORT, install_nodegate, login_methods, start_service, typed
+from support.hosts.setupbed import (
+    AGAIN,
+    SIMULATOR,
+    SSH_PORT,
+    install_nodegate,
+    login_methods,
+    start_service,
+    typed,
+)
 from support.hosts.wayout import way_out
 from support.manual import Page
 
@@ -141,11 +149,18 @@ def differences_after(
     base: dict[str, str],
     changes: list[dict[str, str]],
     state: Callable[[hostlab.Debian], set[str]] = state_of,
+    *,
+    confirms_login: bool = False,
 ) -> dict[str, set[str]]:
     """What differs from a first run, after each of the `changes` to the `base` answers and after the way back."""
 
+    def run(command: str) -> None:
+        succeeds(host, command, port=22 if host.answers(22) else SSH_PORT)
+
     def after_run(answers: dict[str, str]) -> set[str]:
-        succeeds(host, " ".join([SETUP, *(f"{option} {value}" for option, value in answers.items())]))
+        run(" ".join([SETUP, *(f"{option} {value}" for option, value in answers.items())]))
+        if confirms_login:
+            assert "SSH accepts only keys" in succeeds(host, AGAIN, user=answers["--admin"], port=SSH_PORT)
         return state(host)
 
     first_of_base = after_run(base)
@@ -154,7 +169,7 @@ def differences_after(
         ((option, value),) = change.items()
         second = after_run(base | change)
         assert second != first_of_base
-        succeeds(host, f"{UNINSTALL} --purge --restore-ssh")
+        run(f"{UNINSTALL} --purge --restore-ssh")
         differences[f"{option} {base[option]} -> {value}"] = second ^ after_run(base | change)
         differences[f"{option} {value} -> {base[option]}"] = first_of_base ^ after_run(base)
     print(*(f"matrix: {name}: {sorted(lines) or 'equal'}" for name, lines in differences.items()), sep="\n")
@@ -177,7 +192,7 @@ def test_a_changed_answer_ends_where_a_first_run_would(tmp_path: Path) -> None:
     assert not any(differences.values())
 
 
-async def test_a_changed_pool_grpc_or_administrator_ends_where_a_first_run_would(tmp_path: Path) -> None:
+async def test_a_changed_pool_or_grpc_ends_where_a_first_run_would(tmp_path: Path) -> None:
     with server(tmp_path, "rebased", "rebased-grpc") as host, MailServer() as mails:
         pool = Gateway(toml='[pools.main]\nkind = "rebased"\n', start=False)
         pool.listen = f"{host.ssh('echo $SSH_CLIENT').stdout.split()[0]}:{free_port()}"
@@ -193,8 +208,8 @@ async def test_a_changed_pool_grpc_or_administrator_ends_where_a_first_run_would
             pages = [each["page"] for each in status["memberships"]]
             return state_of(host) | {f"member of {pages}", f"the pool lists {active}"}
 
-        base = {"--pool": page, "--email": OWNER, "--grpc": "50051", "--admin": "ops"}
-        changes = [{"--pool": "''"}, {"--grpc": "''"}, {"--admin": "keeper"}]
+        base = {"--pool": page, "--email": OWNER, "--grpc": "50051"}
+        changes = [{"--pool": "''"}, {"--grpc": "''"}]
         async with pool:
             await pool.start()
             runs = asyncio.create_task(
@@ -207,6 +222,14 @@ async def test_a_changed_pool_grpc_or_administrator_ends_where_a_first_run_would
                     confirmed.add(link)
                 await asyncio.wait([runs], timeout=0.5)
             assert not any(runs.result().values())
+
+
+def test_a_changed_administrator_ends_where_a_first_run_would(tmp_path: Path) -> None:
+    with server(tmp_path, "rebased") as host:
+        differences = differences_after(
+            host, {"--admin": "ops"}, [{"--admin": "keeper"}], confirms_login=True
+        )
+    assert not any(differences.values())
 
 
 def test_obstacles_are_named_before_any_change_and_an_interruption_is_repaired(tmp_path: Path) -> None:
