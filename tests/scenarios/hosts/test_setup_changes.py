@@ -297,10 +297,11 @@ def bridges_that_reach(host: hostlab.Debian, port: int) -> set[str]:
     return set(filter(reaches, BRIDGES))
 
 
-@pytest.mark.parametrize("firewall", ["nftables", "ufw", "firewalld"])
+@pytest.mark.parametrize("firewall", ["nftables", "own-rules", "ufw", "firewalld"])
 def test_uninstall_leaves_only_what_its_plan_names(tmp_path: Path, firewall: str) -> None:
     commands = {
         "nftables": "true",
+        "own-rules": "echo 'table inet mine {}' >> /etc/nftables.conf && systemctl enable --now nftables",
         "ufw": "apt-get --yes install ufw && ufw allow 22/tcp && ufw allow 9000/tcp && ufw --force enable",
         "firewalld": "apt-get --yes install firewalld && firewall-cmd --permanent --add-port=9000/tcp && firewall-cmd --reload",
     }

@@ -17,6 +17,7 @@ from nodegate.tools.host.undo import hardening
 from nodegate.tools.host.undo.steps import Step, delete, delete_if_empty, listed, put_back
 
 _NFTABLES = Path(firewalls.NFTABLES)
+_NFTABLES_BEFORE = Path(f"{firewalls.NFTABLES}.before-nodehost")
 _UFW_DEFAULTS = Path("/etc/default/ufw")
 _UFW_FILES = {4: Path("/etc/ufw/user.rules"), 6: Path("/etc/ufw/user6.rules")}
 _FIREWALLD = Path("/etc/firewalld")
@@ -62,10 +63,12 @@ def _leave_nftables() -> None:
     text = text_of(_NFTABLES)
     if firewalls.INCLUDE in text:
         write(_NFTABLES, text.replace(f"\n{firewalls.INCLUDE}", "").replace(firewalls.INCLUDE, ""))
+        if text_of(_NFTABLES_BEFORE) == text_of(_NFTABLES):
+            delete(_NFTABLES_BEFORE)
     elif f"table inet {firewalls.NAME}" in text:
         # It is not stopped, because that would flush the rules of Docker and others too.
         run("systemctl", "disable", "--quiet", "nftables.service")
-        put_back(_NFTABLES.with_name(f"{_NFTABLES.name}.before-nodehost"), _NFTABLES)
+        put_back(_NFTABLES_BEFORE, _NFTABLES)
     for path in (firewalls.INCLUDED, firewalls.STOP_FILE):
         delete(Path(path))
     delete_if_empty(Path(firewalls.STOP_FILE).parent)
