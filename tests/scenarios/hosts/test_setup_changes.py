@@ -44,6 +44,7 @@ PACKAGES = (
 NODEGATE = "sudo ~/.local/bin/nodegate"
 SETUP = f"{NODEGATE} setup --yes"
 UNINSTALL = f"{NODEGATE} uninstall --yes"
+ADD_HAPROXY = "apt-get --yes install haproxy && systemctl disable --now haproxy"
 ONE, TWO = "one.example.org", "two.example.org"
 OWNER = "you@example.org"
 NODE_PORTS = {"rebased": 9000, "evm": 8545, "rebased-grpc": 50051}
@@ -144,6 +145,11 @@ def succeeds(host: hostlab.Debian, command: str, **options: object) -> str:
     return " ".join(text.split())
 
 
+def prepare(host: hostlab.Debian, script: str) -> None:
+    done = host.inside("sh", "-c", script, timeout=hostlab.INSTALLS)
+    assert done.returncode == 0, done.stderr
+
+
 def differences_after(
     host: hostlab.Debian,
     base: dict[str, str],
@@ -163,6 +169,8 @@ def differences_after(
             assert "SSH accepts only keys" in succeeds(host, AGAIN, user=answers["--admin"], port=SSH_PORT)
         return state(host)
 
+    # `uninstall` leaves the package, and only the run that installs it masks its unit.
+    prepare(host, ADD_HAPROXY)
     first_of_base = after_run(base)
     differences = {}
     for change in changes:
@@ -307,8 +315,7 @@ def test_uninstall_leaves_only_what_its_plan_names(tmp_path: Path, firewall: str
     }
     with server(tmp_path, "rebased") as host:
         # With the package, the comparison shows only nodegate's own files.
-        prepare = f"{commands[firewall]} && apt-get --yes install haproxy && systemctl disable --now haproxy"
-        assert host.inside("sh", "-c", prepare, timeout=hostlab.INSTALLS).returncode == 0
+        prepare(host, f"{commands[firewall]} && {ADD_HAPROXY}")
         before = state_of(host)
         succeeds(host, f"{SETUP} --domain {ONE}")
         succeeds(host, SETUP, port=SSH_PORT)
