@@ -64,6 +64,15 @@ def test_nothing_is_left_of_a_gateway_alone(root: Path) -> None:
     assert list(root.iterdir()) == []
 
 
+def test_what_the_gateway_writes_after_the_plan_is_deleted_too(root: Path) -> None:
+    put(root, *GATEWAYS)
+    actions = [step.action for step in data.steps(purge=True, keeps_fleet=False) if step.action]
+    put(root, "state/.admin")
+    for action in actions:
+        action()
+    assert list(root.iterdir()) == []
+
+
 def test_the_owners_files_among_the_settings_stay_and_are_named(root: Path) -> None:
     owners = {"etc/bought.key", "etc/certificate.pem", "etc/fleet.toml", "etc/nodegate.toml.kept-1"}
     put(root, *GATEWAYS, *owners)

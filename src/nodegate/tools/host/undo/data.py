@@ -44,7 +44,7 @@ def _purge_steps(*, keeps_fleet: bool) -> Iterator[Step]:
     if settings:
         yield Step(f"Delete {listed(settings)}.", partial(_delete, settings, CONFIG.parent))
     if state:
-        yield Step(f"Delete the gateway's state in {SERVICE_STATE}.", partial(_delete, state, SERVICE_STATE))
+        yield Step(f"Delete the gateway's state in {SERVICE_STATE}.", _delete_state)
     others = [path for path in _entries(CONFIG.parent, SERVICE_STATE) if path not in {*settings, *state}]
     if copies := copies_of(SERVICE_STATE):
         if _is_freed(state):
@@ -97,6 +97,11 @@ def _delete(paths: list[Path], folder: Path) -> None:
     for path in paths:
         delete(path)
     delete_if_empty(folder)
+
+
+def _delete_state() -> None:
+    """The entries are listed again, because the gateway has run since the plan."""
+    _delete(_own_state(), SERVICE_STATE)
 
 
 def _bring_back(copy: Path) -> None:
