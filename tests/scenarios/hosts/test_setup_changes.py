@@ -344,13 +344,14 @@ def test_uninstall_leaves_only_what_its_plan_names(tmp_path: Path, firewall: str
 def test_an_upgrade_from_the_last_release_reaches_the_service(
     tmp_path: Path, user: str, command: str
 ) -> None:
-    by_guide = Page.read("guides/rolling-upgrades.md").section("Upgrade a gateway").commands()[0]
+    clean, by_guide, _ = Page.read("guides/rolling-upgrades.md").section("Upgrade a gateway").commands()
     with server(tmp_path, "rebased", user=user, is_old=True) as host:
         for domain in (ONE, TWO):
             succeeds(host, f"{SETUP} --domain {domain}", user=user)
         assert f"version {__version__}" not in host.inside("nodegate", "status").stdout
 
         wheel = own_wheel(host.root / "srv", releases=host.root / "srv")
+        succeeds(host, clean, user=user)
         succeeds(host, f"uv tool install --reinstall /srv/{wheel.name}", user=user)
         succeeds(host, by_guide.replace("install", command), user=user)
         assert f"version {__version__}" in host.inside("nodegate", "status").stdout
