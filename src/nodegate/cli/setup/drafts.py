@@ -175,7 +175,9 @@ def _fleet_text(address: str, choices: Choices) -> str:
 def _ports(before: Settings | None, settings: Settings) -> plan.Ports:
     """Decide about the ports of the host's other programs. A firewall that runs gains only the ports that the gateway
     has left to one of them, because the owner may want the rest closed."""
-    listening = machine.ports_at_risk(list(public_ports(settings)))
+    listening = machine.ports_at_risk(
+        list(public_ports(settings)), list(public_ports(before)) if before else ()
+    )
     former = before if FLEET.exists() else None
     added = listening
     if former is not None and machine.is_hardened():

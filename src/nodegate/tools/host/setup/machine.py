@@ -22,6 +22,7 @@ from nodegate.tools.host.provision.role.roles.nodehost.files import facts, firew
 from nodegate.tools.host.provision.run import playbook_program
 from nodegate.tools.host.services import CONFIG
 from nodegate.tools.host.survey import is_own
+from nodegate.tools.render.systemd import UNITS
 
 SSHD_FILE = "/etc/ssh/sshd_config.d/00-nodehost.conf"
 """The same as `nodehost_sshd_file`, which the role defines itself because it also runs in operators' own playbooks."""
@@ -47,8 +48,9 @@ def local_ports() -> set[int]:
     }
 
 
-def ports_at_risk(gateway_ports: Collection[int]) -> list[str]:
-    """The ports that other hosts can reach now, and that a new firewall would close.
+def ports_at_risk(gateway_ports: Collection[int], former_ports: Collection[int]) -> list[str]:
+    """The ports that other hosts can reach now, and that a new firewall would close. Those of the gateway's
+    `former_ports` that it still holds itself do not count.
 
     There are none if the owner's own ufw or firewalld goes on deciding."""
     if not closes_ports():
@@ -57,7 +59,9 @@ def ports_at_risk(gateway_ports: Collection[int]) -> list[str]:
     return [
         each.name
         for each in listeners.listeners()
-        if listeners.needs_opening(each) and each.name not in opened
+        if listeners.needs_opening(each)
+        and each.name not in opened
+        and not (each.port in former_ports and each.units.intersection(UNITS))
     ]
 
 
