@@ -186,7 +186,12 @@ def differences_after(
 
 def test_a_changed_answer_ends_where_a_first_run_would(tmp_path: Path) -> None:
     base = {"--domain": ONE, "--node": "http://127.0.0.1:9000", "--email": OWNER, "--admin": "ops"}
-    changes = [{"--domain": TWO}, {"--node": "http://127.0.0.1:8545"}, {"--email": "''"}, {"--domain": "''"}]
+    changes = [{"--domain": TWO}, {"--node": "http://127.0.0.1:8545"}, {"--email": "''"}]
+    with server(tmp_path, "rebased", "evm") as host:
+        assert not any(differences_after(host, base, changes).values())
+
+
+def test_a_withdrawn_domain_ends_where_a_first_run_would(tmp_path: Path) -> None:
     kept_for_present_clients = {
         "open 14267",
         "/etc/nodegate/fleet.toml .firewall.open.port = 14267",
@@ -194,8 +199,8 @@ def test_a_changed_answer_ends_where_a_first_run_would(tmp_path: Path) -> None:
         '/etc/nodegate/nodegate.toml .gateway.listen = "[::]:443"',
         '/etc/nodegate/nodegate.toml .gateway.tls_listen = "[::]:443"',
     }
-    with server(tmp_path, "rebased", "evm") as host:
-        differences = differences_after(host, base, changes)
+    with server(tmp_path, "rebased") as host:
+        differences = differences_after(host, {"--domain": ONE}, [{"--domain": "''"}])
     assert differences.pop(f"--domain '' -> {ONE}") == kept_for_present_clients
     assert not any(differences.values())
 
