@@ -69,9 +69,8 @@ async def test_five_nodes_are_restarted_one_after_the_other_without_a_failed_req
 
 
 async def test_a_single_gateway_is_restarted_for_an_upgrade_without_a_failed_request() -> None:
-    _, service_restart, verify = GUIDE.section("Upgrade a gateway").commands()
-    # test_install.py runs that command under systemd. This test takes the guide's other way, SIGTERM.
-    assert f"{service_restart} nodegate.toml" in Page.read("guides/install.md").commands()
+    *_, verify = GUIDE.section("Upgrade a gateway").commands()
+    # test_setup_changes.py runs the other commands under systemd. This test takes the guide's other way, SIGTERM.
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(lab.nodes) as gateway:
