@@ -160,7 +160,8 @@ def needs_certificate(certificate: Item) -> bool:
 def awaits_login(wanted: Item, gone: Item) -> bool:
     """True if a local run must not close the old way in, because the owner has not yet come in by the new one."""
     closes = any(map(differs, ssh_files(wanted))) or gone["keys"] or gone["administrators"]
-    return bool(wanted["local"] and closes and not is_new_login(wanted))
+    lacks_admin = user(wanted["admin"]) is None and not wanted["admin_keys"]
+    return bool(wanted["local"] and (closes or lacks_admin) and not is_new_login(wanted))
 
 
 def address_refusals(wanted: Item) -> Iterator[str]:
