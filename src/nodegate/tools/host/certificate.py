@@ -36,6 +36,9 @@ from nodegate.tools.host.survey import text_of
 
 CERTBOT = Path("/etc/letsencrypt/live")
 """certbot's directory with the latest certificate per name."""
+SEARCH_TIMEOUT = 60.0
+_SETTINGS_FOLDERS = ("etc", "opt", "srv", "usr/local")
+"""Where other programs may name a certificate."""
 _HOOK = re.compile(r"(?m)^(?:renew|deploy)_hook *=.*-m nodegate certificate install .*\n?")
 """The line by which certbot's settings for a certificate have its renewals installed for a gateway."""
 _PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?PRIVATE KEY-----\n", re.DOTALL)
@@ -64,7 +67,7 @@ def request(
     names: Sequence[str], paths: GatewayPaths, *, email: str | None, server: str | None, quiet: bool = False
 ) -> Instant | None:
     """Obtain a certificate for `names` with certbot, set up renewal, and return the expiry time. The gateway's
-    certificates for other names are retired.
+    certificates for other names are detached.
 
     `server` is the ACME directory URL (None: Let's Encrypt). certbot writes directly to the terminal; if
     `quiet`, its output only becomes the message of an error.
@@ -115,7 +118,7 @@ def request(
     folder = CERTBOT / lineage
     expiry = install([folder / "fullchain.pem", folder / "privkey.pem"], paths)
     for other in set(lineages_without([name.lower() for name in names], paths.config)) - {lineage}:
-        retire(other)
+        detach(other)
     return expiry
 
 
@@ -126,26 +129,49 @@ def own_lineages(config: Path) -> list[str]:
     return [file.stem for file in files if any(option in hook for hook in _HOOK.findall(text_of(file)))]
 
 
+def served_lineages(paths: GatewayPaths) -> list[str]:
+    """Those of the gateway's `own_lineages` that have the names of the certificate which it serves."""
+    served = _names_in(paths.files()[0])
+    return [each for each in own_lineages(paths.config) if _names_in(CERTBOT / each / "cert.pem") == served]
+
+
 def lineages_without(names: Sequence[str], config: Path) -> list[str]:
     """Those of the gateway's `own_lineages` whose renewal would end its service for one of `names`."""
     return [each for each in own_lineages(config) if not _names_in(CERTBOT / each / "cert.pem") >= set(names)]
 
 
+def detach(lineage: str) -> None:
+    """Stop installing the renewals of one of the gateway's certificates. certbot keeps it."""
+    settings = CERTBOT.with_name("renewal") / f"{lineage}.conf"
+    write(settings, _HOOK.sub("", text_of(settings)))
+
+
 def retire(lineage: str) -> None:
-    """Delete one of the gateway's certificates from certbot. If another program's settings name it, it is still renewed,
-    but no longer installed. Raises Unavailable."""
-    search = (
-        "grep",
-        "-rIqsF",
-        f"--exclude-dir={CERTBOT.parent.name}",
-        f"{CERTBOT / lineage}/",
-        str(CERTBOT.parents[1]),
-    )
-    if subprocess.run(search, check=False).returncode == 0 or shutil.which("certbot") is None:
-        settings = CERTBOT.with_name("renewal") / f"{lineage}.conf"
-        write(settings, _HOOK.sub("", text_of(settings)))
-    else:
+    """Detach one of the gateway's certificates, and delete it unless another program seems to use it. Raises Unavailable."""
+    detach(lineage)
+    if not _is_used(lineage) and shutil.which("certbot") is not None:
         run("certbot", "delete", "--non-interactive", f"--cert-name={lineage}")
+
+
+def _is_used(lineage: str) -> bool:
+    """True if a link, a file or one of certbot's hooks names the certificate. A search that takes too long counts too."""
+    folders = [str(CERTBOT.with_name(name) / lineage) for name in ("live", "archive")]
+    root = CERTBOT.parents[2]
+    places = [str(root / name) for name in _SETTINGS_FOLDERS]
+    is_link = [word for folder in folders for word in ("-o", "-lname", f"*{folder}*")][1:]
+    patterns = [f"--regexp={folder}" for folder in folders]
+    searches = (
+        ["find", *places, "-xdev", "-path", str(CERTBOT.parent), "-prune", "-o", "(", *is_link, ")", "-print", "-quit"],
+        ["grep", "-rIlsF", f"--exclude-dir={CERTBOT.parent.name}", *patterns, *places],
+        ["grep", "-rIlsF", lineage, str(CERTBOT.with_name("renewal-hooks"))],
+    )  # fmt: skip
+    try:
+        return any(
+            subprocess.run(search, capture_output=True, timeout=SEARCH_TIMEOUT, check=False).stdout
+            for search in searches
+        )
+    except subprocess.TimeoutExpired:
+        return True
 
 
 def is_superseded(renewed: Path, paths: GatewayPaths) -> bool:
@@ -155,7 +181,7 @@ def is_superseded(renewed: Path, paths: GatewayPaths) -> bool:
     served = _names_in(paths.files()[0])
     if renewed.name not in lineages or _names_in(renewed / "cert.pem") >= served:
         return False
-    return any(_names_in(CERTBOT / each / "cert.pem") == served for each in lineages)
+    return bool(served_lineages(paths))
 
 
 def installed_files(file: Path) -> list[Path]:

@@ -120,3 +120,29 @@ def test_only_the_gateways_own_certificates_for_other_names_give_way(
     certificate.retire("old.example")
     assert certificate.own_lineages(where.config) == ["new.example"]
     assert (live / "old.example/cert.pem").exists()
+
+
+@pytest.mark.parametrize(
+    ("path", "text", "is_used"),
+    [
+        ("etc/nginx.conf", "ssl_certificate {live}/old.example/fullchain.pem;", True),
+        ("opt/mail/compose.yaml", "- {live}/old.example:/certs", True),
+        ("etc/letsencrypt/renewal-hooks/deploy/mail", "case $RENEWED_DOMAINS in old.example) ;; esac", True),
+        ("etc/mail/cert.pem", None, True),
+        ("etc/nginx.conf", "ssl_certificate {live}/www.example/fullchain.pem;", False),
+        ("etc/letsencrypt/renewal/old.example.conf", "cert = {live}/old.example/cert.pem", False),
+    ],
+)
+def test_a_certificate_counts_as_used_if_a_file_a_hook_or_a_link_names_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, text: str | None, is_used: bool
+) -> None:
+    live = tmp_path / "etc/letsencrypt/live"
+    monkeypatch.setattr(certificate, "CERTBOT", live)
+    (live / "old.example").mkdir(parents=True)
+    (live / "old.example/cert.pem").symlink_to(live.with_name("archive") / "old.example/cert1.pem")
+    (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+    if text is None:
+        (tmp_path / path).symlink_to(live / "old.example/cert.pem")
+    else:
+        (tmp_path / path).write_text(text.format(live=live))
+    assert certificate._is_used("old.example") is is_used

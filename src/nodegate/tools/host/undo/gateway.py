@@ -9,6 +9,8 @@ from functools import partial
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
+from nodegate.gateway.daemon.state import SERVICE_STATE
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.tools.host import certificate
 from nodegate.tools.host.commands import run, unit_property
 from nodegate.tools.host.copies import copies_of
@@ -32,7 +34,10 @@ def service_steps() -> Iterator[Step]:
             if _original_of(path):
                 yield Step(f"Your former {path} comes back, but is not started.")
     if lineages := certificate.own_lineages(CONFIG):
-        yield Step(f"Delete the certificates of {listed(lineages)}.", partial(_retire, lineages))
+        yield Step(
+            f"Delete the certificates of {listed(lineages)}, unless other programs name them.",
+            partial(_retire, lineages),
+        )
     if is_own(ACCOUNT_FILE) and unit_property(HAPROXY_UNIT, "UnitFileState") == "masked":
         yield Step(f"Unmask {HAPROXY_UNIT}. It stays disabled.", _unmask_haproxy)
 
@@ -64,7 +69,11 @@ def _remove_units(units: list[str]) -> None:
 
 
 def _retire(lineages: list[str]) -> None:
-    certificate.remove(CONFIG.with_name(CERTIFICATE_FILE))
+    file = CONFIG.with_name(CERTIFICATE_FILE)
+    if certificate.installed_files(file):
+        # A new installation would serve HAProxy's copy until it expires, and nothing would renew it.
+        delete(Paths(directory=SERVICE_STATE / "haproxy").certificate)
+    certificate.remove(file)
     for lineage in lineages:
         certificate.retire(lineage)
 
