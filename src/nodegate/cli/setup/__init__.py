@@ -79,7 +79,9 @@ def setup(
         )
     preflight.check_system()
     grpc = grpc and questions.checked("--grpc", grpc, Annotated[int, Field(ge=1, le=65_535)])
-    admin = None if admin is None else questions.checked("--admin", admin, User)
+    # These have no answer to take back, so an empty value, as from a script's unset variable, means the default.
+    node, install_node = node or None, install_node or None
+    admin = questions.checked("--admin", admin, User) if admin else None
     stored = read_answers()
     may_prompt = not yes and is_interactive()
     may_ask = stored is None and may_prompt

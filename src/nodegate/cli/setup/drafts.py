@@ -20,6 +20,7 @@ from nodegate.common.model.companions import COMPANION_KIND, LABEL, PRIMARY_KIND
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import Settings, load_settings
 from nodegate.common.settings.companions import companion_pools
+from nodegate.common.settings.nodes import NodeSettings
 from nodegate.common.systemfile.text import read_text
 from nodegate.core.views.status import endpoints_of
 from nodegate.tools.host.provision.document import Fleet, User
@@ -144,7 +145,8 @@ def _config(answers: Answers, choices: Choices, before: Settings | None) -> str:
 
 
 def _with_node(config: str, before: Settings, fresh: str) -> str:
-    if set(_names_of(_settings_of(fresh))) <= set(_names_of(before)):
+    given = _settings_of(fresh).nodes[0]
+    if any(_is_same(node, given) for node in before.nodes):
         return config
     if len(before.nodes) > 1:
         raise Conflict(f"{CONFIG} has several nodes: change them there, and leave out --node")
@@ -182,6 +184,8 @@ def _ports(before: Settings | None, settings: Settings) -> plan.Ports:
     added = listening
     if former is not None and machine.is_hardened():
         added = [name for name in listening if name in {f"{port}/tcp" for port in public_ports(former)}]
+    elif machine.is_hardened():
+        added = machine.allowed_ports(listening)
     return plan.ports_for(
         _stored_ports(),
         nodes=_local_nodes(settings),
@@ -209,6 +213,12 @@ def _kept_listeners(settings: Settings, answers: Answers) -> Iterator[str]:
 
 def _names_of(settings: Settings) -> list[str]:
     return [f"the {node.kind} node at {shown_url(node.url)}" for node in settings.nodes]
+
+
+def _is_same(stored: NodeSettings, given: NodeSettings) -> bool:
+    """True if `given` names the `stored` node, with no other password."""
+    urls = {node.url.replace("://localhost:", "://127.0.0.1:", 1) for node in (stored, given)}
+    return len(urls) == 1 and stored.kind == given.kind and given.key in {None, stored.key}
 
 
 def _settings_of(config: str) -> Settings:

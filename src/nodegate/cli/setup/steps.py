@@ -183,6 +183,7 @@ def _harden() -> None:
     if not report.is_well:
         error = Unsafe if report.outcome is HostOutcome.REFUSED else Unavailable
         raise error(f"{report.message}\nThe fleet file is {FLEET}. Afterwards, run `{AGAIN}` again.")
+    machine.MARKER.touch()
     if machine.share_root_keys(source.fleet.ssh.user):
         note(f"{source.fleet.ssh.user} has got root's keys.")
     note(
@@ -198,7 +199,10 @@ def _certify(answers: Answers) -> str | None:
     _heading("Certificate")
     if certificate.covers(gateway.tls_certificate, answers.domain):
         for lineage in certificate.lineages_without([answers.domain], CONFIG):
-            certificate.retire(lineage)
+            certificate.detach(lineage)
+            note(
+                f"The gateway no longer uses {lineage}. To delete it: sudo certbot delete --cert-name {lineage}"
+            )
         note(f"The gateway has a certificate for {answers.domain}.")
         return None
     resolved = machine.addresses_of(answers.domain)
@@ -207,11 +211,16 @@ def _certify(answers: Answers) -> str | None:
         note("There is none yet.")
         return advice("")
     paths = certificate.GatewayPaths(config=CONFIG, state=SERVICE_STATE)
+    replaced = set(certificate.served_lineages(paths)) & set(
+        certificate.lineages_without([answers.domain], CONFIG)
+    )
     try:
         certificate.request([answers.domain], paths, email=answers.email, server=None, quiet=True)
     except Unavailable as error:
         note("There is none yet.")
         return advice(str(error))
+    for lineage in replaced - set(certificate.own_lineages(CONFIG)):
+        certificate.retire(lineage)
     note(f"The gateway has got a certificate for {answers.domain}. certbot renews it.")
     return None
 

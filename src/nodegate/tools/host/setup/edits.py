@@ -24,10 +24,8 @@ def without_https(config: str) -> str:
     """Take back what `with_https` has added. A certificate or a challenge's address that the owner has chosen stays."""
     document = tomlkit.parse(config)
     gateway = document.get("gateway", {})
-    if (gateway.get("tls_certificate"), gateway.get("acme")) != (
-        CERTIFICATE_FILE,
-        host_port("::", ACME_PORT),
-    ):
+    added = (CERTIFICATE_FILE, host_port("::", ACME_PORT))
+    if (gateway.get("tls_certificate"), gateway.get("acme")) != added or gateway.get("certificates"):
         return config
     del gateway["tls_certificate"], gateway["acme"]
     if gateway.pop("tls_listen", None) is None:

@@ -12,7 +12,7 @@ import re
 import shutil
 import socket
 import subprocess
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,7 +21,6 @@ from nodegate.common.errors import Unavailable
 from nodegate.tools.host.provision.role.roles.nodehost.files import facts, firewalls, listeners, record, sshd
 from nodegate.tools.host.provision.run import playbook_program
 from nodegate.tools.host.services import CONFIG
-from nodegate.tools.host.survey import is_own
 from nodegate.tools.render.systemd import UNITS
 
 SSHD_FILE = "/etc/ssh/sshd_config.d/00-nodehost.conf"
@@ -31,6 +30,8 @@ ANSIBLE_SYSTEMS = ("debian 13",)
 
 FLEET = CONFIG.with_name("fleet.toml")
 ACCOUNT_FILE = Path("/etc/sysusers.d/nodegate.conf")
+MARKER = Path(record.RECORD).with_name("setup")
+"""Exists if `setup` has hardened this host, and not a fleet file on another machine."""
 DOWNLOADS = Path("/var/cache/nodegate-downloads")
 """Where `setup` keeps the downloads of a node that it installs. They are too large for /etc."""
 
@@ -65,6 +66,13 @@ def ports_at_risk(gateway_ports: Collection[int], former_ports: Collection[int])
     ]
 
 
+def allowed_ports(ports: Iterable[str]) -> list[str]:
+    """Those of the `ports`, such as `80/tcp`, that the running firewall opens to everybody."""
+    rules = re.findall(r"(?m)^\s*(tcp|udp) dport (\d+) accept", firewalls.running_table())
+    allowed = {f"{port}/{protocol}" for protocol, port in rules}
+    return [name for name in ports if name in allowed]
+
+
 def other_interfaces() -> list[str]:
     """The interfaces that may lead to other hosts: all but the bridges that have only containers' virtual ports."""
     with suppress(ValueError):
@@ -90,10 +98,10 @@ def own_firewall_files() -> list[str]:
 def is_managed_remotely() -> bool:
     """True if `provision` has set this host up with a fleet file that is not here.
 
-    If the owner has only deleted the files of `setup`, the record names no service, and `install` has left its account."""
+    That is not so if the owner has only deleted the files of `setup`, unless it had installed a node."""
     if FLEET.exists() or not Path(record.RECORD).exists():
         return False
-    return bool(record.read()["units"]) or not is_own(ACCOUNT_FILE)
+    return bool(record.read()["units"]) or not MARKER.exists()
 
 
 def has_installed_node() -> bool:

@@ -35,6 +35,14 @@ def test_the_owners_own_certificate_stays():
     assert edits.without_https(text) == text
 
 
+def test_https_stays_for_the_owners_further_certificates():
+    text = (
+        with_https('[gateway]\nlisten = ["[::]:443"]\n')
+        + '[[gateway.certificates]]\ncertificate = "mine.pem"\n'
+    )
+    assert edits.without_https(text) == text
+
+
 def test_a_node_of_another_kind_replaces_its_pools_settings():
     old = "[probe]\ntimeout = 3\n" + node_file("rebased", 9000, "grpc = true\ncache_changing_state = true")
     found = tomllib.loads(edits.with_node_of(old, node_file("evm", 8545)))
