@@ -190,13 +190,14 @@
 # it, unless its name or address changes. The next task reports a failure, with Consul's log.
 - name: Run Consul
   vars:
-    nodehost_stays_member: "{{ nodehost_state.consul_action == 'restart'
-                               and nodehost_consul.rotation | default('') | length > 0
-                               and 'server' not in nodehost_consul
-                               and '/etc/consul.d/nodegate.hcl' not in nodehost_state.files }}"
+    nodehost_consul_how: "{{ 'replace'
+                             if nodehost_state.consul_action == 'restart'
+                             and nodehost_consul.rotation | default('') | length > 0
+                             and 'server' not in nodehost_consul
+                             and '/etc/consul.d/nodegate.hcl' not in nodehost_state.files
+                             else nodehost_state.consul_action }}"
   ansible.builtin.command:
-    argv: "{{ nodehost_services
-              + ['replace' if nodehost_stays_member | bool else nodehost_state.consul_action, nodehost_consul.unit] }}"
+    argv: "{{ nodehost_services + [nodehost_consul_how, nodehost_consul.unit] }}"
   changed_when: true
   failed_when: false
   register: nodehost_consul_run
