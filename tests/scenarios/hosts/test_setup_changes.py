@@ -178,6 +178,10 @@ def differences_after(
         second = after_run(base | change)
         assert second != first_of_base
         run(f"{UNINSTALL} --purge --restore-ssh")
+        if confirms_login:
+            # The plan has left the new port and the new user, which a first run would not find.
+            run(f"{UNINSTALL} --restore-ssh")
+            prepare(host, f"userdel --force --remove {value}; rm /etc/sudoers.d/nodehost-{value}")
         differences[f"{option} {base[option]} -> {value}"] = second ^ after_run(base | change)
         differences[f"{option} {value} -> {base[option]}"] = first_of_base ^ after_run(base)
     print(*(f"matrix: {name}: {sorted(lines) or 'equal'}" for name, lines in differences.items()), sep="\n")
