@@ -11,10 +11,10 @@ from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Rea
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import protobuf
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
-from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, quote
 from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, GRPC_PREFIX_BYTES
 from nodegate.nodes.kinds.rebased import CHAIN_NAMES, PEERS
+from nodegate.nodes.kinds.rebased_grpc.checkpoints import read_checkpoints
 from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, LEDGER, SERVICE_INFO
 from nodegate.nodes.kinds.responses import responses_of
 
@@ -61,7 +61,7 @@ class RebasedGrpc(KindAdapter):
         peers=PEERS,
     )
 
-    blocks = staticmethod(iota.grpc_checkpoints)
+    blocks = staticmethod(read_checkpoints)
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         mask = b"".join(protobuf.field(1, name.encode()) for name in _MASK)

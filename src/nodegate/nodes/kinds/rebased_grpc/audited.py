@@ -9,7 +9,6 @@ from hashlib import sha256
 from typing import Any
 
 from nodegate.common.errors import Malformed
-from nodegate.nodes.kinds.checks.iota import grpc_digest, grpc_digest_request
 from nodegate.nodes.kinds.protobuf import (
     GRPC_PREFIX_BYTES,
     child,
@@ -20,6 +19,7 @@ from nodegate.nodes.kinds.protobuf import (
     number,
     wrapped,
 )
+from nodegate.nodes.kinds.rebased_grpc.checkpoints import digest_in, digest_request
 from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, LEDGER, subjects_of
 
 LOOKUP = "GetTransactions"
@@ -74,7 +74,7 @@ def executions(response: bytes, digests: list[str]) -> list[dict[str, Any] | Non
 def request_of(method: str, params: list[Any]) -> tuple[str, bytes]:
     """The path and body of an audit's call, which looks up a transaction or a checkpoint."""
     if method != LOOKUP:
-        request = grpc_digest_request(int(params[0]))
+        request = digest_request(int(params[0]))
         return request.path, request.body
     digest = field(1, bytes.fromhex(params[0].removeprefix("0x")))
     mask = b"".join(field(1, name) for name in (_MASK if params[1:] == [True] else _MASK_WITHOUT_OBJECTS))
@@ -86,7 +86,7 @@ def result_of(method: str, params: list[Any], response: bytes) -> dict[str, Any]
     """The result of a call from `request_of`; None after any error."""
     try:
         if method != LOOKUP:
-            return _present(digest=grpc_digest(_message(response))) or None
+            return _present(digest=digest_in(_message(response))) or None
         (result,) = executions(response, params[:1])
     except Malformed:
         return None
