@@ -11,6 +11,11 @@ from support.manual import Page
 BENCHMARKS = Page.read("benchmarks.md")
 README = Page.read("../README.md")
 NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
+TITLES = {
+    title.lower().replace("'", "").replace(" ", "-"): title
+    for title in re.findall(r"^##+ (.+)", BENCHMARKS.text, re.MULTILINE)
+}
+"""The titles of the benchmarks' sections, by anchor."""
 
 
 def cells(page: Page) -> set[tuple[str, str, str]]:
@@ -24,7 +29,8 @@ def cells(page: Page) -> set[tuple[str, str, str]]:
 
 
 def test_each_cell_of_the_readmes_table_is_one_of_the_benchmarks() -> None:
-    quoted = cells(README.section("Figures"))
+    """Cells that link to the benchmarks are checked by the next test."""
+    quoted = {cell for cell in cells(README.section("Figures")) if "benchmarks.md#" not in cell[2]}
     assert quoted
     assert quoted - cells(BENCHMARKS) == set()
 
@@ -34,5 +40,5 @@ def test_the_numbers_in_a_link_to_the_benchmarks_are_in_that_section(path: str) 
     links = re.findall(r"\[([^\]]*\d[^\]]*)\]\((?:docs/)?benchmarks\.md#([\w-]+)\)", Page.read(path).text)
     assert links
     for text, anchor in links:
-        section = BENCHMARKS.section(anchor.replace("-", " ").capitalize())
+        section = BENCHMARKS.section(TITLES[anchor])
         assert set(NUMBER.findall(text)) <= set(NUMBER.findall(section.text)), text
