@@ -13,7 +13,7 @@ from typer import Option
 from nodegate.cli.common import output
 from nodegate.cli.common.audit import record_change
 from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_file
-from nodegate.cli.common.fleet import pools_listing
+from nodegate.cli.common.fleet import deprioritised_listing, pools_listing
 from nodegate.cli.common.options import JsonOptions, State
 from nodegate.cli.common.output import Listing
 from nodegate.common.addresses import host_port
@@ -66,8 +66,7 @@ def _memberships(document: StatusDocument) -> Listing:
     )
 
 
-def _show(document: StatusDocument) -> None:
-    screen = output.console()
+def _status_facts(document: StatusDocument) -> dict[str, object]:
     facts: dict[str, object] = {
         "nodegate": f"{document.state}, version {document.version}, up {span(document.uptime_seconds)}",
         "registry": document.registry.text,
@@ -86,10 +85,18 @@ def _show(document: StatusDocument) -> None:
         facts["access log"] = document.access_log.text
     if document.cluster is not None:
         facts["gateways"] = document.cluster.text
-    screen.print(output.facts_table(facts))
+    return facts
+
+
+def _show(document: StatusDocument) -> None:
+    screen = output.console()
+    screen.print(output.facts_table(_status_facts(document)))
     if document.pools:
         screen.print()
         output.show(pools_listing(document.pools))
+    if any(pool.deprioritised for pool in document.pools):
+        screen.print()
+        output.show(deprioritised_listing(document.pools))
     if document.memberships:
         screen.print()
         output.show(_memberships(document))

@@ -34,8 +34,10 @@ async def served(gateway: Gateway) -> Counter[str]:
     return Counter(await asyncio.gather(*map(call, range(CLIENTS))))
 
 
-async def until_reason(gateway: Gateway, node: str, text: str) -> None:
-    await gateway.until_node(node, lambda row: text in str(row["reasons"]), text)
+async def until_deprioritised(gateway: Gateway, node: str, reason: str) -> None:
+    await gateway.until_node(
+        node, lambda row: row["deprioritised"] == reason, f"is deprioritised as {reason}"
+    )
 
 
 async def test_a_slow_node_loses_its_clients_and_a_distant_one_with_its_latency_does_not(net) -> None:
@@ -47,7 +49,7 @@ async def test_a_slow_node_loses_its_clients_and_a_distant_one_with_its_latency_
             for _ in range(4):
                 await served(gateway)
             await lab.fault(slow.id, "slow", seconds=0.3)
-            await until_reason(gateway, slow.id, "deprioritised: slow")
+            await until_deprioritised(gateway, slow.id, "slow")
             assert "deprioritised: slow" not in (await gateway.cli("nodes", "show", distant.id)).out
 
 
@@ -61,7 +63,7 @@ async def test_a_near_node_serves_while_it_is_up(net, affinity: str) -> None:
             lab.nodes, toml=f"{PATIENT}prefer_near = true\naffinity = {affinity}\n"
         ) as gateway:
             for node in (middle, far):
-                await until_reason(gateway, node.id, "deprioritised: distant")
+                await until_deprioritised(gateway, node.id, "distant")
             assert (await served(gateway))[near.id] > 0.8 * CLIENTS
             assert "distant" in (await gateway.cli("nodes", "list")).out
 

@@ -128,8 +128,8 @@ async def test_a_client_that_has_to_move_does_not_land_on_a_lagging_node() -> No
             await until_all_serve(gateway, lab.nodes)
             async with readers(gateway, 12) as clients:
                 await lab.fault("evm-2", "frozen")
-                row = await gateway.until_node("evm-2", in_reserve, "is held in reserve")
-                assert row["status"] == "up"
+                row = await gateway.until_node("evm-2", is_deprioritised, "is deprioritised")
+                assert (row["status"], row["deprioritised"]) == ("up", "behind")
                 await lab.fault("evm-1", "refuse")
                 await gateway.until_out("evm-1")
                 await asks_on(clients)
@@ -175,8 +175,8 @@ async def test_drains_new_nodes_a_reload_and_a_killed_daemon_show_no_client_an_o
             nobody_noticed(clients)
 
 
-def in_reserve(row: dict[str, Any]) -> bool:
-    return any("deprioritised" in reason for reason in row["reasons"])
+def is_deprioritised(row: dict[str, Any]) -> bool:
+    return row["deprioritised"] is not None
 
 
 def serves_as_usual(row: dict[str, Any]) -> bool:
@@ -184,7 +184,7 @@ def serves_as_usual(row: dict[str, Any]) -> bool:
 
 
 async def until_all_serve(gateway: Gateway, nodes: Sequence[Declared]) -> None:
-    """No node is held in reserve, as a new one may be: when it is let in, clients move to it."""
+    """No node is deprioritised, as a new one may be: when it is let in, clients move to it."""
     for node in ids(nodes):
         await gateway.until_node(node, serves_as_usual, "serves as usual")
 

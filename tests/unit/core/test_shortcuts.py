@@ -11,21 +11,17 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nodegate.common.model import (
-    Check,
-    Consensus,
+    DeprioritisedReason,
     FleetHealth,
     Intent,
-    Mismatch,
     Node,
     NodeHealth,
-    PoolView,
     Routing,
     ServerState,
     Standing,
     Status,
 )
 from nodegate.common.settings import Settings
-from nodegate.core.health import memory
 from nodegate.core.planner import plan
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.plan import Settled, desired_routing
@@ -47,7 +43,7 @@ VALUES: dict[str, dict[str, tuple[Any, ...]]] = {
         "failures": (0, 1, 3),
         "standing": tuple(Standing),
         "address": (None, "192.0.2.7"),
-        "reserve": (False, True),
+        "deprioritised": (None, DeprioritisedReason.SLOW),
         "ramp": (0.5, 1.0),
         "rests_until": (None, NOW),
         "height": (1, 2),
@@ -144,26 +140,9 @@ def test_only_the_server_of_a_changed_node_is_planned_again() -> None:
     facts = replace(facts, running=running, main=running)
     second, settled = plan_changes(facts, a_shape())
     assert not second.changes
-    probed = {name: replace(each, height=5, reserve=name == "b") for name, each in gateway.health.items()}
+    probed = {name: replace(each, height=5) for name, each in gateway.health.items()}
+    probed["b"] = probed["b"].deprioritise(DeprioritisedReason.SLOW, "slow")
     with patch.object(plan, "_server", wraps=plan._server) as planned:
         third, _ = plan_changes(facts.with_health(probed), a_shape(), settled)
     assert len(third.changes) == 1
     assert [call.args[0].id for call in planned.call_args_list] == ["b"]
-
-
-@given(st.sets(st.sampled_from(NAMES)), st.dictionaries(st.sampled_from([*NAMES, "gone"]), st.booleans()))
-def test_stateful_rules_find_nothing_on_the_nodes_that_they_skip(
-    failing: set[str], decided: dict[str, bool]
-) -> None:
-    gateway = Gateway()
-    mismatches = {
-        name: (Mismatch(check=Check.FORK, text="differs", decided=each),) for name, each in decided.items()
-    }
-    view = PoolView(pool="main", consensus=Consensus(mismatches=mismatches))
-    facts = facts_of(
-        (replace(node, failing="critical" * (name in failing)) for name, node in gateway.nodes.items()),
-        health=FleetHealth(nodes=gateway.health, pools={"main": view}),
-    )
-    with patch.object(memory, "_CONCERNED", {}):
-        of_all_nodes = memory.with_memory_rules(facts, {})
-    assert memory.with_memory_rules(facts, {}) == of_all_nodes

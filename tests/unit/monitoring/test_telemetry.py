@@ -16,6 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from nodegate.common.model import (
     Change,
     ChangeKind,
+    DeprioritisedReason,
     Failure,
     FailureKind,
     FleetHealth,
@@ -83,7 +84,11 @@ def observed(outcome: Reading | Failure, duration: float = 0.2) -> Observation:
 def busy() -> DaemonDouble:
     """A daemon in which every metric has something to say."""
     daemon = DaemonDouble()
-    daemon.add(an_iri("a", labels={"zone": "eu"}), a_verdict("a"), a_server("a"))
+    daemon.add(
+        an_iri("a", labels={"zone": "eu"}),
+        a_verdict("a", deprioritised=DeprioritisedReason.SLOW),
+        a_server("a"),
+    )
     daemon.registry.store(
         an_iri("p", provider=Provider(requests_per_day=10, price=Decimal(50), currency="EUR"))
     )
@@ -279,6 +284,14 @@ def test_a_pools_tier_is_the_worst_that_serves():
     daemon.add(an_iri("c", tier=3), a_verdict("c", standing=Standing.STANDBY))
     daemon.add(an_iri("d", tier=4), a_verdict("d", Status.DOWN))
     assert samples(daemon.telemetry)["nodegate_pool_tier{pool=main}"] == 2
+
+
+def test_only_a_deprioritised_node_has_a_series_with_its_reason():
+    daemon = DaemonDouble()
+    daemon.add(an_iri("a"), a_verdict("a"))
+    daemon.add(an_iri("b"), a_verdict("b", deprioritised=DeprioritisedReason.PROBE_FAILED))
+    found = {name: value for name, value in samples(daemon.telemetry).items() if "deprioritised" in name}
+    assert found == {"nodegate_node_deprioritised{node=b,pool=main,reason=probe-failed}": 1}
 
 
 def test_gateways_are_alive_or_dead_and_some_have_another_policy():

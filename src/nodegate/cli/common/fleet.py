@@ -15,7 +15,7 @@ from nodegate.core.views.formats import money, named_chain, owner_text, ownershi
 
 if TYPE_CHECKING:
     from nodegate.core.views.costs import NodeCosts
-    from nodegate.core.views.models import NodeDetail, NodeRow, PoolRow, UsageView
+    from nodegate.core.views.models import DeprioritisedRow, NodeDetail, NodeRow, PoolRow, UsageView
 
 STYLES: Mapping[Status, str] = {
     Status.UP: "green",
@@ -117,6 +117,19 @@ def pools_listing(rows: Sequence[PoolRow]) -> Listing:
         right=counts,
         spare=("MAX-STALL", "UNKNOWN", "MAX-LAG", "STEP", "KIND", "CHAIN", "HEIGHT", "DEGRADED"),
     )
+
+
+def deprioritised_listing(pools: Sequence[PoolRow]) -> Listing:
+    """One row for each pool and each reason for which it has deprioritised nodes."""
+    rows = ((pool.name, row.reason.value, _node_names(row)) for pool in pools for row in pool.deprioritised)
+    return Listing(("POOL", "DEPRIORITISED", "NODES"), rows, below=("NODES",))
+
+
+def _node_names(row: DeprioritisedRow) -> str:
+    names = ", ".join(row.nodes)
+    if unnamed := row.count - len(row.nodes):
+        return f"{names} and {unnamed:,} more"
+    return names
 
 
 def costs_listing(nodes: tuple[NodeCosts, ...]) -> Listing:

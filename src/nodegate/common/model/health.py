@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from nodegate.common.model.call_stats import CallStats, Rescues
@@ -41,6 +41,16 @@ class Standing(StrEnum):
     STANDBY = "standby"  # backup: gets requests when HAProxy has no preferred node left
     WAITS = "waits"  # backup behind another standby tier
     REPLACED = "replaced"  # down or only just recovered: a backup tier serves instead
+
+
+class DeprioritisedReason(StrEnum):
+    """Why a healthy node has the minimum weight, so that it gets clients only while no better node serves."""
+
+    BEHIND = "behind"  # gets blocks clearly later than its pool
+    PROBE_FAILED = "probe-failed"
+    DOUBTFUL_DATA = "doubtful-data"  # outvoted by other nodes, or too often unverifiable in audits
+    SLOW = "slow"
+    DISTANT = "distant"  # its pool has `prefer_near`, and the nearer nodes suffice
 
 
 MIN_STALL = Seconds(10.0)
@@ -84,9 +94,8 @@ class NodeHealth:
     `since` is when `status` last changed. `reasons` is empty only if the node is up. `lag` is the distance behind the
     pool's quorum height. `streak` counts consecutive observations that contradict `status`, `failures` those that call
     for down. `height_at` is when `height` was first seen. `rules` names the failing rules of `nodegate.core.health`
-    ("lag", "chain", …), or the FailureKind of a failed probe. A node in `reserve` is deprioritised: it gets clients
-    only when no better node serves. A node throttled by its provider gets no traffic until `rests_until`, but is not
-    down. `memory` is the state of the stateful health rules. `chain` is the last one that the node reported.
+    ("lag", "chain", …), or the FailureKind of a failed probe. A node throttled by its provider gets no traffic until
+    `rests_until`, but is not down. `chain` is the last one that the node reported.
     """
 
     node_id: str
@@ -104,15 +113,18 @@ class NodeHealth:
     height_at: Instant | None = None
     failures: int = 0
     rules: tuple[str, ...] = ()
-    reserve: bool = False
+    deprioritised: DeprioritisedReason | None = None
     ramp: float = 1.0  # the share of its weight that it has while it returns from an ejection
     near_factor: float = 1.0  # multiplies its weight while its pool prefers near nodes; 0 for the others
     standing: Standing = Standing.SERVES
     rests_until: Instant | None = None
-    memory: tuple[tuple[float, ...], ...] = ()
     chain: str | None = None
     head_time: Instant | None = None
     keeps_pace: bool = False  # its blocks' timestamps advance about as fast as time does
+
+    def deprioritise(self, reason: DeprioritisedReason, text: str) -> NodeHealth:
+        """Return a deprioritised copy, with `text` added to its `reasons`. Of several reasons, the first one stays."""
+        return replace(self, deprioritised=self.deprioritised or reason, reasons=(*self.reasons, text))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,11 +14,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median_low
 
-from nodegate.common.model import Instant, Node, NodeHealth, Seconds, Server
+from nodegate.common.model import DeprioritisedReason, Instant, Node, NodeHealth, Seconds, Server
 from nodegate.common.model.lanes import UPGRADE_LANE
 from nodegate.common.model.latency import Votes
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.reserve import CAUGHT_UP_DELAY, server_of, takes_clients
+from nodegate.core.planner.deprioritised import CAUGHT_UP_DELAY, server_of, takes_clients
 
 PROBES = 3
 """Consecutive probes that must be slow for a node to count as slow, or fast for it to count as recovered."""
@@ -132,10 +132,7 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
         if any(takes_clients(name, pool, facts) for name in others):
             healths += (facts.health.nodes[node.id] for node in nodes if node.id in slow)
     return facts.with_health(
-        {
-            each.node_id: replace(each, reserve=True, reasons=(*each.reasons, slow[each.node_id]))
-            for each in healths
-        }
+        {each.node_id: each.deprioritise(DeprioritisedReason.SLOW, slow[each.node_id]) for each in healths}
     )
 
 

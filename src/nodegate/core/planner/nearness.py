@@ -11,12 +11,12 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.model import Instant, Node, NodeHealth, Seconds, Status
+from nodegate.common.model import DeprioritisedReason, Instant, Node, NodeHealth, Seconds, Status
 from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.deprioritised import server_of
 from nodegate.core.planner.latency import MIN_HOLD, Probes, is_metered, last_probes
 from nodegate.core.planner.plan import MAX_WEIGHT, weight_divisor
-from nodegate.core.planner.reserve import server_of
 from nodegate.core.planner.spillover import Spillover, update_spillover
 from nodegate.core.planner.third_parties import MAX_SHARE_FACTOR
 
@@ -79,13 +79,13 @@ def with_near_nodes(facts: ReconcileFacts, states: NearnessByTier) -> ReconcileF
         for name in state.probes:
             health = replace(facts.health.nodes[name], near_factor=state.near.get(name, 0.0))
             if name in state.distant:
-                reason = _reason(_distance(state.probes[name]), nearest)
-                health = replace(health, reserve=True, reasons=(*health.reasons, reason))
+                text = _distance_text(_distance(state.probes[name]), nearest)
+                health = health.deprioritise(DeprioritisedReason.DISTANT, text)
             changed[name] = health
     return facts.with_health(changed)
 
 
-def _reason(distance: float, nearest: float) -> str:
+def _distance_text(distance: float, nearest: float) -> str:
     return (
         f"deprioritised: distant, {distance * 1000:,.0f} ms where the nearest takes {nearest * 1000:,.0f} ms"
     )
@@ -120,7 +120,7 @@ def _update_tier(before: Nearness, tier: Sequence[Node], facts: ReconcileFacts) 
     spare = [node for node in candidates if node.id not in needed]
     spillover = update_spillover(before.spillover, list(needed.values()), spare, facts)
     near = within | needed.keys() | {node.id for node in spare[: spillover.helpers(len(needed))]}
-    available = [node for node in nodes if not facts.health.nodes[node.id].reserve]
+    available = [node for node in nodes if not facts.health.nodes[node.id].deprioritised]
     return Nearness(
         probes=probes,
         near=_factors([node for node in available if node.id in near], voters, fit, facts),
@@ -144,7 +144,7 @@ def _is_fit(node: Node, facts: ReconcileFacts) -> bool:
     """Whether a node is in good enough condition for `prefer_near` to give it the clients of more distant nodes."""
     health = facts.health.nodes[node.id]
     server = server_of(node.id, node.pool, facts)
-    has_full_weight = health.status is Status.UP and health.ramp == 1 and not health.reserve
+    has_full_weight = health.status is Status.UP and health.ramp == 1 and not health.deprioritised
     is_throttled = health.rests_until is not None or node.id in facts.granted.refusing
     return has_full_weight and not is_throttled and server is not None and server.is_up
 

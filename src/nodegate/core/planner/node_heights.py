@@ -26,7 +26,7 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
         if node.pool not in nodes or health is None or server is None:
             continue
         if server.state is ServerState.READY and server.weight:
-            preferred = health.status.is_healthy and not health.reserve and not server.backup
+            preferred = health.status.is_healthy and not health.deprioritised and not server.backup
             nodes[node.pool].append(
                 NodeHeight(
                     server=replace(server, sessions=0),

@@ -24,7 +24,7 @@ from nodegate.common.settings import PoolSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.upstream import Hosts
 
-RESERVE_WEIGHT = 1
+DEPRIORITISED_WEIGHT = 1
 """The HAProxy weight of a deprioritised node. The node gets hardly any clients, but unlike with weight 0 it takes over
 at once if all others fail."""
 
@@ -98,7 +98,7 @@ class _Pool:
 
 
 _routing_attributes = attrgetter(
-    "status", "failures", "standing", "address", "reserve", "ramp", "near_factor", "rests_until"
+    "status", "failures", "standing", "address", "deprioritised", "ramp", "near_factor", "rests_until"
 )
 """Returns the fields of a node's health that affect its HAProxy server. Other fields change with every probe."""
 
@@ -300,8 +300,8 @@ def weight_divisor(size: int) -> int:
 def _weight(node: Node, health: NodeHealth, pool: _Pool) -> int:
     if not node.weight or health.standing is Standing.WAITS:
         return 0
-    if health.reserve:
-        return RESERVE_WEIGHT
+    if health.deprioritised:
+        return DEPRIORITISED_WEIGHT
     share = pool.settings.degraded_weight if health.status is Status.DEGRADED else 1.0
     weight = round(node.weight * share * health.ramp * health.near_factor / pool.divisor)
     return min(MAX_WEIGHT, max(1, weight))

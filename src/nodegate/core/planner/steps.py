@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from nodegate.common.model import Plan
 from nodegate.common.model.lanes import Topology
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.deprioritised import with_outvoted_nodes, with_unreliable_nodes
 from nodegate.core.planner.diff import diff
 from nodegate.core.planner.features import eligible_nodes, with_issuers, with_receipts_fallbacks
 from nodegate.core.planner.holdings import (
@@ -20,7 +21,6 @@ from nodegate.core.planner.latency import Slowness, with_slow_nodes
 from nodegate.core.planner.plan import Settled, desired_routing
 from nodegate.core.planner.providers import rewritten_nodes, with_key_errors, with_upstreams
 from nodegate.core.planner.quotas import with_cooldowns
-from nodegate.core.planner.reserve import with_outvoted_nodes, with_reserve
 from nodegate.core.planner.safety import withhold_unsafe
 from nodegate.core.planner.third_parties import with_probation_cap
 from nodegate.core.planner.tiers import Overflow, with_standby, with_tiers
@@ -36,7 +36,7 @@ def assign_roles(
     """
     facts = with_cooldowns(facts)
     facts = with_key_errors(facts)
-    facts = with_reserve(facts)
+    facts = with_unreliable_nodes(facts)
     facts = with_outvoted_nodes(facts)
     facts = with_slow_nodes(facts, slow)
     return with_tiers(facts, overflow)

@@ -11,7 +11,16 @@ from typing import Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from nodegate.common.model import BlockParameter, ChangeKind, Intent, Ownership, ServerState, Source, Status
+from nodegate.common.model import (
+    BlockParameter,
+    ChangeKind,
+    DeprioritisedReason,
+    Intent,
+    Ownership,
+    ServerState,
+    Source,
+    Status,
+)
 from nodegate.common.model.validators import RegistrationState
 from nodegate.common.settings import ProviderSettings, Scalar
 from nodegate.core.views.formats import money, plural, retry_cause
@@ -167,6 +176,9 @@ class NodeRow(View):
     )
     usage: UsageView | None = Field(
         None, description="calls, remaining quotas and cost; null for a self-hosted node"
+    )
+    deprioritised: DeprioritisedReason | None = Field(
+        None, description="why the node is healthy, but has the minimum weight; null: it is not deprioritised"
     )
     standby: bool = Field(
         False, description="healthy, and gets requests only when preferred tiers have too few"
@@ -387,6 +399,14 @@ class HaproxyView(View):
     uptime_seconds: float | None
 
 
+class DeprioritisedRow(View):
+    """The nodes of a pool that are deprioritised for one reason."""
+
+    reason: DeprioritisedReason
+    count: int
+    nodes: tuple[str, ...] = Field(description="the ids of the first ten")
+
+
 class PoolRow(View):
     """One pool: its node counts by status, and the chain and height on which its nodes agree."""
 
@@ -399,6 +419,9 @@ class PoolRow(View):
     unknown: int
     serving: int | None = Field(description="nodes that get new requests now; those on standby do not count")
     standby: int = Field(0, description="healthy backup nodes that get requests only if preferred tiers fail")
+    deprioritised: tuple[DeprioritisedRow, ...] = Field(
+        (), description="healthy nodes with the minimum weight, by reason; they still count as serving"
+    )
     height: int | None
     height_age_seconds: float | None = Field(description="time since the height was first reached")
     step_seconds: float | None = Field(description="block time (seconds per height), once learned")

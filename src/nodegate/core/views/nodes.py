@@ -14,6 +14,7 @@ from nodegate.common.model import (
     ARCHIVE_FEATURE,
     Change,
     ChangeKind,
+    DeprioritisedReason,
     Failure,
     Instant,
     Node,
@@ -71,6 +72,11 @@ def is_on_standby(snapshot: Snapshot, node_id: str) -> bool:
     """True if the node is a healthy backup that gets no requests, because a preferred tier serves."""
     health = snapshot.health.nodes.get(node_id)
     return health is not None and health.standing in {Standing.STANDBY, Standing.WAITS}
+
+
+def deprioritised_reason(snapshot: Snapshot, node_id: str) -> DeprioritisedReason | None:
+    health = snapshot.health.nodes.get(node_id)
+    return None if health is None else health.deprioritised
 
 
 def node_rows(
@@ -267,6 +273,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "alias": alias_of(snapshot, node.id),
         "provider": node.provider and ProviderSettings(**asdict(node.provider)).model_dump(mode="json"),
         "usage": usage_fields(node, snapshot),
+        "deprioritised": health.deprioritised,
         "standby": standby,
         "websockets": snapshot.websockets.get(node.id, 0),
         **traffic,

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from pydantic import Field
 
 from nodegate.common.addresses import host_port, is_loopback, split_host_port
-from nodegate.common.model import Instant, Node, PoolView, Snapshot, Status, by_pool
+from nodegate.common.model import DeprioritisedReason, Instant, Node, PoolView, Snapshot, Status, by_pool
 from nodegate.common.settings import Settings, routes_of
 from nodegate.common.settings.companions import companion_pools
 from nodegate.core.views.calls import failed_attempts, rescues_view
@@ -17,6 +17,7 @@ from nodegate.core.views.formats import age, iso, milliseconds, plural, readable
 from nodegate.core.views.models import (
     AccessLogView,
     ClusterView,
+    DeprioritisedRow,
     HaproxyView,
     PoolRow,
     RegistryView,
@@ -25,7 +26,17 @@ from nodegate.core.views.models import (
     SubscriptionsView,
     View,
 )
-from nodegate.core.views.nodes import NodeServers, gets_requests, is_on_standby, servers_by_node, status_of
+from nodegate.core.views.nodes import (
+    NodeServers,
+    deprioritised_reason,
+    gets_requests,
+    is_on_standby,
+    servers_by_node,
+    status_of,
+)
+
+MAX_NAMED_NODES = 10
+"""How many of a pool's deprioritised nodes the status names for each reason. With `prefer_near`, there can be hundreds."""
 
 
 def status_document(
@@ -132,6 +143,7 @@ def _pool_row(
         unknown=counts[Status.UNKNOWN],
         serving=None if snapshot.running is None else serving,
         standby=len(nodes) - len(active),
+        deprioritised=_deprioritised_rows(nodes, snapshot),
         height=view.height,
         height_age_seconds=None if view.height_at is None else age(view.height_at, now),
         step_seconds=None if view.step is None else round(view.step, 3),
@@ -142,6 +154,17 @@ def _pool_row(
         max_stall_seconds=None if view.stall_after is None else round(view.stall_after, 1),
         lacks=snapshot.shortfalls[name].lacks if name in snapshot.shortfalls else (),
         rescued=rescues_view(snapshot.rescues.by_pool.get(name, {})),
+    )
+
+
+def _deprioritised_rows(nodes: Sequence[Node], snapshot: Snapshot) -> tuple[DeprioritisedRow, ...]:
+    by_reason: defaultdict[DeprioritisedReason, list[str]] = defaultdict(list)
+    for node in nodes:
+        if reason := deprioritised_reason(snapshot, node.id):
+            by_reason[reason].append(node.id)
+    return tuple(
+        DeprioritisedRow(reason=reason, count=len(ids), nodes=tuple(sorted(ids)[:MAX_NAMED_NODES]))
+        for reason, ids in sorted(by_reason.items())
     )
 
 

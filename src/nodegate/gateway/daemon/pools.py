@@ -96,7 +96,7 @@ def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
         serving = {
             health.node_id: health
             for health in facts.healthy(nodes)
-            if not health.reserve and health.rests_until is None and health.node_id not in excluded
+            if not health.deprioritised and health.rests_until is None and health.node_id not in excluded
         }
         if not serving:
             continue

@@ -38,8 +38,8 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import evaluate_health, restore_since, with_latest_since
 from nodegate.core.health.activity import Activity
 from nodegate.core.health.audit_doubts import AuditDoubts, with_audit_doubts
-from nodegate.core.health.memory import with_memory_rules
 from nodegate.core.health.outliers import Ejection, with_ejections
+from nodegate.core.health.overrides import with_overrides
 from nodegate.core.health.preferences import Standings, losses_of, strains_of
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.features import heights_of_pools
@@ -351,7 +351,7 @@ class Reconciler:
         facts = self.consensus.apply(facts, self._activity.with_clients)
         facts = self.cache.with_verdicts(facts)
         facts = with_audit_doubts(facts, self.audit_doubts())
-        return with_memory_rules(facts, before.nodes)
+        return with_overrides(facts, before.nodes)
 
     def _recheck_failures(self, facts: ReconcileFacts) -> None:
         """Only failures that have been counted: a newer observation would replace one that has not."""

@@ -48,6 +48,9 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
             "Nodes by status: `up`, `degraded`, `down` or `unknown`.", "pool", "kind", "status"),
         "nodegate_node_labels": _gauge(
             "Always 1, for each node that has labels. Use it for joins.", "node", "pool", "label_NAME"),
+        "nodegate_node_deprioritised": _gauge(
+            "Always 1, for each deprioritised node. The reason is `behind`, `probe-failed`, `doubtful-data`, `slow` or "
+            "`distant`.", "node", "pool", "reason"),
         "nodegate_pool_height": _gauge("Height that a majority of the pool has reached.", "pool"),
         "nodegate_pool_tier": _gauge("Highest tier that is serving; above 1, backup nodes are in use.", "pool"),
         "nodegate_verdict_changes_total": _counter("Changes of a node's status.", "pool", "was", "now"),

@@ -16,7 +16,7 @@ from nodegate.core.views.cache import CacheSummary
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.costs import costs_document
 from nodegate.core.views.models import SubscriptionsView
-from nodegate.core.views.nodes import status_of
+from nodegate.core.views.nodes import deprioritised_reason, status_of
 from nodegate.haproxy.runtime.tables import Tables
 from nodegate.monitoring.telemetry.catalog import Family, family
 from nodegate.monitoring.telemetry.events import Severity
@@ -122,6 +122,12 @@ def _pools(snapshot: Snapshot) -> Iterator[Family]:
         for status in Status
     }
     yield family("nodegate_nodes", by_status)
+    deprioritised = {
+        (node.id, node.pool, reason.value): 1
+        for node in nodes
+        if (reason := deprioritised_reason(snapshot, node.id))
+    }
+    yield family("nodegate_node_deprioritised", deprioritised)
     views = snapshot.health.pools.values()
     heights = {view.pool: view.height for view in views if view.height is not None}
     yield family("nodegate_pool_height", heights)

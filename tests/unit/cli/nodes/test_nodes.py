@@ -15,7 +15,17 @@ import pytest
 from nodegate.cli.common.client import AdminClient
 from nodegate.cli.nodes import parse_options
 from nodegate.common.errors import BadDocument
-from nodegate.common.model import Intent, Provider, Seconds, ServerState, ServerTraffic, Source, Status, Usage
+from nodegate.common.model import (
+    DeprioritisedReason,
+    Intent,
+    Provider,
+    Seconds,
+    ServerState,
+    ServerTraffic,
+    Source,
+    Status,
+    Usage,
+)
 from nodegate.common.model.call_stats import Rescues, RetryReason
 from nodegate.core.views.calls import failed_attempts
 from nodegate.core.views.formats import RETRY_CAUSES
@@ -247,6 +257,27 @@ def test_add_can_wait_until_the_node_serves(daemon: DaemonDouble, command: Comma
     helper.join(5)
     assert done.code == 0
     assert json.loads(done.out)["serving"] is True
+
+
+def test_status_and_the_list_name_why_nodes_are_deprioritised(daemon: DaemonDouble, command: Command):
+    daemon.add(an_iri("near"), a_verdict("near"), a_server("near"))
+    assert "DEPRIORITISED" not in command("status").out
+    reasons = {"busy": DeprioritisedReason.SLOW} | {
+        f"far{n:02}": DeprioritisedReason.DISTANT for n in range(12)
+    }
+    for name, reason in reasons.items():
+        daemon.add(an_iri(name), a_verdict(name, deprioritised=reason), a_server(name, weight=1))
+
+    status = command("status")
+    shown = " ".join(status.out.split())
+    assert status.code == 0
+    assert "main slow" in shown
+    assert "far09 and 2 more" in shown
+    [pool] = json.loads(command("status", "--json").out)["pools"]
+    assert (pool["up"], pool["serving"]) == (14, 14)
+    assert [(row["reason"], row["count"]) for row in pool["deprioritised"]] == [("distant", 12), ("slow", 1)]
+    rows = json.loads(command("nodes", "list", "--json").out)["nodes"]
+    assert {row["id"]: row["deprioritised"] for row in rows} == {"near": None, **reasons}
 
 
 def test_rescued_calls_are_shown_for_the_gateway_its_pools_and_a_node(daemon: DaemonDouble, command: Command):

@@ -60,7 +60,7 @@ class Fleet:
         )
 
     def evaluate(self, now: float) -> FleetHealth:
-        """One evaluation, without the stateful rules (`test_memory`)."""
+        """One evaluation, without the overrides (`test_overrides`)."""
         facts = facts_of(
             self.nodes.values(),
             now=Instant(now),

@@ -96,7 +96,7 @@ class Pool:
         facts = replace(facts, now=now, observations=observations)
         self._states = update_slowness(self._states, facts, self.votes)
         healths = with_slow_nodes(facts, self._states).health.nodes
-        self.slow = {name: health.reasons[-1] for name, health in healths.items() if health.reserve}
+        self.slow = {name: health.reasons[-1] for name, health in healths.items() if health.deprioritised}
 
 
 @pytest.fixture

@@ -7,7 +7,15 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import FleetHealth, Instant, Inventory, PoolView, Provider, Standing
+from nodegate.common.model import (
+    DeprioritisedReason,
+    FleetHealth,
+    Instant,
+    Inventory,
+    PoolView,
+    Provider,
+    Standing,
+)
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.pools import max_probe_interval, observation_ages, seen_pools
 from support.daemon.daemon_double import T0, a_verdict, an_iri
@@ -15,7 +23,12 @@ from support.daemon.planning import facts_of
 
 
 @pytest.mark.parametrize(
-    ("fields", "level"), [({}, False), ({"reserve": True}, True), ({"rests_until": Instant(T0 + 900)}, True)]
+    ("fields", "level"),
+    [
+        ({}, False),
+        ({"deprioritised": DeprioritisedReason.SLOW}, True),
+        ({"rests_until": Instant(T0 + 900)}, True),
+    ],
 )
 def test_a_pool_is_level_when_all_nodes_that_serve_have_its_height(
     fields: dict[str, Any], level: bool

@@ -8,6 +8,7 @@ import pytest
 
 from nodegate.common.model import (
     Consensus,
+    DeprioritisedReason,
     FleetHealth,
     Instant,
     Intent,
@@ -24,8 +25,8 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.deprioritised import seconds_behind, with_unreliable_nodes
 from nodegate.core.planner.plan import desired_routing
-from nodegate.core.planner.reserve import seconds_behind, with_reserve
 from nodegate.core.planner.steps import assign_roles
 from support.daemon.planning import NOW, a_shape, facts_of
 
@@ -69,14 +70,14 @@ class Pool:
 
     @property
     def health(self) -> FleetHealth:
-        return with_reserve(self.facts).health
+        return with_unreliable_nodes(self.facts).health
 
     @property
-    def reserve(self) -> set[str]:
-        return {name for name, verdict in self.health.nodes.items() if verdict.reserve}
+    def deprioritised(self) -> set[str]:
+        return {name for name, verdict in self.health.nodes.items() if verdict.deprioritised}
 
     def weights(self) -> dict[str, int]:
-        wanted, _ = desired_routing(with_reserve(self.facts), a_shape())
+        wanted, _ = desired_routing(with_unreliable_nodes(self.facts), a_shape())
         return {name: server.weight for (_, name), server in wanted.servers.items()}
 
 
@@ -101,15 +102,15 @@ def test_a_node_is_held_back_when_it_knows_a_block_clearly_later(
     pool: Pool, height: int, asked: float, held: bool
 ) -> None:
     pool.set_health("b", height=height, observed_at=Instant(NOW + asked))
-    assert pool.reserve == ({"b"} if held else set())
+    assert pool.deprioritised == ({"b"} if held else set())
 
 
 def test_where_blocks_are_rare_a_node_may_take_one_block_s_time(server: Build) -> None:
     pool = Pool(server, view=replace(VIEW, step=Seconds(60.0)))
     pool.set_health("b", height=99, observed_at=Instant(NOW + 50))
-    assert pool.reserve == set()
+    assert pool.deprioritised == set()
     pool.set_health("b", observed_at=Instant(NOW + 61))
-    assert pool.reserve == {"b"}
+    assert pool.deprioritised == {"b"}
 
 
 @pytest.mark.parametrize(
@@ -120,10 +121,10 @@ def test_where_blocks_are_rare_a_node_may_take_one_block_s_time(server: Build) -
 def test_a_node_without_weight_gets_it_only_after_catching_up(pool: Pool, fields: dict[str, Any]) -> None:
     pool.runs("b", **fields)
     pool.set_health("b", height=99, observed_at=Instant(NOW + 0.1))
-    assert pool.reserve == {"b"}
+    assert pool.deprioritised == {"b"}
     assert pool.weights() == {"a": 100, "b": 1, "c": 100}
     pool.set_health("b", height=100)
-    assert pool.reserve == set()
+    assert pool.deprioritised == set()
     assert pool.weights()["b"] == 100
 
 
@@ -131,7 +132,7 @@ def test_on_a_fast_chain_a_node_gets_its_weight_although_it_is_never_level(serve
     pool = Pool(server, view=replace(VIEW, step=Seconds(0.25)))
     pool.runs("b", weight=1)
     pool.set_health("b", height=92, observed_at=NOW)
-    assert pool.reserve == {"b"}
+    assert pool.deprioritised == {"b"}
     pool.set_health("b", height=97)
     assert pool.weights()["b"] == 100
 
@@ -146,8 +147,8 @@ def test_lateness_does_not_depend_on_how_long_a_probe_takes(
     probe = Observation(node_id="b", at=Instant(NOW + duration), duration=duration, outcome=Reading())
     pool.runs("b", weight=weight)
     pool.set_health("b", height=height, observed_at=probe.at)
-    facts = with_reserve(replace(pool.facts, observations={"b": probe}))
-    assert facts.health.nodes["b"].reserve is is_late
+    facts = with_unreliable_nodes(replace(pool.facts, observations={"b": probe}))
+    assert facts.health.nodes["b"].deprioritised is (DeprioritisedReason.BEHIND if is_late else None)
 
 
 def test_the_reason_stands_behind_those_that_there_are(pool: Pool) -> None:
@@ -160,26 +161,27 @@ def test_the_reason_stands_behind_those_that_there_are(pool: Pool) -> None:
 
 def test_a_node_is_doubted_after_one_failed_probe_but_not_most_of_the_pool(pool: Pool) -> None:
     pool.set_health("a", failures=1)
-    assert pool.reserve == {"a"}
+    assert pool.deprioritised == {"a"}
+    assert pool.health.nodes["a"].deprioritised is DeprioritisedReason.PROBE_FAILED
     pool.set_health("b", failures=1)
-    assert pool.reserve == set()
+    assert pool.deprioritised == set()
 
 
 def test_no_node_is_deprioritised_while_no_better_node_responds(pool: Pool) -> None:
     pool.set_health("b", height=90)
     pool.set_health("c", height=90)
     pool.set_health("a", status=Status.DOWN)
-    assert pool.reserve == set()
+    assert pool.deprioritised == set()
     pool.set_health("a", status=Status.UP)
-    assert pool.reserve == {"b", "c"}
+    assert pool.deprioritised == {"b", "c"}
     pool.runs("a", marked_down=True)
-    assert pool.reserve == set()
+    assert pool.deprioritised == set()
 
 
 def test_pools_without_affinity_deprioritise_no_node(pool: Pool) -> None:
     pool.set_health("b", height=90)
     facts = replace(pool.facts, affine=frozenset())
-    assert with_reserve(facts) is facts
+    assert with_unreliable_nodes(facts) is facts
 
 
 @pytest.mark.parametrize(("size", "weight"), [(100, 100), (101, 10), (1000, 10), (1001, 2)])
@@ -193,12 +195,12 @@ def test_nodes_of_large_pools_have_fewer_points_on_the_hash_ring(
 def test_only_nodes_that_serve_in_a_pool_with_affinity_are_compared(server: Build) -> None:
     pool = Pool(server, "ab")
     pool.set_health("b", height=10)
-    assert pool.health.nodes["b"].reserve
+    assert pool.health.nodes["b"].deprioritised
     other = replace(pool.facts, affine={"other"})
-    assert with_reserve(other) is other
+    assert with_unreliable_nodes(other) is other
     leaving = replace(pool.inventory.nodes[0], intent=Intent.DRAIN)
     pool.inventory = replace(pool.inventory, nodes=(leaving, pool.inventory.nodes[1]))
-    assert not pool.reserve
+    assert not pool.deprioritised
 
 
 def test_a_node_at_the_pools_height_is_not_late() -> None:
@@ -210,13 +212,26 @@ def test_a_node_at_the_pools_height_is_not_late() -> None:
 def deprioritised_with(pool: Pool, outvoted: str, affine: Sequence[str] = ("main",)) -> set[str]:
     pool.view = replace(pool.view, consensus=Consensus(outvoted=dict.fromkeys(outvoted, "finality differs")))
     facts = assign_roles(replace(pool.facts, affine=set(affine)), {}, {})
-    return {name for name, health in facts.health.nodes.items() if health.reserve}
+    return {name for name, health in facts.health.nodes.items() if health.deprioritised}
 
 
 @pytest.mark.parametrize("affine", [["main"], []])
 def test_an_outvoted_node_is_deprioritised_but_not_most_of_a_tier(pool: Pool, affine: list[str]) -> None:
     assert deprioritised_with(pool, "a", affine) == {"a"}
     assert deprioritised_with(pool, "ab", affine) == set()
+
+
+@pytest.mark.parametrize(
+    ("height", "reason", "texts"),
+    [(100, DeprioritisedReason.DOUBTFUL_DATA, 1), (90, DeprioritisedReason.BEHIND, 2)],
+)
+def test_an_outvoted_node_that_also_lags_has_the_first_reason_and_both_texts(
+    pool: Pool, height: int, reason: DeprioritisedReason, texts: int
+) -> None:
+    pool.set_health("a", height=height)
+    pool.view = replace(pool.view, consensus=Consensus(outvoted={"a": "finality differs"}))
+    health = assign_roles(pool.facts, {}, {}).health.nodes["a"]
+    assert (health.deprioritised, len(health.reasons)) == (reason, texts)
 
 
 def test_an_outvoted_node_keeps_its_clients_while_the_others_are_late_or_down(pool: Pool) -> None:

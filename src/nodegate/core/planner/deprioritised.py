@@ -1,5 +1,4 @@
-"""Deprioritises unreliable nodes (`reserve` in the code). They still serve, but a client that needs a new sticky node
-should not get one of them.
+"""Deprioritises unreliable nodes. They still serve, but a client that needs a new sticky node should not get one.
 
 A node behind the pool would give the client older blocks than it has seen, and one whose last probe failed may not
 respond at all. Such nodes get the minimum weight while better ones serve: few clients hash to them, yet they take over
@@ -11,12 +10,11 @@ A node whose data is in doubt gets the minimum weight too, with or without stick
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 
-from nodegate.common.model import NodeHealth, PoolView, Seconds, Server
+from nodegate.common.model import DeprioritisedReason, NodeHealth, PoolView, Seconds, Server
 from nodegate.common.model.lanes import backend_name
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.plan import RESERVE_WEIGHT
+from nodegate.core.planner.plan import DEPRIORITISED_WEIGHT
 
 MAX_BLOCK_DELAY = Seconds(3.0)
 """Seconds that a node may get a block later than its pool without being deprioritised (or one block time, if
@@ -28,7 +26,7 @@ many seconds ago. Requiring the pool's exact height would not work on a chain wi
 ordinary propagation delay keeps a node a few blocks behind."""
 
 
-def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
+def with_unreliable_nodes(facts: ReconcileFacts) -> ReconcileFacts:
     """Deprioritise the nodes that are behind or whose last probe failed, in pools with sticky sessions. Nodes are
     compared within their tier.
 
@@ -44,23 +42,19 @@ def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
             continue
         healths = facts.healthy(nodes)
         view = facts.health.pools.get(pool) or PoolView(pool=pool)
-        reasons = {**_late(healths, view, facts), **_failing(healths)}
-        if not reasons:
+        unreliable = _late(healths, view, facts) | _failing(healths)
+        if not unreliable:
             continue
-        others = (server_of(each.node_id, pool, facts) for each in healths if each.node_id not in reasons)
+        others = (server_of(each.node_id, pool, facts) for each in healths if each.node_id not in unreliable)
         if any(server and server.is_up for server in others):
-            deprioritised |= {
-                health.node_id: replace(health, reserve=True, reasons=(*health.reasons, reason))
-                for health in healths
-                if (reason := reasons.get(health.node_id)) is not None
-            }
+            deprioritised |= unreliable
     return facts.with_health(deprioritised)
 
 
 def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
     """Deprioritise the nodes whose data is in doubt, if the rest of their tier can take their clients. Call it after
-    `with_reserve` has deprioritised the lagging nodes, so that clients are not moved to those: doubtful data affects
-    few calls, whereas a lag affects all."""
+    `with_unreliable_nodes`, so that clients are not moved to lagging nodes: doubtful data affects few calls, whereas a
+    lag affects all."""
     outvoted = {
         name: text for view in facts.health.pools.values() for name, text in view.consensus.outvoted.items()
     }
@@ -79,7 +73,7 @@ def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
             [name for name in voters if name not in outvoted and takes_clients(name, pool, facts)]
         ):
             deprioritised |= {
-                each.node_id: replace(each, reserve=True, reasons=(*each.reasons, f"deprioritised: {text}"))
+                each.node_id: each.deprioritise(DeprioritisedReason.DOUBTFUL_DATA, f"deprioritised: {text}")
                 for each in healths
                 if (text := outvoted.get(each.node_id))
             }
@@ -90,7 +84,7 @@ def takes_clients(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
     """Whether a node can take over other nodes' clients: it is in service, and neither deprioritised nor in a
     cooldown."""
     health = facts.health.nodes[node_id]
-    return _has_weight(node_id, pool, facts) and not health.reserve and health.rests_until is None
+    return _has_weight(node_id, pool, facts) and not health.deprioritised and health.rests_until is None
 
 
 def _has_weight(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
@@ -98,7 +92,7 @@ def _has_weight(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
     server = server_of(node_id, pool, facts)
     if server is None or not server.is_up:
         return False
-    return server.weight > RESERVE_WEIGHT or node_id in facts.distant
+    return server.weight > DEPRIORITISED_WEIGHT or node_id in facts.distant
 
 
 def server_of(node_id: str, pool: str, facts: ReconcileFacts) -> Server | None:
@@ -116,7 +110,8 @@ def seconds_behind(health: NodeHealth, view: PoolView) -> float:
     return health.observed_at - view.height_at + (missing - 1) * (view.step or 0.0)
 
 
-def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) -> dict[str, str]:
+def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) -> dict[str, NodeHealth]:
+    """Return the deprioritised health of each node that is too far behind its pool, by node id."""
     late = {}
     for health in healths:
         if health.height == view.height or (behind := seconds_behind(health, view)) <= 0:
@@ -127,9 +122,8 @@ def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) 
             behind -= observation.duration
         has_weight = _has_weight(health.node_id, view.pool, facts)
         if behind > _tolerance(view.step, has_weight=has_weight):
-            late[health.node_id] = (
-                f"deprioritised: {behind:,.0f} s behind the pool, which is at {view.height:,}"
-            )
+            text = f"deprioritised: {behind:,.0f} s behind the pool, which is at {view.height:,}"
+            late[health.node_id] = health.deprioritise(DeprioritisedReason.BEHIND, text)
     return late
 
 
@@ -140,10 +134,10 @@ def _tolerance(block_time: Seconds | None, *, has_weight: bool) -> float:
     return 0.0 if block_time is None else max(0.0, CAUGHT_UP_DELAY - block_time)
 
 
-def _failing(healths: list[NodeHealth]) -> dict[str, str]:
-    failing = {
-        health.node_id: "deprioritised until a probe succeeds" for health in healths if health.failures
-    }
+def _failing(healths: list[NodeHealth]) -> dict[str, NodeHealth]:
+    """Return the deprioritised health of each node whose last probe failed, by node id; none if most probes failed."""
+    failing = [health for health in healths if health.failures]
     if 2 * len(failing) > len(healths):
         return {}
-    return failing
+    text = "deprioritised until a probe succeeds"
+    return {health.node_id: health.deprioritise(DeprioritisedReason.PROBE_FAILED, text) for health in failing}
