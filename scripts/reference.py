@@ -338,7 +338,7 @@ def metrics() -> Blocks:
 
 def event_kinds() -> Blocks:
     docs = attribute_docs(Kind)
-    yield "Every kind of event in the [event log](events.md), with its usual severity."
+    yield "Every kind of event, with its usual severity."
     yield table(
         ("Kind", "Severity", "Description"), ((f"`{kind}`", kind.severity, docs[kind.name]) for kind in Kind)
     )
@@ -409,12 +409,11 @@ def _refusals() -> Iterator[tuple[str, list[tuple[str, object, int, int, str]]]]
 
 def error_codes() -> Blocks:
     yield (
-        "Every rule by which the gateway refuses a request, as named in the response header `X-Nodegate-Rule`. "
-        "[Error responses](errors.md) describes the formats, and how client libraries react. *Ban* marks the refusals "
-        "that count towards an [automatic ban](policy-keys.md#budget)."
+        "Every rule by which the gateway refuses a request. *Ban* marks the refusals that count towards an "
+        "[automatic ban](policy-keys.md#budget)."
     )
     for heading, rules in _refusals():
-        yield f"## {heading}"
+        yield f"### {heading}"
         rows = []
         for name, status, rpc_status, number, text in rules:
             key = reasons.RULES[name].key if name in reasons.RULES else ""
@@ -440,31 +439,37 @@ def api_routes() -> Blocks:
             if name := re.search(r"schemas/([\w-]+)", json.dumps(operation.get("requestBody"))):
                 text += f" Body: {code(schema['components']['schemas'][name[1]]['properties'])}."
             groups[operation["tags"][0]].append((f"`{method.upper()} {path}`", text))
-    yield (
-        "Every route of the [admin API](admin-api.md). A running gateway describes each parameter, field and status "
-        "at `/api/docs`."
-    )
     for tag, rows in groups.items():
-        yield f"## {tag[0].upper()}{tag[1:]}"
+        yield f"### {tag[0].upper()}{tag[1:]}"
         yield table(("Request", "Description"), rows)
 
 
-PAGES: Mapping[str, tuple[str, str, Callable[[], Blocks]]] = {
+PAGES: Mapping[str, tuple[str | None, str, Callable[[], Blocks]]] = {
     "settings.md": ("Settings", "common/settings", settings),
     "policy-keys.md": ("Policy keys", "core/policy/values.py", policy_keys),
     "commands.md": ("Commands", "cli", commands),
     "metrics.md": ("Metrics", "monitoring/telemetry/catalog.py", metrics),
-    "event-kinds.md": ("Event kinds", "monitoring/telemetry/events.py", event_kinds),
-    "error-codes.md": ("Error codes", "core/policy/reasons.py", error_codes),
-    "api-routes.md": ("Admin API routes", "web/api", api_routes),
+    "event-kinds.md": (None, "monitoring/telemetry/events.py", event_kinds),
+    "error-codes.md": (None, "core/policy/reasons.py", error_codes),
+    "api-routes.md": (None, "web/api", api_routes),
 }
-"""The title, the source in src/nodegate, and the content of each page."""
+"""The title, the source in src/nodegate, and the content of each page. A page with the title None begins with
+hand-written text, which is edited in the page itself."""
+
+PARTIAL_NOTICE = "*The rest of this page is generated"
+"""Ends the hand-written part of a page."""
 
 
 def page(name: str) -> str:
     title, source, content = PAGES[name]
-    notice = f"*This page is generated from `src/nodegate/{source}` by `make format`.*"
-    return "\n\n".join([f"# {title}", notice, *content()]) + "\n"
+    if title:
+        start = f"# {title}\n\n*This page is generated"
+    else:
+        written, notice, _ = (REFERENCE / name).read_text("utf-8").partition(PARTIAL_NOTICE)
+        if not notice:
+            raise ValueError(f"{name} lacks a line that begins with {PARTIAL_NOTICE!r}")
+        start = written + notice
+    return "\n\n".join([f"{start} from `src/nodegate/{source}` by `make format`.*", *content()]) + "\n"
 
 
 if __name__ == "__main__":

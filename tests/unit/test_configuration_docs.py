@@ -28,9 +28,27 @@ def test_a_generated_page_is_current_and_describes_every_item(name: str) -> None
     assert is_current, "run `make format`"
 
 
+def test_only_the_text_below_a_pages_notice_is_generated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    generate = GENERATOR["page"]
+    monkeypatch.setitem(generate.__globals__, "REFERENCE", tmp_path)
+    path = tmp_path / "event-kinds.md"
+    written = f"# Events\n\nAn edit.\n\n{GENERATOR['PARTIAL_NOTICE']}"
+    path.write_text(f"{written}.*\n\nA stale table.\n", "utf-8")
+    page = generate(path.name)
+    assert page.startswith(written)
+    assert "A stale table." not in page
+
+    path.write_text("# Events\n\nA stale table.\n", "utf-8")
+    with pytest.raises(ValueError, match="lacks a line"):
+        generate(path.name)
+
+
 def test_the_error_codes_include_rules_from_every_source() -> None:
     """The rules of providers are read from Lua, and those of node failures from an HAProxy expression."""
-    rules = re.findall(r"^\| `([a-z0-9-]+)` \|", GENERATOR["page"]("error-codes.md"), re.MULTILINE)
+    generated = "\n".join(GENERATOR["error_codes"]())
+    rules = re.findall(r"^\| `([a-z0-9-]+)` \|", generated, re.MULTILINE)
     assert len(rules) == len(set(rules))
     assert {*RULES, *GATEWAY_RESPONSES, *PERMANENT_RULES, "queue", "no-node", "timeout"} <= set(rules)
 
