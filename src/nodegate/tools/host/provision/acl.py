@@ -34,7 +34,7 @@ def gateway_policy(host: Host) -> str:
 
 
 def policies(fleet: Fleet) -> dict[str, str]:
-    """The rules of each policy, by name. No two hosts share a token, so a lost host's tokens can be revoked."""
+    """The rules of each ACL policy, by name. No two hosts share a token, so a lost host's tokens can be revoked."""
     rules = {}
     for host in fleet.running("consul"):
         own_node = f'node "{member_name(host)}" {{ policy = "write" }}\n'

@@ -72,7 +72,8 @@ def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str
         build.file(path, text, owner="consul", mode="0600")
     old_ca = rotation.old_ca if rotation and step is not Step.REVOKE else ""
     build.file(CA_FILE, old_ca + secrets.ca.certificate, owner="consul", mode="0600")
-    # Consul reads this only at its start. While a lost server is replaced, a restart of another would cost the majority.
+    # Consul reads join.json only at startup, but a change does not restart it: while a lost server is being replaced,
+    # restarting another one would lose the quorum.
     servers = {"retry_join": [_join_address(required_address(each)) for each in fleet.servers]}
     build.file(f"{FOLDER}/join.json", _json(servers), owner="consul", mode="0640")
     cluster: dict[str, object] = {
@@ -92,7 +93,7 @@ def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str
     build.variables["nodehost_consul"] = cluster
     if step is not Step.TRUST:
         return [CA_FILE, *files]
-    # The host goes on with its present secrets, and a reload adds the new CA.
+    # In the first step of a rotation, the host keeps its current secrets, and a reload adds the new CA.
     for file in build.variables["nodehost_part_files"]:
         if file["path"] in {GOSSIP_FILE, TOKEN_PATH, *files}:
             file["keep"] = True
@@ -100,7 +101,7 @@ def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str
 
 
 def _join_address(address: str) -> str:
-    """Consul requires brackets around an IPv6 address."""
+    """Format an address for `retry_join`. Consul requires brackets around an IPv6 address."""
     return host_port(address, GOSSIP_PORT) if is_ipv6(address) else address
 
 
@@ -114,13 +115,13 @@ def _secret_files(build: Build, secrets: Secrets, *, modern: bool) -> dict[str, 
         files[f"{TLS}/cert.pem"] = secrets.servers[host.name].certificate
         files[f"{TLS}/key.pem"] = secrets.servers[host.name].key
     files[TOKENS_FILE] = _json({"acl": {"tokens": tokens}})
-    # Always there, so that Consul restarts and deregisters a node that the host no longer runs.
+    # Written even without a node, so that removing the node changes the file, and Consul restarts and deregisters it.
     files[f"{FOLDER}/node.json"] = _json({"services": _node_services(build, secrets)})
     return files
 
 
 def _server(build: Build, secrets: Secrets) -> dict[str, object]:
-    """What a server needs to bring the cluster up to date."""
+    """The variables with which a server reconciles the cluster's gossip key, ACL policies and tokens."""
     return {
         "name": acl.member_name(build.host),
         "count": len(build.fleet.servers),
@@ -135,7 +136,9 @@ def _server(build: Build, secrets: Secrets) -> dict[str, object]:
 
 
 def _gateway(build: Build, secrets: Secrets) -> dict[str, str] | None:
-    """What identifies the services of the host's gateway; None without one that uses the token from provisioning."""
+    """The variables that identify the gateway's services in Consul, and its token.
+
+    None if the host has no gateway, or if the gateway does not use the provisioned token."""
     settings = build.inputs.settings
     if settings is None or "gateway" not in build.fleet.parts(build.host):
         return None
@@ -172,9 +175,9 @@ def _json(document: object) -> str:
     return json.dumps(document, indent=2) + "\n"
 
 
-# Consul's manual names this file, and its deletion as the way past the limit: see server_rejoin_age_max in
+# Consul's manual advises deleting server_metadata.json to let a server rejoin after server_rejoin_age_max. Raising that
+# setting instead would restart every server, and releases that predate it would reject it. See
 # https://developer.hashicorp.com/consul/docs/reference/agent/configuration-file/general
-# Raising that setting would restart every server, and releases that predate it would reject it.
 REJOIN_DROP_IN = """\
 # Written by `nodegate provision`. A server that was off for longer than server_rejoin_age_max, a week, starts only
 # without this file. The limit keeps retired servers out, which the other hosts' firewalls do here.

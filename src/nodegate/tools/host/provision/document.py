@@ -79,7 +79,8 @@ _FILE_NAME = r"[A-Za-z0-9_][A-Za-z0-9._+-]{0,200}"
 FileName = Annotated[str, _matching(_FILE_NAME, "a file name without a folder")]
 Checksum = Annotated[
     str,
-    AfterValidator(lambda text: text.lower().removeprefix("sha256:")),  # as GitHub shows it
+    # GitHub shows checksums with this prefix.
+    AfterValidator(lambda text: text.lower().removeprefix("sha256:")),
     _matching(r"([0-9a-f]{64})?", "a SHA-256 checksum of 64 hexadecimal digits"),
 ]
 Version = Annotated[str, _matching(r"v?[0-9]+\.[0-9]+\.[0-9]+(-[a-z0-9.]+)?", "a version such as 1.36.2")]
@@ -323,7 +324,7 @@ class Host(Section):
     give_up: tuple[Existing, ...] = ()
 
     def kept_ports(self, protocol: str) -> list[int]:
-        """For the protocol `ip`, these are numbers of IP protocols."""
+        """The ports in `keep` for one protocol. For the protocol `ip`, they are IP protocol numbers."""
         pairs = (each.partition("/") for each in self.keep)
         return [int(port) for port, _, name in pairs if port and name == protocol]
 

@@ -27,11 +27,11 @@ from nodegate.tools.host.provision.document import Download
 from nodegate.tools.host.provision.reading import FleetFile
 
 CACHE = "downloads"
-"""The folder beside the fleet file that keeps each download under its checksum."""
+"""The name of the cache directory beside the fleet file. Each download is stored there under its checksum."""
 MAX_FILE_BYTES = 8 << 30
 """The limit for a download, and for a file in an archive."""
 CONNECT_TIMEOUT = 10.0
-"""Seconds for each of a name's addresses, which are tried in turn."""
+"""Seconds allowed for connecting to each of the server's addresses, which are tried in turn."""
 IDLE_TIMEOUT = 60.0
 
 Report = Callable[[str], None]
@@ -64,8 +64,9 @@ def downloaded_files(source: FleetFile, folder: Path, report: Report) -> dict[st
 
 
 def pin_checksums(source: FleetFile, path: Path, report: Report) -> int:
-    """Fetch each download whose `sha256` is empty, and write its checksum to the fleet file at `path`. Returns their
-    number. Raises BadDocument, and then keeps the checksums so far."""
+    """Fetch each download whose `sha256` is empty, and write its checksum to the fleet file at `path`.
+
+    Returns the number of those downloads. Raises BadDocument; the checksums written until then stay."""
     unpinned = [(number, each) for number, each in enumerate(source.fleet.downloads) if not each.sha256]
     text = read_text(path)
     if len(_UNPINNED.findall(text)) != len(unpinned):

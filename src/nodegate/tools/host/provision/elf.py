@@ -9,10 +9,10 @@ from typing import BinaryIO
 
 _ELF_64_LITTLE_ENDIAN = b"\x7fELF\x02\x01"
 _SECTION_TABLE = struct.Struct("<40xQ10xHH")
-"""In the file's header: the table's offset, the size of an entry, and their number."""
+"""The ELF header's fields for the section table: its offset, the size of an entry, and the number of entries."""
 
 _SECTION = struct.Struct("<4xI16xQQI")
-"""A section's type, offset and size, and the section with its strings."""
+"""A section header's type, offset and size, and the index of the section's string table."""
 
 _VERSIONS_NEEDED = 0x6FFFFFFE
 _MAX_STRINGS_BYTES = 64 * 2**20
@@ -20,7 +20,9 @@ _GLIBC = re.compile(rb"\0GLIBC_(\d{1,3})\.(\d{1,3})")
 
 
 def needed_glibc(path: Path) -> tuple[int, int] | None:
-    """None for a script, a static program, or a file that is no 64-bit program. Raises OSError."""
+    """The glibc version that a program needs, as (major, minor). Raises OSError.
+
+    Returns None for a script, a static program, or anything but a 64-bit little-endian ELF file."""
     with path.open("rb") as file:
         try:
             strings = _strings_of_versions(file)

@@ -26,7 +26,7 @@ class HostOutcome(StrEnum):
 EXIT_CODES: Mapping[HostOutcome, int] = {
     HostOutcome.SAME: 0, HostOutcome.CHANGED: 0, HostOutcome.REFUSED: 9, HostOutcome.UNREACHABLE: 4, HostOutcome.FAILED: 1,
 }  # fmt: skip
-"""The same codes as Unsafe, Unavailable and other errors."""
+"""Exit codes by outcome. They match those of the errors Unsafe (9) and Unavailable (4), and of any other error (1)."""
 
 REFUSAL_TASK = "Refuse what would lock the operator out"
 ROLLBACK_TASK = "Say so"
@@ -34,7 +34,7 @@ ROLLBACK_TASK = "Say so"
 SELF_EXPLAINING = (ROLLBACK_TASK, "Wait for Consul")
 """Tasks whose message is written for the operator. It is shown as it is, without the task's name."""
 UNDONE = ("SSH and firewall", "Remove keys")
-"""Substrings of the names of tasks that are rolled back unless the timer is stopped."""
+"""Name fragments of the tasks whose changes are rolled back unless the rollback timer is stopped."""
 COMMIT_TASK = "Stop the timer"
 """The task that makes the SSH change permanent."""
 QUIET = ("Take the new way in", "Remember the way in", "Note what went wrong")
@@ -76,7 +76,7 @@ class HostReport:
     moving: bool = False
     kept: bool = False
     is_local: bool = False
-    """The host is this machine, whose `login` the owner has yet to confirm or has used already."""
+    """True if the host is this machine. Its owner then confirms the new `login` by logging in with it."""
     pending_steps: tuple[str, ...] = ()
     """The names of the steps that the role's inspection has found necessary (`differences` in its `state.py`)."""
 
@@ -86,7 +86,7 @@ class HostReport:
 
     @property
     def has_moved(self) -> bool:
-        """True if `login` works now."""
+        """True if the host has switched to its hardened SSH settings, so that `login` works."""
         return self.is_well or self.kept
 
     def document(self) -> dict[str, Any]:

@@ -18,7 +18,7 @@ SERVER_PORT = 8300
 
 
 def consul_ports(fleet: Fleet, host: Host) -> tuple[int, ...]:
-    """An agent needs only gossip, over TCP and UDP; its connections to servers are outbound."""
+    """The ports on which Consul listens. A client agent needs only gossip; its server connections are outbound."""
     return (GOSSIP_PORT, SERVER_PORT) if host in fleet.servers else (GOSSIP_PORT,)
 
 
@@ -28,7 +28,7 @@ def ssh_rules(fleet: Fleet, host: Host) -> list[str]:
 
 
 def accept_rules(fleet: Fleet, host: Host, settings: Settings | None) -> list[str]:
-    """All other nftables rules, deduplicated, in the fleet file's order."""
+    """The nftables accept rules for everything but SSH, deduplicated, in the fleet file's order."""
     lines = [line for opening in _openings(fleet, host, settings) for line in _lines(opening)]
     lines += [f"meta l4proto {number} accept" for number in host.kept_ports("ip")]
     vrrp = _sources(_vrrp_peers(fleet, host))
@@ -38,7 +38,7 @@ def accept_rules(fleet: Fleet, host: Host, settings: Settings | None) -> list[st
 
 
 def openings_by_port(fleet: Fleet, host: Host, settings: Settings | None) -> list[dict[str, Any]]:
-    """The same rules for ufw and firewalld: protocol, port and sources (empty: everybody) of each port, SSH first.
+    """The open ports for ufw and firewalld, SSH first: each has a protocol, a port and sources (empty: everybody).
 
     With the protocol `ip`, the port is the number of an IP protocol.
     """
@@ -90,7 +90,7 @@ def _openings(fleet: Fleet, host: Host, settings: Settings | None) -> list[Openi
 
 
 def _consul_openings(fleet: Fleet, host: Host) -> Iterator[Opening]:
-    """The members of an existing cluster are unknown, so its gossip is open to all."""
+    """Consul's open ports. An existing cluster's members are unknown, so its gossip port is open to everybody."""
     members = tuple(map(required_address, fleet.running("consul"))) if fleet.servers else ()
     for port in consul_ports(fleet, host):
         yield Opening(port=port, sources=members)
@@ -124,7 +124,7 @@ def _lines(opening: Opening) -> Iterator[str]:
 
 
 def _networks(networks: Iterable[str]) -> list[str]:
-    """Sorted and deduplicated; a single address has no prefix length."""
+    """Normalise, sort and deduplicate networks. A single address is written without a prefix length."""
     return sorted({str(item).removesuffix(f"/{item.max_prefixlen}") for item in map(ip_network, networks)})
 
 

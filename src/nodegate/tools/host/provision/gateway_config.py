@@ -20,11 +20,11 @@ TOKEN_FILE = "consul-token"  # noqa: S105  # a file's name
 TOKEN_PATH = f"/etc/nodegate/{TOKEN_FILE}"
 CERTIFICATE_FILE = "certificate.pem"
 NAMED = "# cluster.name is this host's name in the fleet file.\n"
-"""Distinguishes a configuration with that name from an older one. Hosts look for this text, so it must not change."""
+"""Marks a nodegate.toml whose `cluster.name` provisioning has set. Hosts look for this text, so it must not change."""
 
 
 def is_completed(fleet: Fleet) -> bool:
-    """Whether the fleet file implies settings. Otherwise hosts get nodegate.toml exactly as it is."""
+    """True if provisioning adds settings to nodegate.toml. Otherwise hosts get the file unchanged."""
     return fleet.gateway is not None and bool(fleet.servers or fleet.gateway.domain)
 
 
@@ -43,7 +43,7 @@ def completed(text: str, fleet: Fleet, host: Host) -> str:
 
 
 def with_name(text: str, host: Host) -> str:
-    """Name the gateway after its entry in `hosts`, because the default name is the same for equal host names."""
+    """Set `cluster.name` to the host's name in the fleet file. The default is not unique if hosts share a hostname."""
     if "name" in tomlkit.parse(text).get("cluster", {}):
         return text
     named = with_defaults(text, "cluster", {"name": host.name})

@@ -40,7 +40,7 @@ _BOMS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 MAX_DIFF_BYTES = 1 << 16
 """Files of this many bytes or more are not diffed."""
 OWN = "nodegate that runs here"
-"""The upload name of the running nodegate's wheel."""
+"""The key in `Inputs.uploads` for the wheel of the running nodegate."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +54,10 @@ class Upload:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inputs:
-    """`keys` are public keys, `own_key` is that of ssh.key (None: unknown), `uploads` is by fleet file name."""
+    """The loaded files that a fleet file references.
+
+    `keys` are the administrator's public keys, and `own_key` is the public part of `ssh.key` (None: unknown). `uploads`
+    is keyed by each file's name in the fleet file."""
 
     keys: tuple[str, ...]
     own_key: str | None
@@ -66,17 +69,20 @@ class Inputs:
     config: str = ""
     """The text of nodegate.toml, if the fleet file adds settings to it."""
     secrets: Secrets | None = None
-    """Those of a Consul cluster that provisioning builds."""
+    """The secrets of the Consul cluster, if provisioning builds one."""
     rotation: Rotation | None = None
-    """Set while `secrets` replace those that the hosts have."""
+    """The state of the rotation, while `secrets` are replacing those that the hosts have."""
 
 
 def read_inputs(
     source: FleetFile, folder: Path, report: Report = lambda _: None, *, rotates: bool = False
 ) -> Inputs:
-    """Load all inputs. `folder` receives generated files and must outlive the upload. Raises BadDocument with every
-    missing or invalid file, and Unavailable like `own_wheel`. `report` announces each download. New secrets are
-    not stored; if it `rotates`, they include their successors."""
+    """Load all files that the fleet file references.
+
+    `folder` receives generated files and must outlive the upload. `report` announces each download. Newly generated
+    secrets are not stored. With `rotates`, the secrets include their replacements.
+
+    Raises BadDocument with every missing or invalid file, and Unavailable like `own_wheel`."""
     fleet = source.fleet
     gateway = source.fleet.gateway
     consul = source.fleet.consul
@@ -249,7 +255,7 @@ def _upload_names(source: FleetFile) -> list[tuple[KeyPath, str]]:
 
 
 def _checked_upload(key: KeyPath, fleet: Fleet, path: Path) -> Upload:
-    """Prepare an upload. Raises Unusable if the node could not start with it."""
+    """Prepare an upload. Raises UnusableFile if the node could not start with it."""
     upload = _upload(path)
     if key == ("node", "jar"):
         check_jar(path)
@@ -274,7 +280,7 @@ MANIFEST = "META-INF/MANIFEST.MF"
 
 
 def check_jar(path: Path) -> None:
-    """Raises Unusable for a file that `java -jar` would not start."""
+    """Raise UnusableFile for a file that `java -jar` would not start."""
     try:
         with zipfile.ZipFile(path) as jar:
             manifest = jar.read(MANIFEST)
@@ -288,7 +294,7 @@ def check_jar(path: Path) -> None:
 
 
 def check_settings(kind: str, path: Path, text: str) -> None:
-    """Raise Unusable for settings that the node could not read. `text` is empty for large or binary files."""
+    """Raise UnusableFile for settings that the node could not read. `text` is empty for large or binary files."""
     if kind == "rebased" and path.suffix == ".yaml" and not text:
         raise UnusableFile("no text in UTF-8 of less than 64 kB, as the node's settings are")
     if kind != "hornet" or path.suffix != ".json" or not text:

@@ -55,7 +55,7 @@ KINDS: Mapping[str, NodeKind] = {
     "hornet": NodeKind(
         name="hornet", program="hornet", port=14265, peers=((15600, "tcp"), (14626, "udp")), gateway="hornet",
         files={"config.json": "config.json"}, fd_limit=16_384,
-        stop=330,  # it allows its components five minutes
+        stop=330,  # HORNET allows its components five minutes to stop
     ),
     "rebased": NodeKind(
         name="iota-node", program="iota-node", port=9000, peers=((8084, "udp"),), gateway="rebased",
@@ -66,8 +66,8 @@ KINDS: Mapping[str, NodeKind] = {
     "geth": NodeKind(
         name="geth", program="geth", port=8545, peers=((30303, "tcp"), (30303, "udp")), gateway="evm",
         other_apis=(8546, ENGINE_PORT),
-        fd_limit=65_536,  # half of them are for its database
-        stop=300,  # it flushes the latest state to disk first
+        fd_limit=65_536,  # geth uses half of the descriptors for its database
+        stop=300,  # geth flushes its latest state to disk before it exits
     ),
 }  # fmt: skip
 STOP_TIMEOUT = 60

@@ -26,7 +26,7 @@ def login_command(source: FleetFile, host: Host, *, agent_has_others: bool = Fal
     argv = ["ssh", "-p", str(host.ssh_port or ssh.port)]
     if ssh.key is not None:
         key = source.path(ssh.key)
-        if agent_has_others:  # ssh offers those first, and sshd allows only a few attempts
+        if agent_has_others:  # ssh offers the agent's keys first, and sshd allows only a few attempts
             argv += ["-o", "IdentitiesOnly=yes", "-i", str(key)]
         elif key.parent != Path.home() / ".ssh" or USUAL_KEY.fullmatch(key.name) is None:
             argv += ["-i", str(key)]
@@ -42,7 +42,7 @@ def agent_keys() -> set[str]:
 
 
 def locked_key(source: FleetFile, in_agent: set[str]) -> Path | None:
-    """A key for the login that has a passphrase, and is not in the agent. Ansible cannot ask for that."""
+    """Find a login key that has a passphrase and is not in ssh-agent. Ansible cannot prompt for a passphrase."""
     key = source.fleet.ssh.key
     for path in map(source.path, [key] if key else own_keys()):
         is_encrypted = "passphrase" in _run("ssh-keygen", "-y", "-P", "", "-f", str(path)).stderr
@@ -79,7 +79,7 @@ def remember_port(source: FleetFile, host: Host) -> None:
 
 
 def _known(file: Path, name: str) -> list[str]:
-    """The lines for a host, whose names may be hashed."""
+    """The lines of a known_hosts file for the host `name`, including those with hashed names."""
     found = _run("ssh-keygen", "-F", name, "-f", str(file))
     return [line for line in found.stdout.splitlines() if line and not line.startswith(("#", "@"))]
 

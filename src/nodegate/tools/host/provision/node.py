@@ -49,11 +49,11 @@ class Build:
         return self.source.fleet
 
     def begin(self, part: str) -> None:
-        """Start a part, such as the node. The role's `existing.py` explains its lists."""
+        """Start the record of a part of the host, such as the node. The role's `existing.py` describes its lists."""
         self.add("parts", name=part, units=[], paths=[], data=[], hides=[], binds=[])
 
     def claim(self, kind: str, *values: object) -> None:
-        """Append to a list of the present part."""
+        """Append `values` to the list `kind` (such as `paths` or `units`) of the current part."""
         self.variables["nodehost_parts"][-1][kind].extend(values)
 
     def add(self, kind: str, **values: Any) -> None:
@@ -86,7 +86,7 @@ class Build:
         )
 
     def program(self, name: str, path: str, *, mode: str) -> None:
-        """A file that root owns and the node runs."""
+        """Upload a program of the node, owned by root, and record the glibc version that it needs."""
         self.directory(path.rpartition("/")[0])
         self.upload(name, path, mode=mode)
         if version := needed_glibc(self.inputs.uploads[name].path):
@@ -138,7 +138,8 @@ def add_node(build: Build) -> None:
     build.directory(f"/var/log/{name}", owner=name, mode="0750")
     defaults = f"/etc/default/{name}"
     restart_on = [f"/etc/systemd/system/{name}.service", defaults, f"{defaults}-neighbours"]
-    build.claim("paths", *restart_on, f"/etc/logrotate.d/{name}")  # the role has their templates
+    # The role writes these files from its own templates.
+    build.claim("paths", *restart_on, f"/etc/logrotate.d/{name}")
     if node.jar is not None:
         build.program(node.jar, jar_path(node), mode="0644")
         restart_on.append(jar_path(node))
@@ -171,7 +172,7 @@ def add_node(build: Build) -> None:
 
 
 def _add_ports(build: Build, node: Node) -> None:
-    if node.kind == "command":  # its ports are only for the firewall
+    if node.kind == "command":  # a command's ports only configure the firewall; it may not bind them
         return
     build.bind(api_host(node), node.port)
     for opening in node.peer_ports:
@@ -208,7 +209,7 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
     if node.kind == "hornet" and neighbours is not None:
         peers = list(neighbours)
     if node.kind == "hornet":
-        # HORNET gets them on its command line, and stores peers added on the host in its own file.
+        # HORNET gets the fleet file's neighbours as arguments, and keeps those added on the host in peering.json.
         neighbours = None
     kind = KINDS.get(node.kind)
     environment = dict(node.environment)
@@ -232,13 +233,13 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
 
 
 def _home(node: Node, host: Host) -> str:
-    """The folder over which the unit mounts the node's data; empty if there is none."""
+    """The upstream data path at which the unit bind-mounts the node's data directory; empty if there is no mount."""
     kind = KINDS.get(node.kind)
     return kind.home if kind and kind.home not in host.adopt else ""
 
 
 def _data(node: Node, host: Host) -> str:
-    """The node's data directory. An adopted one in the upstream layout is used in place."""
+    """The node's data directory. If the directory at the upstream default path is adopted, it is used in place."""
     kind = KINDS.get(node.kind)
     return kind.home if kind and kind.home in host.adopt else data_path(node)
 
@@ -249,7 +250,9 @@ _NAME = re.compile(r"/dns/(\$HOSTNAME|\$\{HOSTNAME\})(?=/)")
 
 
 def rebased_config(text: str, node: Node, host: Host) -> str:
-    """Fill in the advertised address and [node]'s API address. Enables gRPC unless the file configures it."""
+    """Complete an IOTA Rebased config file with the host's advertised address and the JSON-RPC address.
+
+    gRPC is enabled too, unless the file configures it or `node.grpc_port` is None."""
     try:
         family = f"ip{ip_address(host.address).version}"
     except ValueError:
@@ -312,7 +315,7 @@ def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
 
 
 def _rebased_host(node: Node) -> str:
-    """Go and Java listen on both address families for 0.0.0.0, but Rust does not."""
+    """The bind address for an IOTA Rebased node. Unlike in Go and Java, 0.0.0.0 does not include IPv6 in Rust."""
     return "[::]" if any(map(is_ipv6, node.api_from)) else api_host(node)
 
 

@@ -16,7 +16,7 @@ from nodegate.tools.host.provision.document import PEER_ID, Fleet, Host, Node
 from nodegate.tools.host.provision.rebased import CONFIG
 
 _KEPT_FILES = ("/etc/nftables.conf", "/authorized_keys", "/authorized_keys2")
-"""The owner's files to which provisioning can add its own lines."""
+"""The files that a host's `keep` may list, because provisioning can add its own lines to them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

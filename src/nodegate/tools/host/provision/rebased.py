@@ -13,7 +13,7 @@ CONFIG = "config/fullnode.yaml"
 TOOL = "iota-tool"
 RELEASES = "https://github.com/iotaledger/iota/releases"
 RELEASE_FILES = frozenset(("iota-node", TOOL, "fullnode.yaml", "genesis.blob", "migration.blob"))
-"""What the downloads of a `Release` supply."""
+"""The names of the files that the downloads of a `Release` supply."""
 
 _PRUNING = "authority-store-pruning-config"
 _KEEP_ALL = dict.fromkeys(("num-epochs-to-retain", "num-epochs-to-retain-for-checkpoints"), 2**64 - 1)
@@ -37,7 +37,7 @@ if [ ! -e "$database/live" ]; then
 fi
 exec "$@"
 """
-"""This is the unit's main process. As `ExecStartPre` it would block `systemctl start` for the whole download."""
+"""The unit's main process. As `ExecStartPre`, the script would block `systemctl start` for the whole download."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +49,7 @@ class Release:
     architecture: str
 
     def toml(self) -> str:
-        """The rest of the fleet file's `[node]`, followed by the downloads with empty checksums."""
+        """Generate the remaining keys of the fleet file's `[node]`, followed by the downloads with empty checksums."""
         tag = f"v{self.version.removeprefix('v')}"
         lines = [f'snapshot = "{self.network}"               # for all history, write archive = true instead']
         blobs = ["genesis.blob"]
@@ -75,7 +75,7 @@ def _download(url: str, *more: str) -> list[str]:
 
 
 def without_pruning(config: str) -> str | None:
-    """A fullnode.yaml that keeps all checkpoints, objects and index entries; None unless it is valid."""
+    """Turn off the pruning of checkpoints, objects and indexes in a fullnode.yaml. Returns None if it is invalid."""
     try:
         document = yaml.safe_load(config)
         pruning = {**(document.get(_PRUNING) or {}), **_KEEP_ALL}

@@ -1,7 +1,8 @@
 """The steps that replace the secrets of a running Consul cluster. Pure.
 
-Each step is an ordinary run over all hosts, and none undoes a later one. So an interrupted rotation starts again with
-the first. The role takes the old secrets from the hosts, so a rotation also works if their file is lost or was edited.
+Each step is an ordinary run over all hosts. Repeating a step never undoes a later one, so an interrupted rotation
+restarts from the first. The role reads the old secrets from the hosts, so a rotation also works if the secrets file is
+lost or was edited.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ TITLES: Mapping[Step, str] = {
 
 
 class Rotation(NamedTuple):
-    """The present `step`. `old_ca` is the certificate that a new host must also trust, to reach unchanged servers."""
+    """The state of a rotation: its current `step`, and the `old_ca`, which a new host must trust to reach the servers
+    that still have their old certificates."""
 
     step: Step
     old_ca: str

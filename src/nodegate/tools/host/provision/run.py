@@ -105,7 +105,7 @@ class _Run:
     in_agent: set[str]
 
     def rotate(self, hosts: Sequence[Host]) -> dict[str, HostReport]:
-        """Take all hosts through the steps of a rotation, until one fails. A check previews only the first step."""
+        """Take all hosts through the steps of a rotation, until one fails. A dry run previews only the first step."""
         secrets = self.inputs.secrets
         assert secrets is not None
         assert secrets.next is not None
@@ -141,7 +141,7 @@ class _Run:
     ) -> dict[str, HostReport]:
         """Preview all hosts, store the `secrets`, and then change the hosts in a safe order.
 
-        Returns the reports by host name. They continue the `earlier` ones."""
+        Returns the reports by host name, which extend those in `earlier`."""
         silent = replace(self, options=replace(self.options, check=True, diff=False), watch=lambda _: None)
         preview = silent.together(hosts)
         reports = {}
@@ -150,7 +150,7 @@ class _Run:
             reports[name] = before if each.is_well else replace(each, changes=before.changes)
         obstacle = why_not_begin(self.source.fleet, preview, rotates=self.options.rotate)
         planned = stages(self.source.fleet, hosts, preview)
-        # Not earlier: a run that changes nothing must leave the file as it fits the hosts.
+        # Store the secrets only if hosts will change. Otherwise the file would no longer match the hosts.
         if secrets is not None and obstacle is None and planned:
             self.store(secrets)
         for stage in planned:
@@ -175,7 +175,7 @@ class _Run:
         earlier: Mapping[str, HostReport] | None = None,
         extra: Mapping[str, Any] | None = None,
     ) -> dict[str, HostReport]:
-        """Play the role on these hosts at the same time, with `extra` variables. Their reports continue the `earlier` ones."""
+        """Play the role on these hosts concurrently, with `extra` variables. The reports extend those in `earlier`."""
         source = self.source
         progress = Progress(tuple(host.name for host in hosts))
         progress.hosts.update(earlier or {})
@@ -384,7 +384,7 @@ def _represent_text(dumper: _Dumper, text: str) -> yaml.ScalarNode:
     return dumper.represent_str(text)
 
 
-# Only these: Ansible reads `!unsafe "no"` as a boolean, quoted or not.
+# Tag only template-like strings: Ansible reads `!unsafe "no"` as a boolean, quoted or not.
 _Dumper.add_representer(str, _represent_text)
 
 

@@ -26,7 +26,7 @@ MANAGEMENT = "management"
 """The name of the token that may do everything. Only the servers get it."""
 
 LIFETIME = timedelta(days=20 * 365)
-"""Of the certificates. Nothing renews them, and an expired one would stop the cluster."""
+"""The lifetime of the certificates. Nothing renews them, and an expired one would stop the cluster."""
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 _DAMAGED = "is damaged: restore it from your backup, or delete it and use --rotate-secrets"
@@ -59,15 +59,15 @@ class Token(BaseModel):
 
 
 class Secrets(BaseModel):
-    """The file's content."""
+    """The content of the secrets file."""
 
     format: Literal[1] = 1
     gossip_key: str = Field(repr=False)
     ca: KeyPair
     servers: dict[str, KeyPair] = {}
-    """By host name."""
+    """Each server's certificate and key, by host name."""
     tokens: dict[str, Token] = {}
-    """By the name of their policy."""
+    """The ACL tokens, by policy name."""
     next: Secrets | None = None
     """During a rotation, the secrets that replace these."""
 
@@ -79,10 +79,10 @@ def secrets_path(fleet_file: Path) -> Path:
 def load_secrets(
     path: Path, *, datacenter: str, servers: Collection[str], tokens: Collection[str], rotates: bool = False
 ) -> Secrets:
-    """Read the file, and add the server certificates and tokens that it lacks. If it `rotates`, that includes `next`.
+    """Read the secrets file, and generate the server certificates and tokens that it lacks.
 
-    Those that are no longer named are dropped, so that a later host of the same name does not inherit them.
-    Raises BadDocument for a damaged file, and Unavailable."""
+    With `rotates`, the replacements in `next` are generated too. Entries that are no longer named are dropped, so that
+    a later host of the same name does not inherit them. Raises BadDocument for a damaged file, and Unavailable."""
 
     def completed(known: Secrets | None) -> Secrets:
         if known is None:
@@ -109,7 +109,7 @@ def load_secrets(
 
 
 def _unusable(secrets: Secrets, servers: Collection[str], tokens: Collection[str]) -> str | None:
-    """The key of a needed value that would stop a host. The CA's own key is needed only for a new certificate."""
+    """The JSON path of a needed secret that is invalid, or None. The CA's key is needed only to issue a certificate."""
     for name in servers:
         if not secrets.servers.get(name, secrets.ca).has_its_key():
             return f"servers.{name}" if name in secrets.servers else "ca"
@@ -130,13 +130,13 @@ def _read(path: Path) -> Secrets | None:
         return None
     try:
         return Secrets.model_validate_json(read_private(path, errors="replace") or "")
-    except ValidationError as error:  # its message would quote the secrets
+    except ValidationError as error:  # pydantic's message would quote the secrets
         key = ".".join(map(str, error.errors()[0]["loc"]))
         raise BadDocument([Fault(file=str(path), line=None, key=key, message=_DAMAGED)]) from None
 
 
 def _issue(name: str, ca: KeyPair | None = None) -> KeyPair:
-    """Make a server's certificate, or without a `ca` that of a new CA."""
+    """Issue a server certificate signed by `ca`, or a self-signed CA certificate if `ca` is None."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     issuer, signer = subject, key

@@ -1,6 +1,6 @@
-"""The order in which a fleet's hosts are provisioned, so that Consul keeps its majority. Pure.
+"""The order in which a fleet's hosts are provisioned, so that Consul keeps its quorum. Pure.
 
-It follows from a preview of all hosts. The role names the steps that depend on other hosts.
+The order follows from a dry run on all hosts, in which the role reports the steps that depend on other hosts.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ class Stage(NamedTuple):
     hosts: tuple[Host, ...]
     gets_certificates: bool = False
     is_required: bool = False
-    """If a host fails, the later stages must not run."""
+    """If true, the later stages do not run after one of these hosts has failed."""
     is_joining: bool = False
-    """The hosts are servers without a vote, which may have to wait for each other."""
+    """True if the hosts are servers that have yet to join the cluster, and may have to wait for each other."""
 
 
 def needs_stages(fleet: Fleet) -> bool:
@@ -32,7 +32,7 @@ def needs_stages(fleet: Fleet) -> bool:
 
 
 def why_not_begin(fleet: Fleet, preview: Mapping[str, HostReport], *, rotates: bool = False) -> str | None:
-    """The reason to change no host at all."""
+    """The reason why no host may be changed, or None if the run can begin."""
     for name, report in preview.items():
         # The servers would revoke the tokens that this host still uses, or it would miss the new ones.
         if OTHER_SECRETS in report.pending_steps:
@@ -43,7 +43,7 @@ def why_not_begin(fleet: Fleet, preview: Mapping[str, HostReport], *, rotates: b
 
 
 def why_no_cluster(fleet: Fleet, preview: Mapping[str, HostReport]) -> str | None:
-    """The reason not to start at all: the cluster does not run, and only some of its servers can be provisioned."""
+    """The reason to refuse a run that would bootstrap the cluster with only some of its servers, or None."""
     ready = [host.name for host in fleet.servers if host.name in preview and preview[host.name].is_well]
     joining = [name for name in ready if JOIN in preview[name].pending_steps]
     absent = [host.name for host in fleet.servers if host.name not in ready]
@@ -57,8 +57,8 @@ def why_no_cluster(fleet: Fleet, preview: Mapping[str, HostReport]) -> str | Non
 def stages(fleet: Fleet, hosts: Sequence[Host], preview: Mapping[str, HostReport]) -> list[Stage]:
     """The stages for those `hosts` that have changes.
 
-    Running servers go first and one at a time, because their firewalls must admit a new one. Certificates come last,
-    because any gateway can receive a challenge."""
+    Running Consul servers go first, because their firewalls must admit a new server, and one at a time, to keep the
+    quorum. Certificates come last, because any gateway can receive the ACME challenge."""
     changing = [host for host in hosts if preview[host.name].outcome is HostOutcome.CHANGED]
     servers = [host for host in changing if host in fleet.servers]
     joining = tuple(host for host in servers if JOIN in preview[host.name].pending_steps)

@@ -59,7 +59,7 @@ def host_variables(source: FleetFile, inputs: Inputs, host: Host) -> dict[str, A
 
 
 def _needs(fleet: Fleet, host: Host) -> dict[str, Any]:
-    """What the host must have already, because provisioning does not install it. Programs are by their setting."""
+    """The programs, interfaces and addresses that the host must already have. Programs are keyed by their setting."""
     parts = fleet.parts(host)
     programs = {}
     interfaces = []
@@ -136,7 +136,7 @@ def _add_gateway_config(build: Build, path: str) -> None:
     if inputs.secrets is None:
         build.file(path, text, owner="nodegate", mode="0600")
     else:
-        # A gateway that joined the cluster without that name keeps the one that it has.
+        # A gateway that joined the cluster without `cluster.name` keeps its default name.
         former = {"content": text, "with_file": gateway_config.TOKEN_PATH, "without": gateway_config.NAMED}
         named = gateway_config.with_name(text, build.host)
         build.file(path, named, owner="nodegate", mode="0600", former=former)

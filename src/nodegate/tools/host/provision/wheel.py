@@ -57,8 +57,10 @@ def own_wheel(folder: Path, *, releases: Path) -> Path:
 
 
 def _package_files() -> dict[str, bytes]:
-    """The package's files by their names in a wheel. Other architectures' guards in a checkout may be stale.
-    A guard that HAProxy has loaded from here leaves the id of its shared memory beside itself."""
+    """The package's files, keyed by their paths in a wheel.
+
+    Guards for other architectures are omitted, because those in a checkout may be stale. So are `.shm` files, in which
+    a loaded guard notes the id of its shared memory."""
     package = Path(nodegate.__file__).parent
     return {
         f"nodegate/{path.relative_to(package).as_posix()}": path.read_bytes()

@@ -41,7 +41,7 @@ def diff_text(diffs: Any) -> str:
 
 
 def _lines_of(side: Any) -> list[str]:
-    """A file's content, or its attributes."""
+    """The lines of one side of a diff: a file's content, or its attributes as JSON."""
     if isinstance(side, dict):
         text = json.dumps(side, indent=4, sort_keys=True)
     else:
@@ -107,7 +107,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
         messages = [str(one.get("msg", "")) for one in facts.get("results", []) if one.get("failed")]
         if not messages:  # for a loop, Ansible's own message only says that an item failed
             messages = [str(facts.get(key, "")) for key in ("msg", "stderr", "module_stderr")]
-            if messages[1]:  # for a command, it only says that the command failed
+            if messages[1]:  # for a command, Ansible's message only says that it failed
                 messages[0] = messages[0].replace("non-zero return code", "")
             # dpkg and pip print the cause among much other output.
             messages += [

@@ -1,4 +1,4 @@
-"""Tells the owner what is in the way on a host, with the lines for the fleet file that settle it. Pure."""
+"""Reports what provisioning would overwrite or close on a host, with the fleet file lines that resolve it. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ CHOICES = {
 
 
 class Finding(NamedTuple):
-    """A path or a port, what would happen to it, and the `answers` that allow a run. So does leaving out its `part`."""
+    """A conflict with something on the host: its path or port (`name`), and the `effect` that a run would have on it.
+
+    Listing it under one of the `answers` keys resolves the conflict, and so does leaving `part` out of `runs`."""
 
     name: str
     effect: str
@@ -27,8 +29,9 @@ class Finding(NamedTuple):
 
 
 def questions(findings: list[Finding], given: dict[str, list[str]], parts: dict[str, list[str]]) -> list[str]:
-    """The lines of a refusal; none if the `given` answers settle all findings. `parts` has the host's parts, each
-    with the ports to keep if it is left out."""
+    """The lines of the refusal message; empty if the `given` answers resolve all findings.
+
+    `parts` maps each of the host's parts to the ports to keep open if that part is left out."""
     unsettled = [each for each in findings if not any(each.name in given[key] for key in each.answers)]
     if not unsettled:
         return []
@@ -49,10 +52,10 @@ def questions(findings: list[Finding], given: dict[str, list[str]], parts: dict[
 def settings_for(
     choice: str, findings: list[Finding], given: dict[str, list[str]], parts: dict[str, list[str]]
 ) -> dict[str, list[str]]:
-    """The keys that answer each finding with `choice`, or else in the first way that it allows."""
+    """The `[[hosts]]` settings that resolve each finding with `choice`, or else with its first allowed answer."""
     left_out = {each.part for each in findings if each.part and choice == KEEP}
     if "gateway" in left_out:
-        left_out.add("keepalived")  # it watches the role's own gateway
+        left_out.add("keepalived")  # keepalived monitors the gateway that the role installs
     added = [(KEEP, port) for part in parts if part in left_out for port in parts[part]]
     rest = (each for each in findings if each.answers and each.part not in left_out)
     added += [(choice if choice in each.answers else each.answers[0], each.name) for each in rest]

@@ -1,11 +1,14 @@
-"""Inspects a member of a Consul cluster that provisioning builds, and brings the cluster up to date.
+"""Inspects a member of a Consul cluster that provisioning builds, and reconciles the cluster with the fleet file.
 
-The `cluster` has Consul's `unit`, the names of all `members`, and this host's `ca_file`, `gossip_file` and `tokens_file`.
-`rotation` is the present step of a rotation, or empty.
-
-On a server, `server` has its `name`, the `count` of servers, the `gossip_key`, the management `token` with its `accessor`,
-and the `policies` by name, each with `rules` and its token's `accessor` and `secret`. On a gateway, `gateway` has its
-`token` and `token_file`, its `service`, and the meta key of the `digest` on the services that it registers for nodes.
+The `cluster` argument of the functions has these keys:
+- `unit`: Consul's systemd unit.
+- `members`: the names of all members.
+- `ca_file`, `gossip_file`, `tokens_file`: paths on this host.
+- `rotation`: the current step of a secret rotation, or empty.
+- `server` (on a server): its `name`, the `count` of servers, the `gossip_key`, the management `token` with its
+  `accessor`, and the `policies` by name, each with `rules` and its token's `accessor` and `secret`.
+- `gateway` (on a gateway): its `token`, `token_file` and `service`, and the meta key of the `digest` on the services
+  that it registers for nodes.
 """
 
 from __future__ import annotations
@@ -33,11 +36,11 @@ TRUST, USE, REVOKE = "trust", "use", "revoke"
 """The steps of a rotation."""
 FORBIDDEN = 403
 UNHEALTHY = 429
-"""The status of a health report if any server is unhealthy."""
+"""The HTTP status of Autopilot's health report if any server is unhealthy."""
 ALIVE, FAILED = 1, 4
-"""States of a member."""
+"""Serf's status codes for a member."""
 HEALTH_INTERVAL = 3.0
-"""Seconds after which the leader's health report shows a restart."""
+"""Seconds between polls: long enough for a server's restart to appear in the leader's health report."""
 SERVER_WAIT = 900.0
 """Seconds that a new server waits for the others, which may still be installing packages."""
 AGENT_WAIT = 120.0
@@ -49,7 +52,7 @@ PEM = re.compile(r"-----BEGIN [A-Z ]+-----[^-]+-----END [A-Z ]+-----")
 SECRET = re.compile(
     r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[A-Za-z0-9+/]{22,}=+|" + PEM.pattern
 )
-"""A token, a gossip key, or a certificate or its key."""
+"""Matches secrets to mask in logs: a token, a gossip key, or a PEM certificate or key."""
 ROTATE = "`nodegate provision --rotate-secrets`"
 
 
@@ -97,9 +100,10 @@ def held_management_token(cluster: Item) -> str:
 
 
 def management_token(cluster: Item) -> str:
-    """The token for a server's requests. Raises like `request`.
+    """The management token for a server's API requests. Raises like `request`.
 
-    A rotation begins with the server's own, so that it needs nothing from the old file of secrets."""
+    Until the cluster accepts the new token, a rotation uses the one in the server's configuration. It therefore does
+    not need the old secrets file."""
     token = str(cluster["server"]["token"])
     if cluster["rotation"] == TRUST and not accepts(token):
         return held_management_token(cluster)
@@ -115,7 +119,7 @@ def servers(token: str) -> list[Item]:
 
 
 def has_joined(cluster: Item) -> bool:
-    """True if the cluster has a leader, and a server also has its vote. Raises like `request`."""
+    """True if the cluster has a leader and, on a server, this host is a healthy voter. Raises like `request`."""
     if "server" not in cluster:
         return bool(request("/status/leader"))
     name = cluster["server"]["name"]
@@ -138,7 +142,7 @@ def removed_members(cluster: Item) -> list[str]:
 
 
 def forget(cluster: Item, names: list[str]) -> bool:
-    """Remove those of the members that are still listed. Returns True once none votes. Raises like `request`."""
+    """Force the named members out of the cluster. Returns True once none of them is a server. Raises like `request`."""
     token = management_token(cluster)
     for name in sorted(set(names) & set(member_states(token))):
         request(f"/agent/force-leave/{name}?prune", token, "PUT")
@@ -165,7 +169,7 @@ def acl_additions(server: Item, token: str) -> Iterator[Change]:
             if description == name or accessor == each["accessor"]
         }
         if held.get(each["accessor"]) != each["secret"]:
-            # Consul changes neither half of a token, and lets no two tokens share one.
+            # A token's accessor and secret are immutable and unique, so a token that has either is deleted first.
             for accessor, secret in held.items():
                 if accessor == each["accessor"] or secret == each["secret"]:
                     yield Change(f"revoke the token {name}", "DELETE", f"/acl/token/{accessor}")
@@ -201,12 +205,12 @@ def acl_removals(server: Item) -> Iterator[Change]:
 
 
 def keyring(token: str) -> Item:
-    """The gossip keys of the living members, each with the number of those that have it. Raises like `request`."""
+    """The LAN keyring: each gossip key with the number of live members that have it. Raises like `request`."""
     return dict(next(each for each in request("/operator/keyring", token) if not each["WAN"]))
 
 
 def keyring_changes(cluster: Item, token: str) -> Iterator[Change]:
-    """The requests that bring the gossip keys to the present step of a rotation. Raises like `request`."""
+    """The keyring requests for the current step of a rotation. Raises like `request`."""
     key = cluster["server"]["gossip_key"]
     ring = keyring(token)
     changes = []
@@ -228,10 +232,11 @@ def keyring_changes(cluster: Item, token: str) -> Iterator[Change]:
 
 
 def service_changes(gateway: Item) -> Iterator[Change]:
-    """The requests that move the gateway's services to its new token. Raises like `request`.
+    """The requests that re-register the gateway's services with its new token. Raises like `request`.
 
-    The agent syncs each service and check with the token that registered it. If a meta key is missing, the gateway
-    registers the service again, with its checks. That would drop the checks of others, such as a maintenance mode."""
+    The agent syncs each service and check with the token that registered it. Clearing a meta key makes the gateway
+    register the service again, with its checks. That drops third-party checks such as maintenance mode, so a node's
+    service that has any keeps its meta key."""
     checks = request("/agent/checks", gateway["token"]).values()
     others = {
         each["ServiceID"] for each in checks if not each["CheckID"].startswith(("service:", "_nodegate"))
@@ -257,7 +262,8 @@ def changes(cluster: Item) -> Iterator[tuple[Change, str]]:
         yield from ((each, token) for each in acl_additions(cluster["server"], token))
         if step:
             yield from ((each, token) for each in keyring_changes(cluster, token))
-        # Not earlier: hosts still use the old tokens, and a new leader makes the one in its configuration again.
+        # A rotation revokes only in its last step. Until then, hosts still use the old tokens, and a new leader would
+        # recreate the management token from its configuration.
         if step not in {TRUST, USE}:
             yield from ((each, token) for each in acl_removals(cluster["server"]))
     if "gateway" in cluster and (step == USE or REGISTER in cluster.get("pending", ())):
@@ -270,7 +276,7 @@ def pending(cluster: Item) -> list[str]:
         return []
     with suppress(OSError, ValueError):
         if has_joined(cluster):
-            # No failed request may let a host pass a step, so `main` always runs.
+            # During a rotation, always report work so that `main` runs: a failed query must not let a host skip a step.
             if cluster["rotation"]:
                 return [f"{cluster['rotation']} secrets in Consul"]
             gateway = cluster.get("gateway")
@@ -283,7 +289,7 @@ def pending(cluster: Item) -> list[str]:
 
 
 def rotation_texts(wanted: Item) -> dict[str, str]:
-    """By path, the content of the CA's file until a rotation revokes: the host's present CAs, and the new one."""
+    """The CA bundle for a rotation's first two steps, keyed by its path: the host's current CAs and the new one."""
     cluster = wanted["consul"]
     if not cluster or cluster["rotation"] not in {TRUST, USE}:
         return {}
@@ -295,7 +301,7 @@ def rotation_texts(wanted: Item) -> dict[str, str]:
 
 
 def wanted_cas(wanted: Item) -> list[str]:
-    """The certificates in the wanted file of CAs. During a rotation, the new one is the last."""
+    """The certificates in the desired CA bundle. During a rotation, the new CA is the last."""
     (file,) = (item for item in wanted["files"] if item["path"] == wanted["consul"]["ca_file"])
     return PEM.findall(file["content"])
 
@@ -309,7 +315,7 @@ def needs_rotation(cluster: Item) -> bool:
     try:
         if has_new_token and not accepts(server["token"]):
             return True
-        # The servers may have the key only in their configuration, which Consul ignores after its first start.
+        # Compare with the live keyring: Consul ignores the key in its configuration after its first start.
         has_new_host = not member_states(server["token"]).keys() >= set(cluster["members"])
         return (has_new_key or has_new_host) and server["gossip_key"] not in keyring(server["token"])["Keys"]
     except (OSError, ValueError):
@@ -317,7 +323,7 @@ def needs_rotation(cluster: Item) -> bool:
 
 
 def secrets_conflict(wanted: Item) -> str:
-    """The reason why the file of secrets does not fit this host or its cluster; empty if it fits."""
+    """The reason why the secrets file does not match this host or its cluster; empty if it matches."""
     cluster = wanted["consul"]
     if not cluster or cluster["rotation"]:
         return ""
@@ -338,7 +344,7 @@ def secrets_conflict(wanted: Item) -> str:
 
 
 def consul_refusals(wanted: Item, *, restarts: bool, is_member: bool) -> Iterator[str]:
-    """Yield each reason why a change of this host would break the cluster. It `is_member` if it has joined."""
+    """Yield each reason why changing this host would break the cluster. `is_member` is true if it has joined."""
     cluster = wanted["consul"]
     if not cluster:
         return
@@ -358,7 +364,7 @@ def consul_refusals(wanted: Item, *, restarts: bool, is_member: bool) -> Iterato
 
 
 def restart_refusals(cluster: Item) -> Iterator[str]:
-    """Check that the other servers keep the majority while this voter restarts. Raises like `request`."""
+    """Check that the other servers keep the quorum while this voter restarts. Raises like `request`."""
     removed = removed_members(cluster)
     report = servers(management_token(cluster))
     voters = [each for each in report if each["Voter"] and each["Name"] not in removed]
@@ -385,14 +391,14 @@ def outsider_refusals(cluster: Item) -> Iterator[str]:
 
 
 def unit_state(unit: str) -> tuple[bool, int]:
-    """Whether systemd has given the unit up, and how often it has restarted it."""
+    """Return whether the unit is failed or inactive, and how often systemd has restarted it."""
     shown = output("systemctl", "show", unit, "--property=ActiveState,NRestarts")
     facts = dict(line.partition("=")[::2] for line in shown.splitlines())
     return facts.get("ActiveState") in {"failed", "inactive"}, int(facts.get("NRestarts") or 0)
 
 
 def last_log(unit: str, since: float) -> str:
-    """Consul's last distinct lines or, if it has written none, systemd's. Secrets are masked."""
+    """The last distinct lines of Consul's log, or of systemd's messages if it has none. Secrets are masked."""
     output("journalctl", "--sync")
     journal = ("journalctl", f"--since=@{since:.0f}", "--no-pager", "--quiet", "--output=cat")
     text = output(*journal, f"_SYSTEMD_UNIT={unit}") or output(*journal, f"--unit={unit}")
@@ -402,7 +408,7 @@ def last_log(unit: str, since: float) -> str:
 
 
 def settle(cluster: Item) -> bool:
-    """Apply the pending changes if the host has joined, and print each. Returns False otherwise. Raises like `request`."""
+    """Apply and print the pending changes. Returns False until the host has joined. Raises like `request`."""
     if not has_joined(cluster):
         return False
     if "forget" in cluster:
@@ -414,10 +420,12 @@ def settle(cluster: Item) -> bool:
 
 
 def main() -> None:
-    """Wait until this host has joined the cluster, and the cluster is up to date.
+    """Wait until this host has joined the cluster, and apply the pending changes.
 
-    With `forget`, only remove these members. `has_failed` says that Consul's start has failed. `pending` is the result
-    of that function from before the host's files were written."""
+    Optional keys of the input:
+    - `forget`: members to remove, instead of applying the changes.
+    - `has_failed`: true if Consul failed to start.
+    - `pending`: the result of `pending()` from before the host's files were written."""
     cluster = json.load(sys.stdin)
     unit = cluster["unit"]
     since = time.time() - HEALTH_INTERVAL

@@ -1,8 +1,8 @@
-"""Finds what provisioning would replace, take over or close although it did not make it. Read-only.
+"""Finds existing files, units and ports that provisioning would replace, take over or close. Read-only.
 
 The fleet file's `answers` list what the owner wants to `keep`, `adopt` or `give_up`. A `part`, such as the node, has
-`units`, the `paths` of its files and folders, its `data` folders, folders that its unit `hides`, and the ports that it
-`binds`.
+`units`, the `paths` of its files and folders, its `data` folders, the folders that its unit `hides` with a mount, and
+the ports that it `binds`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,9 @@ from .sshd import present_login, present_ports
 
 
 def is_unrecorded() -> bool:
-    """True if the host was provisioned before the record existed. All that is wanted then counts as the role's."""
+    """True if the host is provisioned but has no record of what the role created.
+
+    All desired files and units then count as the role's own."""
     return is_hardened() and not text_of(RECORD)
 
 
@@ -55,7 +57,7 @@ def new_parts(wanted: Item, before: Record) -> list[Item]:
 
 
 def foreign_files(wanted: Item, before: Record, files: list[Item]) -> list[Item]:
-    """Those of the wanted `files` that somebody else has written. The neighbours' file is merged, not replaced."""
+    """The desired `files` that exist but that the role did not write, except the neighbours file, which is merged."""
     if is_unrecorded():
         return []
     known = {*before["files"], wanted["neighbours"].get("file")}
@@ -63,7 +65,7 @@ def foreign_files(wanted: Item, before: Record, files: list[Item]) -> list[Item]
 
 
 def foreign_units(wanted: Item, before: Record) -> dict[str, str]:
-    """By name, the file of each unit that one of the role's would replace or shadow."""
+    """The existing units that the role's units would replace or shadow: the path of each, by unit name."""
     found = {}
     for part in new_parts(wanted, before):
         for name in part["units"]:
@@ -74,7 +76,7 @@ def foreign_units(wanted: Item, before: Record) -> dict[str, str]:
 
 
 def foreign_drop_ins(wanted: Item, units: dict[str, str]) -> dict[str, str]:
-    """By path, the part of each drop-in of these units. It would apply to the role's unit too, so it is removed."""
+    """Map each drop-in of these units to its part. Such drop-ins are removed, as they would affect the role's units."""
     ours = {item["path"] for item in wanted["files"]}
     return {
         path: part_of(wanted, f"{UNITS}/{unit}")
@@ -87,7 +89,7 @@ def foreign_drop_ins(wanted: Item, units: dict[str, str]) -> dict[str, str]:
 def file_findings(
     wanted: Item, files: list[Item], units: dict[str, str], drop_ins: dict[str, str]
 ) -> Iterator[Finding]:
-    """For the `foreign_files`, `foreign_units` and `foreign_drop_ins`."""
+    """Yield a finding for each existing unit, drop-in and file that would be replaced or removed."""
     for name, path in units.items():
         yield Finding(path, "this service would be replaced", part=part_of(wanted, f"{UNITS}/{name}"))
     for path, part in drop_ins.items():
@@ -99,7 +101,7 @@ def file_findings(
 
 
 def setting_findings(firewall: str, old_keys: list[Item]) -> Iterator[Finding]:
-    """For the owner's firewall rules and SSH keys, which the first run would remove."""
+    """Yield a finding for the owner's firewall rules and SSH keys, which the first run would remove."""
     if is_hardened():
         return
     if firewall == "nftables" and is_foreign_ruleset():
@@ -113,7 +115,7 @@ def setting_findings(firewall: str, old_keys: list[Item]) -> Iterator[Finding]:
 
 
 def has_files(folder: str) -> bool:
-    """A link to another disk counts as a file. A new file system with only lost+found is empty."""
+    """True if the folder contains a file or symlink at any depth. A new file system with only lost+found has none."""
     return any(
         files or any(os.path.islink(os.path.join(parent, each)) for each in folders)
         for parent, folders, files in os.walk(at(folder))
@@ -121,7 +123,7 @@ def has_files(folder: str) -> bool:
 
 
 def is_left_over(wanted: Item, part: Item) -> bool:
-    """True if an earlier run has removed this part, and has left its folders."""
+    """True if the part's folders are left over from an earlier run that removed the part."""
     homes = [item["home"] for item in wanted["users"] if item["home"] in part["data"]]
     return is_hardened() and any(map(is_locked_down, homes))
 
@@ -141,7 +143,7 @@ def folder_findings(wanted: Item, before: Record) -> Iterator[Finding]:
     for part in wanted["parts"]:
         units = "".join(text_of(f"{UNITS}/{name}") for name in part["units"])
         for path in filter(has_files, part["hides"]):
-            if f":{path}\n" not in units:  # BindPaths of an earlier run
+            if f":{path}\n" not in units:  # no BindPaths line from an earlier run covers this folder
                 yield Finding(path, "the new node would not use the data in this folder", part=part["name"])
 
 
@@ -149,7 +151,7 @@ def folder_findings(wanted: Item, before: Record) -> Iterator[Finding]:
 
 
 def port_findings(wanted: Item, before: Record, found: list[Listener]) -> Iterator[Finding]:
-    """For the listeners on the ports of a new part. Either service could win the port at the next boot."""
+    """Yield a finding for each listener on a port of a new part. Either service could win the port at the next boot."""
     for part in new_parts(wanted, before):
         for listener in found:
             is_stopped = listener.units & {*before["units"], *part["units"]}
@@ -173,9 +175,9 @@ def owner_of(listener: Listener) -> str:
 def closing_findings(
     wanted: Item, firewall: str, guarded: list[Item], found: list[Listener]
 ) -> Iterator[Finding]:
-    """For the listeners that the firewall would cut off. `guarded` are its new files."""
+    """Yield a finding for each listener that the firewall would cut off. `guarded` has the firewall's new files."""
     opened = {f"{each['port']}/{each['protocol']}" for each in wanted["openings"]}
-    opened |= {f"{port}/tcp" for port in present_ports()}  # SSH moves
+    opened |= {f"{port}/tcp" for port in present_ports()}  # SSH's old ports are meant to close
     closed = [each for each in found if each.name not in opened and needs_opening(each)]
     is_first = not is_hardened() and closes_ports(firewall)
     old_rules = running_table() + "".join(text_of(item["path"]) for item in guarded)
@@ -192,7 +194,7 @@ def closing_findings(
 
 
 def is_replaced(wanted: Item, listener: Listener) -> bool:
-    """True if it belongs to a unit that the role writes, about which the owner is asked anyway."""
+    """True if the listener belongs to a unit that the role replaces. That unit has a finding of its own."""
     return not listener.units.isdisjoint(wanted["part_units"])
 
 
@@ -212,8 +214,8 @@ def ports_of_parts(wanted: Item, found: list[Listener]) -> dict[str, list[str]]:
 def inspect(
     wanted: Item, before: Record, files: list[Item], firewall: str, guarded: list[Item], old_keys: list[Item]
 ) -> Item:
-    """The `questions` for the owner, and what follows from the answers: the files of which to make `copies`, the
-    `units` to stop, and the `drop_ins` to remove."""
+    """Return the `questions` for the owner, and the actions that follow from the answers: the files to back up
+    (`copies`), the `units` to stop, and the `drop_ins` to remove."""
     sockets = listeners()
     foreign = foreign_files(wanted, before, files)
     units = foreign_units(wanted, before)
@@ -228,7 +230,7 @@ def inspect(
     copies = {*(item["path"] for item in foreign), *drop_ins}
     edited = {key["file"] for key in old_keys}
     edited |= {item["path"] for item in guarded if text_of(item["path"]) not in {"", item["content"]}}
-    if is_hardened() or is_interrupted():  # the first run has copied the others
+    if is_hardened() or is_interrupted():  # the first run has already backed up the other edited files
         edited &= set(wanted["answers"][GIVE_UP])
     if not is_foreign_ruleset():
         edited.discard(NFTABLES)

@@ -17,7 +17,7 @@ Item = Dict[str, Any]  # noqa: UP006
 
 
 def at(path: str) -> str:
-    """`path` on the host."""
+    """Resolve `path` below ROOT."""
     return os.path.join(ROOT, path.lstrip("/"))
 
 
@@ -77,7 +77,7 @@ def differs(item: Item) -> bool:
 
 
 def has_other_content(item: Item) -> bool:
-    """True if the item is a file, and something else is at its path."""
+    """True if the item is a file, and its path does not hold a regular file with the desired content."""
     path = at(item["path"])
     wanted = item.get("sha256")
     if not wanted and "content" in item:
@@ -97,7 +97,7 @@ def is_packaged(path: str) -> bool:
 
 
 def is_locked_down(home: str) -> bool:
-    """True for a home directory as `dismiss.sh` leaves it."""
+    """True if the home directory belongs to root and has mode 0700, as `dismiss.sh` leaves a removed user's."""
     if not os.path.isdir(at(home)):
         return False
     facts = os.stat(at(home))
@@ -134,13 +134,12 @@ def loaded(units: list[str]) -> list[str]:
 
 
 def os_release() -> dict[str, str]:
-    """The fields of /etc/os-release."""
     fields = (line.partition("=") for line in text_of("/etc/os-release").splitlines())
     return {name: value.strip('"') for name, _, value in fields}
 
 
 def needless(item: Any) -> bool:
-    """True if the item is only for other `systems`, or a unit in `unless` already does its job."""
+    """True if the item does not apply: its `systems` exclude this host, or one of its `unless` units is active."""
     if not isinstance(item, dict):
         return False
     if "systems" in item:
@@ -163,7 +162,7 @@ def key_lines(login: str) -> list[tuple[str, str, str]]:
 
 
 def lineages_of(domain: str) -> tuple[str, str]:
-    """certbot's names for the gateway's certificate: the usual one, and the one used if another program has that."""
+    """The certbot lineage names for the gateway's certificate: the usual one, and a fallback if that is taken."""
     return domain, f"{domain}-nodegate"
 
 

@@ -22,7 +22,7 @@ DIGEST = "/var/lib/nodehost/nft.sha256"
 ARMED = "/var/lib/nodehost/kept/armed.sh"
 NFTABLES = "/etc/nftables.conf"
 INCLUDED = "/etc/nftables.nodehost.conf"
-"""Has the role's table if the owner keeps `NFTABLES`."""
+"""The file for the role's table if the owner keeps their own /etc/nftables.conf, which then includes it."""
 INCLUDE = f'include "{INCLUDED}"\n'
 MAX_INCLUDE_DEPTH = 16
 STOP_FILE = "/etc/systemd/system/nftables.service.d/nodehost.conf"
@@ -49,10 +49,10 @@ def starts_at_boot(unit: str) -> bool:
 
 
 def front_ends() -> list[str]:
-    """Those of firewalld and ufw that are switched on. ufw's unit is enabled even while ufw is off."""
+    """The active front ends among firewalld and ufw. ufw's state is in ufw.conf: its unit is enabled even when off."""
     found = ["firewalld"] if output("systemctl", "is-active", "firewalld").strip() == "active" else []
     ufw = re.search(r"^ENABLED=[\"']?yes", text_of("/etc/ufw/ufw.conf"), re.MULTILINE | re.IGNORECASE)
-    # The file outlives a removed package.
+    # ufw.conf stays behind when the package is removed.
     if ufw and os.path.exists(at("/usr/sbin/ufw")):
         return [*found, "ufw"]
     return found
@@ -63,17 +63,19 @@ def in_charge() -> str:
 
 
 def is_hardened() -> bool:
-    """True if some run has completed its change of SSH and the firewall."""
+    """True if a run has completed its change of SSH and the firewall on this host."""
     return os.path.exists(at(DIGEST))
 
 
 def is_interrupted() -> bool:
-    """True if such a change is neither confirmed nor rolled back."""
+    """True if a change of SSH and the firewall is neither confirmed nor rolled back."""
     return os.path.exists(at(ARMED))
 
 
 def closes_ports(firewall: str) -> bool:
-    """True if the role drops what the fleet file does not open. Otherwise the owner's rules go on deciding."""
+    """True if the role makes this firewall drop what the fleet file does not open.
+
+    Otherwise, the owner's existing rules decide about those ports."""
     if firewall == "ufw":
         return UFW_ACCEPTS.search(text_of("/etc/default/ufw")) is not None
     return firewall == "nftables"
@@ -93,19 +95,20 @@ def firewall_files(wanted: Item, firewall: str) -> list[Item]:
 
 
 def firewall_trial_files(wanted: Item, firewall: str, login: Login) -> list[Item]:
-    """The same files, which also leave the port of the present login open."""
+    """The firewall's files for trying the new SSH port: they also keep the current login's port open."""
     if login.port in {0, wanted["ssh_port"]}:
         return firewall_files(wanted, firewall)
-    # An earlier firewall may have limited that port.
+    # An existing firewall may have restricted that port, so open it only to the current client.
     sources = [login.client] if is_hardened() or not closes_ports(firewall) else []
     return files_with_ports(wanted, firewall, [login.port], sources)
 
 
 def firewall_waiting_files(wanted: Item, firewall: str, login: Login) -> list[Item]:
-    """The same files, which leave SSH's old ports as open as they were until the owner has confirmed the new login."""
+    """The firewall's files for the time until the owner confirms the new login: SSH's old ports stay open."""
     old_ports = sorted(present_ports() - {wanted["ssh_port"]})
     if firewall != "nftables" and old_ports and login.client:
-        # The new port still accepts passwords, and the owner's rules may limit who reaches the old one.
+        # Limit the new port to the current client: it still accepts passwords, and the owner's rules may restrict who
+        # reaches the old one.
         ssh, *others = wanted["openings"]
         wanted = {**wanted, "openings": [{**ssh, "sources": ssh["sources"] or [login.client]}, *others]}
     own_rules = "".join(
@@ -136,7 +139,7 @@ def is_foreign_ruleset() -> bool:
 
 
 def keeps_ruleset(wanted: Item) -> bool:
-    """True if the owner's file stays, and includes the role's table."""
+    """True if the owner's nftables.conf is kept, and loads the role's table through an include."""
     answers = wanted["answers"]
     is_kept = NFTABLES in answers["keep"] or INCLUDE in text_of(NFTABLES)
     return is_kept and NFTABLES not in answers["give_up"] and is_foreign_ruleset()
@@ -189,7 +192,7 @@ def version_of(source: str) -> int:
 
 
 def protocol_and_port(opening: Item) -> tuple[str, int]:
-    """The opening as ufw and firewalld name it. The port is 0 for a whole IP protocol."""
+    """An opening's protocol and port, as ufw and firewalld name them. The port is 0 for a whole IP protocol."""
     protocol, port = opening["protocol"], opening["port"]
     if protocol == "ip":
         return PROTOCOL_NAMES.get(port, str(port)), 0
@@ -197,7 +200,7 @@ def protocol_and_port(opening: Item) -> tuple[str, int]:
 
 
 def has_rule(rules: str, protocol: str, port: int) -> bool:
-    """True if the rules of any of the firewalls mention this port or IP protocol."""
+    """True if `rules`, in the syntax of nftables, ufw or firewalld, mention this port or IP protocol."""
     if protocol == "ip":
         pattern = rf'(l4proto |-p |protocol value=")({port}|{PROTOCOL_NAMES.get(port, port)})[ "]'
     else:
@@ -206,7 +209,7 @@ def has_rule(rules: str, protocol: str, port: int) -> bool:
 
 
 def is_limited(opening: Item) -> bool:
-    """True if others than its sources must be dropped, even where a rule of the host's owner allows the port."""
+    """True if the opening needs a rule that drops all other sources, even if a rule of the owner's allows the port."""
     _, port = protocol_and_port(opening)
     return bool(opening["sources"] and port) and not opening.get("only_adds")
 
@@ -216,7 +219,7 @@ def ufw_runs() -> bool:
 
 
 def ufw_files(wanted: Item) -> dict[str, str]:
-    """ufw's own rule files. Its command takes a process for each rule, too slow for the Tor exits."""
+    """ufw's rule files, by path. They are written directly: one `ufw` process per rule is too slow for Tor exits."""
     contents = {
         path: ufw_merged(text_of(path), "".join(ufw_rules(wanted, version)))
         for version, path in ((4, "/etc/ufw/user.rules"), (6, "/etc/ufw/user6.rules"))
@@ -319,7 +322,7 @@ def served_zones() -> list[str]:
 
 
 def unsaved_settings() -> Iterator[str]:
-    """What the running firewalld allows but would lose in a reload."""
+    """Yield firewalld's runtime settings that are not permanent, and that a reload would therefore lose."""
     for name, zone in zones().items():
         saved = zones("--permanent").get(name, {})
         for setting in ("sources", "services", "ports", "protocols", "forward-ports", "rules"):
@@ -330,8 +333,10 @@ def unsaved_settings() -> Iterator[str]:
 
 
 def firewalld_files(wanted: Item) -> dict[str, str]:
-    """A service with the public ports, added to the zones in use so that their bans still apply, and a policy that
-    precedes all zones with the limited ports and the Tor exits."""
+    """firewalld's configuration files, by path.
+
+    Public ports are in a service that is added to the zones in use, so that their bans still apply. Restricted ports
+    and Tor exits are in a policy, which precedes all zones."""
     public = [xml_match(opening) for opening in wanted["openings"] if not opening["sources"]]
     policy = ['<ingress-zone name="ANY"/>', '<egress-zone name="HOST"/>', *policy_rules(wanted)]
     contents = {
@@ -358,7 +363,7 @@ def firewalld_files(wanted: Item) -> dict[str, str]:
 
 
 def policy_rules(wanted: Item) -> Iterator[str]:
-    """Rich rules; the lowest priority comes first."""
+    """The rich rules of the role's firewalld policy. Those with the lowest priority number are evaluated first."""
     ssh = wanted["openings"][0]["port"]
     not_ssh = [("tcp", 1, ssh - 1), ("tcp", ssh + 1, 65535), ("udp", 1, 65535)]
     for version in (4, 6):

@@ -1,4 +1,4 @@
-"""Finds what waits for traffic on a host, and what of it may carry the present SSH login. Read-only."""
+"""Finds a host's listening sockets and tunnels, and those that may carry the current SSH login. Read-only."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .sshd import Login
 ANY = "*"
 FIRST_EPHEMERAL_PORT = 32768
 DHCP_PORTS = (68, 546)
-"""The firewall always accepts replies to these."""
+"""The ports of DHCP clients. The firewall always accepts replies to them."""
 CLIENTS = (
     "avahi-daemon", "chronyd", "dhclient", "dhcpcd", "dnsmasq", "named", "rsyslogd", "systemd-timesyn", "unbound",
 )  # fmt: skip
@@ -27,7 +27,9 @@ TUNNEL_PROTOCOLS = {"ipip": 4, "sit": 41, "gre": 47, "gretap": 47, "ip6gre": 47}
 
 
 class Listener(NamedTuple):
-    """With the `protocol` ip, `port` is the number of an IP protocol. The kernel's own sockets have no `pid`."""
+    """A listening socket or tunnel.
+
+    If `protocol` is `ip`, `port` is an IP protocol number. The kernel's own sockets have no `pid`."""
 
     protocol: str
     port: int
@@ -38,17 +40,17 @@ class Listener(NamedTuple):
 
     @property
     def name(self) -> str:
-        """As in the fleet file."""
+        """The listener's name in the fleet file, such as `8080/tcp`."""
         return f"{self.port}/{self.protocol}"
 
     @property
     def units(self) -> set[str]:
-        """The service in which its process runs, if any."""
+        """The systemd service in which the listener's process runs, if any."""
         return set(re.findall(r"(?m)/([^/\n]+\.service)$", text_of(f"/proc/{self.pid}/cgroup")))
 
     @property
     def is_tunnel(self) -> bool:
-        """True if it may belong to a VPN: it is the kernel's, like WireGuard's, or its process has a TUN device."""
+        """True if this may be a VPN: a kernel socket such as WireGuard's, IPsec, or a process with a TUN device."""
         if not self.pid:
             return self.protocol != "tcp"
         folder = f"/proc/{self.pid}/fdinfo"
@@ -68,7 +70,7 @@ def parse_sockets(protocol: str, text: str) -> Iterator[Listener]:
 
 @lru_cache(maxsize=None)  # noqa: UP033  # `cache` is newer than Python 3.8
 def listeners() -> list[Listener]:
-    """All of them, also on loopback."""
+    """All listeners of the host, including those on loopback."""
     found = list(parse_sockets("tcp", output("ss", "-Hltnp")))
     found += filter(serves_udp, parse_sockets("udp", output("ss", "-Huanp")))
     found += [each for each in parse_sockets("ip", output("ss", "-Hwanp")) if each.port in ROUTING_PROTOCOLS]
@@ -81,7 +83,7 @@ def listeners() -> list[Listener]:
 
 
 def serves_udp(socket: Listener) -> bool:
-    """UDP has no listening state, and VPNs use ephemeral ports too."""
+    """Guess whether a UDP socket is a server's. UDP has no listening state, and VPNs use ephemeral ports too."""
     if socket.port < FIRST_EPHEMERAL_PORT:
         return socket.port not in DHCP_PORTS
     return socket.program not in CLIENTS and (not socket.is_connected or socket.is_tunnel)
@@ -97,7 +99,8 @@ def is_wildcard(address: str) -> bool:
 
 def needs_opening(listener: Listener) -> bool:
     """True if a firewall that drops all input would cut its clients off."""
-    if listener.program == "systemd-resolve":  # every new cloud host has its LLMNR responder
+    # Ignore systemd-resolved's LLMNR responder, which runs on every new cloud host.
+    if listener.program == "systemd-resolve":
         return listener.port == 53 and not is_loopback(listener.address)
     if listener.program in {"docker-proxy", "dockerd"} and is_published(listener):
         return False
@@ -105,7 +108,7 @@ def needs_opening(listener: Listener) -> bool:
 
 
 def is_published(listener: Listener) -> bool:
-    """True if Docker forwards the port past the firewall. Over IPv6, its proxy usually takes the connections."""
+    """True if Docker forwards the port with DNAT, past the firewall. For IPv6, docker-proxy usually listens instead."""
     is_ipv6 = ":" in listener.address
     if is_ipv6 and not output("ip", "-6", "address", "show", "scope", "global"):
         return True
@@ -114,10 +117,12 @@ def is_published(listener: Listener) -> bool:
 
 
 def carriers(login: Login, found: list[Listener]) -> list[Listener]:
-    """Those through which the login may come. A new login proves nothing about them while their connection lasts."""
+    """The listeners, such as proxies and VPNs, that may carry this login.
+
+    A test login cannot show that the firewall admits them, because their established connections stay open."""
     if not login.client:
         return []
-    # A proxy on this host, such as stunnel or sslh, is the client itself.
+    # Behind a local proxy, such as stunnel or sslh, the proxy owns the client end of the SSH connection.
     proxies = parse_sockets(
         "tcp", output("ss", "-Htnp", f"sport = {login.client_port} and dport = {login.port}")
     )

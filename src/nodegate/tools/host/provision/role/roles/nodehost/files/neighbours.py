@@ -41,8 +41,9 @@ def merge(wanted: Item, before: Record) -> set[str]:
 
 
 def dropped_peers(wanted: Item) -> list[str]:
-    """The identities of HORNET's peers that its unit names, but the fleet file no longer does, or at another address.
-    HORNET copies them into peering.json when it starts, and never replaces them there."""
+    """The ids of HORNET's peers that are in its current unit, but that the fleet file has dropped or moved.
+
+    HORNET copies its unit's peers into peering.json when it starts, and never replaces them there."""
     rule = wanted["neighbours"]
     if rule.get("peers") is None:
         return []

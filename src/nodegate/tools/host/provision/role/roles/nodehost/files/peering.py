@@ -1,4 +1,6 @@
-"""Removes peers from HORNET's peering.json: `python3 -c SOURCE FILE IDENTITY…`. Runs as the node's user while it is stopped."""
+"""Removes peers from HORNET's peering.json: `python3 -c SOURCE FILE IDENTITY…`.
+
+Runs as the node's user, while the node is stopped."""
 
 import json
 import os
@@ -9,7 +11,7 @@ identities = sys.argv[2:]
 if os.path.exists(path):
     with open(path, encoding="utf-8") as file:
         document = json.load(file)
-    # HORNET writes its keys in lower case, and reads them in any.
+    # HORNET writes JSON keys in lower case, but reads them case-insensitively.
     document["peers"] = [
         peer
         for peer in document.get("peers") or []

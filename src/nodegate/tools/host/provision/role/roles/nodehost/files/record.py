@@ -1,7 +1,7 @@
-"""Tracks what provisioning created on this host, and what of it the fleet file no longer lists. Read-only.
+"""Tracks what provisioning created on this host, and which of that the fleet file no longer lists. Read-only.
 
-The role keeps a record. On hosts provisioned before the record existed, its sudoers files and the marker in its
-units identify what it created.
+The role keeps a record in made.json. On a host without one, the role's sudoers files and the marker in its units
+identify what it created.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def _files(wanted: Item) -> set[str]:
 
 
 def _programs(wanted: Item) -> set[str]:
-    """The programs that the wanted units start. A formerly uploaded one may now be the host's own."""
+    """The programs that the desired units start. They are never removed, even if an earlier run uploaded them."""
     contents = [item.get("content", "") for item in wanted["files"]]
     return {
         path

@@ -40,8 +40,10 @@ APT_CACHE_SECONDS = 3600
 
 
 def refusals(wanted: Item, packages: list[str], *, is_waiting: bool = False) -> Iterator[str]:
-    """Yield each reason not to change this host. `packages` are yet to be installed. While it `is_waiting` for a new
-    login, the old way in stays open."""
+    """Yield each reason not to change this host. `packages` are yet to be installed.
+
+    With `is_waiting`, the old SSH access stays open until the owner confirms the new one, so the login is not
+    checked."""
     yield from system_refusals()
     yield from room_refusals()
     yield from software_refusals(wanted)
@@ -162,7 +164,7 @@ def firewall_refusals(wanted: Item) -> Iterator[str]:
 
 
 def boot_rule_refusals(wanted: Item) -> Iterator[str]:
-    """Check the owner's rules that load at boot beside the role's table. They may differ from the running ones."""
+    """Check that the owner's boot-time rules do not drop incoming traffic. They may differ from the running rules."""
     if starts_at_boot("netfilter-persistent"):
         for path in filter(drops_input, ("/etc/iptables/rules.v4", "/etc/iptables/rules.v6")):
             yield (
@@ -218,7 +220,7 @@ def drops_input(path: str) -> bool:
 
 
 def drops_by_default(ruleset: str) -> bool:
-    """True if an nftables file has a chain, other than for forwarding, with such a policy or a catch-all rule."""
+    """True if a chain in the nftables text, other than a forward chain, drops by policy or by a catch-all rule."""
     catch_all = r'(?m)(^|[;{])\s*((policy|counter|log|prefix|packets|bytes|\d+|"[^"]*")\s+)*(drop|reject)\b'
     chains = re.split(r"\bchain\s", ruleset)
     return any(re.search(catch_all, chain) for chain in chains if not re.search(r"hook\s+forward", chain))
@@ -242,7 +244,7 @@ def login_refusals(wanted: Item) -> Iterator[str]:
     admin = wanted["admin"]
     own = wanted["own_key"]
     given = [without_comment(key) for key in wanted["admin_keys"]]
-    keys = given or keys_of(admin)  # a key list is exhaustive: other keys are removed
+    keys = given or keys_of(admin)  # if ssh.keys lists any keys, all others are removed
     if user(admin) is None and not given:
         yield f"there is no user {admin}; name public keys in ssh.keys, and it is made"
     elif not keys:

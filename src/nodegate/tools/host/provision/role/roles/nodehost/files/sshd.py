@@ -1,4 +1,4 @@
-"""The present SSH login, sshd's settings, and the files that move it to another port. Read-only."""
+"""Inspects the current SSH login and sshd's settings, and builds the files that move SSH's port. Read-only."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 from .facts import Item, output, root_file, text_of
 
 SOCKET_FILE = "/etc/systemd/system/ssh.socket.d/zz-nodehost.conf"
-"""The last drop-in wins, and Ubuntu generates one."""
+"""The drop-in for ssh.socket. Its name sorts last, so that it overrides the one that Ubuntu generates."""
 
 
 class Login(NamedTuple):
@@ -26,7 +26,7 @@ class Login(NamedTuple):
 
 @lru_cache(maxsize=None)  # noqa: UP033  # `cache` is newer than Python 3.8
 def present_login() -> Login:
-    """sudo hides the connection, so parent processes are searched."""
+    """The SSH login of this run. sudo removes SSH_CONNECTION, so the parent processes' environments are searched."""
     process = os.getpid()
     while process > 1:
         environment = text_of(f"/proc/{process}/environ")
@@ -40,7 +40,7 @@ def present_login() -> Login:
 
 
 def key_user(environment: str) -> str:
-    """The user of the SSH session with this environment, if sshd says that a key has opened it."""
+    """The user of the SSH session with this environment, if sshd reports a public key login; otherwise empty."""
     variables = dict(each.partition("=")[::2] for each in environment.split("\0"))
     methods = text_of(variables["SSH_USER_AUTH"]) if "SSH_USER_AUTH" in variables else ""
     return variables.get("USER", "") if re.search(r"(?m)^publickey ", methods) else ""
@@ -73,13 +73,15 @@ def ports_in(config: str) -> list[int]:
 
 @lru_cache(maxsize=None)  # noqa: UP033
 def present_ports() -> set[int]:
-    """The ports of SSH. With `ssh.socket`, the login's may not be among sshd's own."""
+    """SSH's current ports: the configured ones and the current login's, which may differ with `ssh.socket`."""
     configured = values_of("port", output("/usr/sbin/sshd", "-T"))
     return {*map(int, configured), present_login().port} - {0}
 
 
 def socket_file(ports: list[int]) -> Item:
-    """The drop-in that moves `ssh.socket`, which ignores sshd's `Port`. An upgrade may enable that unit at any time."""
+    """The drop-in that sets the ports of `ssh.socket`, which ignores sshd's `Port`.
+
+    It is written even if that unit is disabled, because an upgrade may enable it at any time."""
     streams = output("systemctl", "show", "--property=Listen", "ssh.socket")
     addresses = sorted(set(re.findall(r"=([\d.]+:|\[\S+\]:)\d+ \(Stream\)", streams))) or [""]
     # A bare port means the same as [::], but also works without IPv6.
@@ -88,13 +90,13 @@ def socket_file(ports: list[int]) -> Item:
 
 
 def ssh_files(wanted: Item) -> list[Item]:
-    """The files of the hardened SSH."""
+    """The files of the hardened SSH configuration: sshd's drop-in and the socket's."""
     own = [item for item in wanted["guarded"] if item["path"] == wanted["sshd_file"]]
     return [*own, socket_file([wanted["ssh_port"]])]
 
 
 def ssh_trial_files(wanted: Item) -> list[Item]:
-    """The same files with only one change: SSH listens on the new port too."""
+    """SSH's files for trying the new port: sshd keeps its current settings, and listens on the new port too."""
     ports = sorted({*present_ports(), wanted["ssh_port"]})
     settings = re.sub(r"(?m)^Port .*\n", "", text_of(wanted["sshd_file"]))
     text = "".join(f"Port {port}\n" for port in ports) + settings
@@ -102,8 +104,9 @@ def ssh_trial_files(wanted: Item) -> list[Item]:
 
 
 def ssh_waiting_files(wanted: Item) -> list[Item]:
-    """The trial's files, for as long as the owner takes to confirm the new login. sshd then reports each
-    session's authentication method."""
+    """SSH's files for the time until the owner confirms the new login.
+
+    They are the trial files plus `ExposeAuthInfo`, with which sshd reports each session's authentication method."""
     own, socket = ssh_trial_files(wanted)
     if "ExposeAuthInfo" not in own["content"]:
         own["content"] += "ExposeAuthInfo yes\n"

@@ -70,8 +70,8 @@ def unit_steps(
 ) -> tuple[bool, bool]:
     """Return whether to enable and start the unit, and whether to restart it.
 
-    It is restarted if a file changed or if it is in a crash loop, which systemd does not count as stopped. `edited`
-    is a file that others also change, after updating the node themselves.
+    It is restarted if a file changed or if it is in a crash loop, which systemd does not count as stopped. A newer
+    mtime of the file `edited` is ignored: `nodegate neighbours` edits it after updating the running node.
     """
     since = int(facts.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
     tried = int(facts.get("ConditionTimestampMonotonic") or 0) / 1e6
@@ -80,7 +80,8 @@ def unit_steps(
     crash_looping = restarted or facts.get("SubState") in {"auto-restart", "stop-post"}
     active = facts.get("ActiveState") in {"active", "activating", "reloading"} or crash_looping
     enabled = facts.get("UnitFileState") in {"enabled", "static", "alias", "generated"}
-    # A package may have tried to start it before it had its files.
+    # A failed start condition is final only if the unit's files have not changed since. A package may have tried to
+    # start the unit before they existed.
     impossible = (
         facts.get("ConditionResult") == "no"
         and tried > 0
@@ -111,13 +112,13 @@ def waiting_homes(wanted: Item) -> list[Item]:
 
 
 def units_with_waiting_homes(wanted: Item, waiting: list[Item]) -> list[str]:
-    """The units to stop while their data gets another owner, even if an interrupted run has recorded them."""
+    """The units to stop while their data changes owner, including those that an interrupted run has recorded."""
     homes = {item["home"] for item in waiting}
     return loaded([unit for part in wanted["parts"] if homes & set(part["data"]) for unit in part["units"]])
 
 
 def waits(login: str, home: str, *, is_adopted: bool = False) -> bool:
-    """True if the home exists, and is not yet its user's."""
+    """True if the home directory exists, and has yet to be handed over to the user `login`."""
     if not os.path.isdir(at(home)):
         return False
     entry = user(login)
@@ -158,7 +159,7 @@ def needs_certificate(certificate: Item) -> bool:
 
 
 def awaits_login(wanted: Item, gone: Item) -> bool:
-    """True if a local run must not close the old way in, because the owner has not yet come in by the new one."""
+    """True if a local run must keep the old SSH access open, because the owner has not yet used the new login."""
     closes = any(map(differs, ssh_files(wanted))) or gone["keys"] or gone["administrators"]
     lacks_admin = user(wanted["admin"]) is None and not wanted["admin_keys"]
     return bool(wanted["local"] and (closes or lacks_admin) and not is_new_login(wanted))
@@ -182,8 +183,9 @@ def address_refusals(wanted: Item) -> Iterator[str]:
 
 
 def former_texts(wanted: Item) -> dict[str, str]:
-    """By path, the `former` content of the files that stay in that form: the host has its `with_file`, and the present
-    file is `without` a text that marks the new form."""
+    """The contents, by path, of the files that must keep their `former` format on this host.
+
+    A file keeps it if the file `with_file` exists, and its own current text lacks the marker `without`."""
     texts = {}
     for item in wanted["files"]:
         former = item.get("former")
@@ -195,7 +197,7 @@ def former_texts(wanted: Item) -> dict[str, str]:
 
 
 def consul_action(cluster: Item, *, starts: bool, restarts: bool) -> str:
-    """What systemctl has to do with Consul, if anything."""
+    """The systemctl action that Consul needs: `restart`, `start`, `reload`, or empty for none."""
     if restarts:
         return "restart"
     if starts:
@@ -240,7 +242,7 @@ def differences(wanted: Item) -> Item:
     # Consul goes before the other services, because a gateway does not start without it.
     starts_consul, restarts_consul = units.pop(wanted["consul"].get("unit"), (False, False))
     existing = inspect(wanted, before, [*files, *wanted["uploads"]], firewall, guarded, gone["keys"])
-    # Once they are recorded, the run after an interrupted one removes them too.
+    # Record the drop-ins as the role's, so that the next run removes them if this one is interrupted.
     ours["files"] += existing["drop_ins"]
     gone["files"] += existing["drop_ins"]
     consul_changes = pending(wanted["consul"])
