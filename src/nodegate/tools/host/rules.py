@@ -34,21 +34,21 @@ class Wanted:
     ssh_permit_empty_passwords: str = "no"
     ssh_pubkey_authentication: str = "yes"
     ssh_x11_forwarding: str = "no"
-    ssh_max_auth_tries: int = 6  # at most; OpenSSH's default, since each key of an agent uses one
-    ssh_login_grace_time: int = 60  # seconds, at most; 0 (unlimited) fails
-    firewall_policy: str = "drop"  # of the input hook; a final reject counts as well
-    client_port: int = 14267  # public
-    node_port: int = 14265  # not public
-    admin_port: int = 9780  # not public
-    vrrp_protocol: int = 112  # IP protocol between gateways that share an address
-    fd_limit: int = 16384  # of the running process, at least
-    fd_use: float = 0.8  # share of the limit, at most
-    sandbox_exposure: float = 5.0  # `systemd-analyze security`, 0 (shut in) to 10, at most
+    ssh_max_auth_tries: int = 6  # maximum; OpenSSH's default, since each key in ssh-agent takes one attempt
+    ssh_login_grace_time: int = 60  # maximum seconds; 0 (unlimited) fails
+    firewall_policy: str = "drop"  # the input chain's policy; a final reject rule passes too
+    client_port: int = 14267  # the gateway's public port
+    node_port: int = 14265  # the node's API port, which must not be public
+    admin_port: int = 9780  # the admin API's port, which must not be public
+    vrrp_protocol: int = 112  # VRRP's IP protocol number, for gateways that share a virtual IP
+    fd_limit: int = 16384  # minimum file descriptor limit of the node's running process
+    fd_use: float = 0.8  # maximum fraction of the file descriptor limit in use
+    sandbox_exposure: float = 5.0  # maximum `systemd-analyze security` score: 0 (safest) to 10
     restart: tuple[str, ...] = ("always", "on-failure")
-    close_wait: int = 50  # connections that the peer closed and the node did not, at most
-    owed: int = 50  # requests that lie unread in the node's sockets, at most
-    clock_difference: float = 5.0  # seconds between the host and who audits it, at most
-    # As in sysctl.d(5): `*` is each interface, `all`, and `default` for later ones.
+    close_wait: int = 50  # maximum connections that the client has closed but the node has not
+    owed: int = 50  # maximum connections whose request the node has not read or not answered
+    clock_difference: float = 5.0  # maximum offset from the auditing machine's clock, in seconds
+    # Required kernel settings. As in sysctl.d(5), `*` matches every interface, as well as `all` and `default`.
     sysctl: tuple[str, ...] = (
         "net.ipv4.tcp_syncookies=1",
         "net.ipv4.conf.*.accept_redirects=0",
@@ -56,14 +56,14 @@ class Wanted:
         "net.ipv4.conf.*.accept_source_route=0",
         "net.ipv6.conf.*.accept_source_route=0",
     )
-    database_free: float = 5.0  # GiB where the node keeps its data, at least
-    disk_free: float = 0.1  # share of each file system, of bytes and of inodes, at least
-    memory_free: float = 0.1  # MemAvailable as a share of all, at least
-    certificate_days: int = 21  # left before a certificate ends, at least; ACME renews with 30 to go
-    haproxy_version: str = "2.8"  # at least
+    database_free: float = 5.0  # minimum free GiB on the file system with the node's data
+    disk_free: float = 0.1  # minimum free fraction of each file system's bytes and inodes
+    memory_free: float = 0.1  # minimum MemAvailable, as a fraction of the total memory
+    certificate_days: int = 21  # minimum days until a certificate expires; ACME clients renew at 30
+    haproxy_version: str = "2.8"  # minimum version
     journal_max_use: str = "500M"  # SystemMaxUse of journald
-    secret_mode: int = 0o077  # bits that no file with a secret has
-    socket_mode: int = 0o002  # bits that no control socket has: others may not write
+    secret_mode: int = 0o077  # permission bits that a file with secrets must not have
+    socket_mode: int = 0o002  # permission bits that a control socket must not have: write for others
 
 
 WANTED = Wanted()

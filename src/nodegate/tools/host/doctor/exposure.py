@@ -21,10 +21,11 @@ EVM_METHODS = (
     "txpool_status",
     "engine_exchangeCapabilities",
 )
-"""`miner_stop` deliberately gets an invalid parameter, so it fails after revealing that the namespace is open."""
+"""One method per administrative namespace. `miner_stop` deliberately gets an invalid parameter, so the call fails but
+still reveals that the namespace is open."""
 _NOT_FOUND = -32601
 _INCONCLUSIVE_STATUSES = frozenset({429, 502, 503, 504})
-"""Proxy statuses. A probe does not blame the node for them, but an audit must be certain."""
+"""Statuses that may come from a proxy instead of the node. They do not show whether a command is closed."""
 _PARAMS: dict[str, list[object]] = {"miner_stop": [{}], "engine_exchangeCapabilities": [[]]}
 
 
@@ -55,7 +56,7 @@ def first_requests() -> dict[str, dict[str, object]]:
     found = {}
     for kind, adapter in adapters().items():
         requests = adapter.ask(Node(id="audited", url="http://audited", kind=kind), ())
-        if requests and not requests[0].http2:  # a broken kind has none
+        if requests and not requests[0].http2:  # an adapter that failed to load returns no requests
             found[kind] = as_json(requests[0])
     return found
 

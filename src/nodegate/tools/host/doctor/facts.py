@@ -26,7 +26,9 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """One rule on one host. `text` is the finding, or why there is none. A `silenced` result is shown but not counted."""
+    """The result of one rule on one host.
+
+    `text` is the finding, or the reason why there is none. A `silenced` result is shown but not counted."""
 
     rule: Rule
     state: State
@@ -36,7 +38,9 @@ class Result:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Expect:
-    """Expected values for a host. `ssh_port` None: any but 22. `unit` None: detect the node. `extra_paths` lists
+    """Expected values for a host.
+
+    If `ssh_port` is None, any port but 22 passes. If `unit` is None, the node's unit is detected. `extra_paths` lists
     additional certificates, secrets and state directories."""
 
     wanted: Wanted = WANTED

@@ -63,7 +63,7 @@ class Firewall:
 
 
 def kernel_rules(facts: HostFacts) -> Ruleset | None:
-    """nft's ruleset, with iptables' tables as iptables itself lists them; None if neither could be read."""
+    """The kernel's ruleset from nft, with iptables' tables taken from `iptables-save`; None if neither was readable."""
     native = facts.maybe("nftables")
     saved = facts.maybe("iptables")
     if native is None and saved is None:
@@ -90,7 +90,7 @@ def firewall_of(facts: HostFacts) -> Firewall:
     status, zones, rules = (facts.maybe(name) for name in ("ufw", "firewalld", "nftables"))
     ufw = None if status is None else parse_ufw(status)
     if rules is None and ufw is None and zones is None:
-        facts.get("nftables")  # raises with the reason
+        facts.get("nftables")  # raises Inconclusive with the reason why the fact is unknown
     return Firewall(
         ruleset=None if rules is None else kernel_rules(facts),
         ufw=ufw,

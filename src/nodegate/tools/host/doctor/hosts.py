@@ -25,12 +25,12 @@ CLOSED = "kex_exchange_identification"
 PENALTY_HINT = (
     "the connection is closed at once. After failed logins a host does so for half a minute: try again then"
 )
-"""OpenSSH has done so since 9.8, as in Debian 13 (`PerSourcePenalties` in sshd_config(5))."""
+"""OpenSSH penalises failed logins since 9.8, as in Debian 13 (`PerSourcePenalties` in sshd_config(5))."""
 
 CONNECT_TIMEOUT = 10
 """Seconds."""
 GATHER_TIMEOUT = 60.0
-"""Seconds for all facts of a host; two are typical."""
+"""Seconds allowed for gathering all facts of a host, which typically takes two."""
 MAX_OUTPUT = 32_000_000
 LOCAL = "localhost"
 

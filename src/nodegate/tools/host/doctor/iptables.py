@@ -21,7 +21,7 @@ _TARGETS = {
     "NFQUEUE": "queue",
 }
 _IGNORED = {"-m", "--comment", "--limit", "--limit-burst"}
-"""Options that do not decide about an occasional packet."""
+"""Options that do not affect the verdict for a single packet. Rate limits are assumed not to be reached."""
 
 
 def translate(family: str, text: str) -> Iterator[Json]:
@@ -67,7 +67,9 @@ def _statements(family: str, options: str, chains: set[str]) -> Iterator[Json]:
 
 
 def _match(family: str, option: str, value: str) -> tuple[Json, Any]:
-    """The field and its value. The simulator treats an empty field as "may match"."""
+    """Translate an iptables option into the two sides of an nft match.
+
+    An unsupported option yields an empty left side, which the simulator treats as "may match"."""
     match option:
         case "-p":
             return {"meta": {"key": "l4proto"}}, int(value) if value.isdigit() else value

@@ -19,7 +19,7 @@ _DAY = 86_400.0
 
 
 def tls_certificate(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """No certificate has expired, and the gateway's exists."""
+    """No certificate has expired, and the gateway's configured certificate file exists."""
     if missing := (facts.maybe("expected") or {}).get("no_certificate"):
         return bad(f"{missing} (gateway.tls_certificate) is not there: no client trusts the gateway")
     remaining = _seconds_to_expiry(facts)
@@ -59,7 +59,7 @@ def _seconds_to_expiry(facts: HostFacts) -> dict[str, float]:
 
 
 def time_service(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """Skipped in a container, whose clock is the host's."""
+    """A time service runs. The check is skipped in a container, which uses its host's clock."""
     if facts.get("identity")["container"]:
         return None
     services = facts.get("time_service")
@@ -97,7 +97,7 @@ _UPGRADES = {
     "origins": "security is not among its origins",
     "source": "apt has no source of security upgrades",
 }
-"""The problem to report for each false fact; dnf does not provide the last three."""
+"""The problem to report for each fact that is false. Hosts with dnf do not report the last three facts."""
 
 
 def upgrades(facts: HostFacts, _expect: Expect) -> CheckResult:
@@ -129,7 +129,7 @@ def reboot_pending(facts: HostFacts, _expect: Expect) -> CheckResult:
 
 
 def disk_space(facts: HostFacts, expect: Expect) -> CheckResult:
-    """Free bytes and inodes of every file system."""
+    """Every file system has enough free bytes and inodes."""
     minimum = expect.wanted.disk_free
     disks = facts.get("disks")
     full = []

@@ -70,7 +70,7 @@ End = FirewallAction | Step
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ruleset:
-    """Chains and their rules in order by family, table and name; named sets by family and table."""
+    """An nftables ruleset. Chains and rules are keyed by family, table and chain name; sets by family and table."""
 
     chains: Mapping[Key, Mapping[str, Any]]
     rules: Mapping[Key, list[list[Any]]]
@@ -127,7 +127,7 @@ class Ruleset:
     def _rule(
         self, key: Key, statements: Iterable[Mapping[str, Any]], packet: Packet, depth: int
     ) -> set[End]:
-        otherwise: set[End] = set()  # gains NEXT once a match is uncertain
+        otherwise: set[End] = set()  # the outcome if an uncertain match fails: Step.NEXT
         for item in statements:
             name, value = next(iter(item.items()))
             if name == "match":
@@ -148,7 +148,7 @@ class Ruleset:
             elif name == "vmap":
                 return otherwise | self._vmap(key, value, packet, depth)
             elif name not in _NO_VERDICT:
-                otherwise = {Step.NEXT}  # xt and others
+                otherwise = {Step.NEXT}  # an unsupported statement, such as xt, may or may not match
         return {Step.NEXT}
 
     def _vmap(self, key: Key, value: Mapping[str, Any], packet: Packet, depth: int) -> set[End]:

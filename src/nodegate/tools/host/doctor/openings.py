@@ -50,10 +50,10 @@ def firewall_persistent(facts: HostFacts, _expect: Expect) -> CheckResult:
 
 
 def firewall_published(facts: HostFacts, expect: Expect) -> CheckResult | None:
-    """Name each published port but the gateway's. A probe that got no reply is stronger evidence than the rules."""
+    """No published port but the gateway's is reachable. An unanswered external probe overrides the rules."""
     ruleset = kernel_rules(facts)
     if ruleset is None:
-        facts.get("nftables")  # raises with the reason
+        facts.get("nftables")  # raises Inconclusive with the reason why the fact is unknown
     if ruleset is None or not (ports := published_ports(ruleset)):
         return None
     reachable = [
@@ -104,7 +104,7 @@ def _closed(facts: HostFacts, port: int) -> CheckResult:
 
 
 def firewall_clients_open(facts: HostFacts, expect: Expect) -> CheckResult | None:
-    """Applies only if a gateway listens on the port or has it mapped."""
+    """Clients can reach the gateway's port. Applies only if a gateway listens on it or has it mapped."""
     port = expect.wanted.client_port
     external = external_state(facts, port)
     nobody_listens = all(item["port"] != port for item in facts.get("listeners"))
@@ -218,7 +218,7 @@ def ssh_daemon(facts: HostFacts, _expect: Expect) -> CheckResult:
 
 
 def selinux_ssh_port(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """The configured ports are labelled. A permissive host counts, since it may be enforcing after a reboot."""
+    """SSH's ports have the SELinux label. This applies in permissive mode too, which a reboot may end."""
     state = facts.get("selinux")
     if state is None or state["mode"] == "disabled":
         return None

@@ -27,9 +27,9 @@ from nodegate.tools.host.doctor.published import published_ports
 MAX_CONCURRENT_HOSTS = 16
 """Each host costs one ssh process and a few seconds of waiting."""
 MAX_PUBLISHED_PROBES = 32
-"""Further published ports are reported from the rules alone."""
+"""Maximum published ports to probe from outside. Any further ones are judged by the firewall rules alone."""
 MAX_ROUNDS = 4
-"""Request/response rounds; IRI's check needs three."""
+"""Maximum request/response rounds of the API exposure check. IRI needs three."""
 
 Progress = Callable[[str, str], None]
 """Called with a host's name and its new stage."""
@@ -196,7 +196,9 @@ async def _fact(pending: Awaitable[Any]) -> dict[str, Any]:
 
 
 def clock_ahead(values: Mapping[str, Any], began: float, ended: float) -> dict[str, Any]:
-    """The host's clock offset in seconds (positive: ahead). Any time between `began` and `ended` counts as exact."""
+    """The host's clock offset in seconds (positive: ahead).
+
+    The offset is 0 if the host's time lies between `began` and `ended`, the local times of the query."""
     try:
         remote_time = float(values["identity"]["value"]["now"])
     except (KeyError, TypeError, ValueError):

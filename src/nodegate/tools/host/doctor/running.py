@@ -31,7 +31,7 @@ _MIN_ERROR_STATUS = 500
 
 
 def node_runs(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """The node's unit, or a process without one."""
+    """The node's unit is active and starts at boot, or the node runs as a process without a unit."""
     units = facts.get("units")
     if units["node"] is not None:
         return _units([units["node"]])
@@ -160,7 +160,7 @@ def _restarts(name: str, restart: str, expect: Expect) -> CheckResult:
 
 
 def node_fd_limit(facts: HostFacts, expect: Expect) -> CheckResult:
-    """The running process's limit."""
+    """The running process's file descriptor limit is high enough."""
     limit = facts.get("node_descriptors")["limit"]
     wanted = expect.wanted.fd_limit
     if limit is None:
@@ -254,7 +254,7 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 
 def haproxy_fixes(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """Judge a package by its pending updates, and any other build by nodegate's warning about its age."""
+    """HAProxy has the latest fixes: a package has no pending update, and any other build is not too old."""
     versions = facts.get("versions")
     if versions["haproxy"] is None:
         return None
@@ -265,7 +265,8 @@ def haproxy_fixes(facts: HostFacts, _expect: Expect) -> CheckResult | None:
         return None
     if versions["haproxy_fault"] is not None:
         return bad(versions["haproxy_fault"])
-    facts.get("haproxy_package")  # raises if it may be a package, which never gets that warning
+    # Raises Inconclusive if it is unknown whether HAProxy is packaged: nodegate never warns about a package's age.
+    facts.get("haproxy_package")
     return good(versions["haproxy"])
 
 
@@ -296,7 +297,7 @@ def haproxy_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 
 def haproxy_node_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """Does not apply if the fact is unknown, which `haproxy_tls` reports."""
+    """TLS to nodes does not use the bundled HAProxy. Skipped if the fact is unknown, which `haproxy_tls` reports."""
     servers = [server for server in facts.maybe("tls_servers") or () if server.get("node_hosts")]
     if not servers:
         return None
@@ -316,7 +317,7 @@ def nodegate_version(facts: HostFacts, expect: Expect) -> CheckResult | None:
 
 
 def socket_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
-    """Sockets that other users may write to."""
+    """Other users cannot write to the control sockets."""
     found = facts.get("sockets")
     if not found:
         return None
@@ -327,7 +328,7 @@ def socket_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
 
 
 def secret_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
-    """Files with secrets that the group or others may read."""
+    """Files with secrets are accessible to their owners only."""
     files = facts.get("secrets")["files"]
     closed = facts.get("secrets")["closed"]
     if loose := _too_permissive(files, expect.wanted.secret_mode):

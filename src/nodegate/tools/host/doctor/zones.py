@@ -42,7 +42,7 @@ class Ufw:
 
 
 def parse_ufw(text: str) -> Ufw | None:
-    """`ufw status verbose`; None when it is not active."""
+    """Parse the output of `ufw status verbose`; None if ufw is inactive."""
     if not re.search(r"^Status: active$", text, re.MULTILINE):
         return None
     default = re.search(r"^Default: (\w+) \(incoming\)", text, re.MULTILINE)
@@ -86,9 +86,8 @@ def _among(ports: str, port: int) -> bool:
 
 
 def _from(source: str, packet: Packet) -> bool:
-    network = re.sub(
-        r"/[a-z]+$", "", source.split(maxsplit=1)[0]
-    )  # a rule without ports names its protocol here
+    # A rule without ports appends its protocol to the source.
+    network = re.sub(r"/[a-z]+$", "", source.split(maxsplit=1)[0])
     try:
         return network == "Anywhere" or ip_address(packet.source) in ip_network(network, strict=False)
     except ValueError:
@@ -101,7 +100,7 @@ Zones = Mapping[str, Mapping[str, str]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Firewalld:
-    """All zones, those in use with their interfaces, and the one for all other interfaces."""
+    """A running firewalld: all `zones`, the `active` ones with their interfaces, and the `default` zone's name."""
 
     zones: Zones
     active: Zones
@@ -131,7 +130,7 @@ class Firewalld:
 
 
 def parse_firewalld(output: Mapping[str, str]) -> Firewalld:
-    """From `--get-default-zone`, `--get-active-zones` and `--list-all-zones`."""
+    """Parse the output of `firewall-cmd` for `--get-default-zone`, `--get-active-zones` and `--list-all-zones`."""
     return Firewalld(
         zones=_zones(output["zones"]), active=_zones(output["active"]), default=output["default"]
     )

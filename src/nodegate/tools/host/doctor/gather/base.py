@@ -12,9 +12,9 @@ from typing import Any, Callable  # noqa: UP035  # an alias below is evaluated, 
 Gatherer = Callable[[Mapping[str, Any]], Any]
 
 COMMAND_TIMEOUT = 10.0
-"""Seconds per command; all finish within a second on an idle host."""
+"""Seconds allowed per command. On an idle host, each finishes within a second."""
 MAX_OUTPUT = 8_000_000
-"""Characters per command; a ruleset that lists all Tor exits has about 200,000."""
+"""Maximum characters of a command's output. A ruleset that lists all Tor exits has about 200,000."""
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -105,7 +105,6 @@ def show_all(units: tuple[str, ...], *properties: str) -> list[tuple[str, dict[s
 
 
 def active(units: tuple[str, ...]) -> list[str]:
-    """Return the units that are active."""
     return _units(units, "ActiveState", {"active"})
 
 

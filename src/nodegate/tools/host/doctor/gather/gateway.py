@@ -35,7 +35,9 @@ _TLS_CERTIFICATE = re.compile(r'^\s*(?:tls_)?certificate\s*=\s*"([^"]+)"', re.MU
 
 
 def keepalived(_params: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Restart policy, virtual IPs and peers (None if unreadable); None if keepalived is not in use."""
+    """keepalived's restart policy, virtual IPs and peers; None if keepalived is not in use.
+
+    The IPs and peers are None if its configuration is unreadable."""
     facts = show("keepalived.service", "LoadState", "ActiveState", "Restart")
     if facts.get("LoadState") != "loaded":
         return None
@@ -44,7 +46,7 @@ def keepalived(_params: Mapping[str, Any]) -> dict[str, Any] | None:
     except FileNotFoundError:
         if facts.get("ActiveState") != "active":
             return None
-        text = ""  # it runs with another file
+        text = ""  # keepalived runs with a configuration file at another path
     except OSError:
         text = None
     addresses = None
@@ -115,7 +117,7 @@ def tls_servers(params: Mapping[str, Any]) -> list[dict[str, Any]]:
     configs = {os.path.join(state, "haproxy/haproxy.cfg") for state in (*_STATES, *params.get("states", ()))}
     running: set[tuple[str, str]] = set()
     for pid in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError):  # it has exited
+        with suppress(OSError):  # the process has exited
             program, *arguments = read(f"/proc/{pid}/cmdline").split("\0")
             if "-W" in arguments:  # HAProxy's master-worker mode; an editor may name the file too
                 running.update((program, config) for config in configs.intersection(arguments))
@@ -127,7 +129,9 @@ def tls_servers(params: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def _tls_nodes(config: str) -> list[str]:
-    """The IP addresses of the nodes with TLS. Those with their own path or key are in a map beside the configuration."""
+    """The IP addresses of the nodes that HAProxy reaches over TLS.
+
+    Nodes with their own URL path or API key are listed in a map file instead of in `config`."""
     hosts = _TLS_NODE.findall(read(config))
     with suppress(OSError):
         hosts += _TLS_PROVIDER.findall(
@@ -137,7 +141,9 @@ def _tls_nodes(config: str) -> list[str]:
 
 
 def _is_missing(path: str) -> bool:
-    """True for a file that only a container has. Raises PermissionError, unlike `os.path.exists`."""
+    """True if the file does not exist on the host, as for a path inside a container.
+
+    Raises PermissionError, unlike `os.path.exists`."""
     try:
         os.stat(path)
     except FileNotFoundError:
@@ -151,7 +157,7 @@ def _socket(path: Path) -> dict[str, Any]:
         mode: int | None = stat.S_IMODE(path.stat().st_mode)
     except PermissionError:
         return {"path": str(path), "mode": 0, "shielded": True}
-    except OSError:  # left over from another mount namespace
+    except OSError:  # the socket's path belongs to another mount namespace
         mode = None
     above = [folder for folder in path.parents if folder.exists()]
     shielded = any(not folder.stat().st_mode & 0o001 for folder in above)

@@ -41,7 +41,7 @@ def ssh_listeners(_params: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def ssh_daemon(_params: Mapping[str, Any]) -> dict[str, Any]:
-    """When the daemon last read its files, and when those changed, as seconds since the epoch.
+    """When sshd last read its configuration files, and when each of them changed, in seconds since the epoch.
 
     A reload keeps the process and its start time, but counts as a state change of the unit, as a start does.
     """

@@ -21,7 +21,7 @@ _FIREWALLS = {"nftables": ("nftables.service",), "ufw": ("ufw.service",), "firew
               "iptables": ("netfilter-persistent.service", "iptables.service")}  # fmt: skip
 _RULE_FILES = {"nftables": ("/etc/sysconfig/nftables.conf", "/etc/nftables.conf"),
                "iptables": ("/etc/sysconfig/iptables", "/etc/iptables/rules.v4")}  # fmt: skip
-"""What the units load: on the RHEL family, and on Debian."""
+"""The rule files that each firewall's unit loads: first the RHEL family's path, then Debian's."""
 
 
 def tcp_table(pid: int | str = "self") -> list[dict[str, Any]]:
@@ -48,7 +48,7 @@ def tcp_table(pid: int | str = "self") -> list[dict[str, Any]]:
 
 
 def _address(text: str) -> str:
-    """`0100007F` → 127.0.0.1: words of 32 bits in the machine's byte order."""
+    """Decode an address from /proc/net/tcp (`0100007F` → 127.0.0.1): 32-bit words in the host's byte order."""
     fields = [int(text[offset : offset + 8], 16) for offset in range(0, len(text), 8)]
     packed = struct.pack(f"={len(fields)}I", *fields)
     address = ipaddress.ip_address(packed)
@@ -110,7 +110,7 @@ def nftables(_params: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def iptables(_params: Mapping[str, Any]) -> dict[str, str]:
-    """The rules of iptables by nft's name of their family."""
+    """The output of `iptables-save` and `ip6tables-save`, keyed by nft's family name."""
     need_root("iptables lists rules to root only")
     return {"ip": run("iptables-save"), "ip6": run("ip6tables-save")}
 
@@ -144,7 +144,7 @@ def firewall_at_boot(_params: Mapping[str, Any]) -> dict[str, bool]:
 
 
 def firewall_files_open(_params: Mapping[str, Any]) -> dict[str, str]:
-    """By firewall, the file that its unit loads, if that neither drops anything nor includes another file."""
+    """The rule files that would leave the host open after a reboot, by firewall: they drop and include nothing."""
     found = {}
     for name, paths in _RULE_FILES.items():
         for path in paths:

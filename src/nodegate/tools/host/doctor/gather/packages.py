@@ -12,16 +12,16 @@ from typing import Any
 from nodegate.tools.host.doctor.gather.base import Unknown, pairs, programs, run
 
 _APT_LISTS = "/var/lib/apt/lists"
-"""The directory's time is that of the last download. The files in it have the server's times."""
+"""apt's package lists. The directory's mtime is that of the last download, while the files have the server's mtimes."""
 _DNF_LISTS = "/var/cache/*dnf*/*/repodata/*"
 _APT_READ_ONLY = ("-o", "Dir::Cache::pkgcache=", "-o", "Dir::Cache::srcpkgcache=")
 _DNF_QUERY = ("dnf", "--cacheonly", "--quiet", "--setopt=*.skip_if_unavailable=False", "repoquery")
 
 
 def haproxy_package(_params: Mapping[str, Any]) -> dict[str, Any] | None:
-    """The packaged HAProxy, or None: the `version` that it reports, and the state of its updates.
+    """The packaged HAProxy's `version` and the state of its updates; None if no HAProxy is from a package.
 
-    That state is either `unknown` with a reason, or:
+    The state is either `unknown` with a reason, or:
     - `update`: the pending version, or None;
     - `offered`: whether a repository has the installed version;
     - `lists_age`: the seconds since the package lists changed.

@@ -17,7 +17,7 @@ from nodegate.tools.host.doctor.gather.network import CLOSE_WAIT, ESTABLISHED, l
 UNITS = ("iri", "hornet", "iota-node", "wasp", "geth", "erigon", "node")
 """Common unit names of nodes, tried if none is given."""
 OWED_AFTER = 5.0
-"""Seconds; a full node responds in about 0.1 s."""
+"""Seconds after which a request counts as unanswered. A full node responds in about 0.1 s."""
 _EXPOSURE = re.compile(r"Overall exposure level for .*?:\s*([0-9.]+)")
 
 
@@ -82,10 +82,13 @@ def node_descriptors(params: Mapping[str, Any]) -> dict[str, int | None]:
 
 
 def descriptors_of(process: str) -> dict[str, int | None]:
-    """The soft `limit` (None: unlimited; it may be lower than the unit requests) and the `open` count (None if the
-    kernel shows it only to root and the owner). `process` is a directory in /proc."""
+    """The file descriptor use of `process`, a directory in /proc.
+
+    `limit` is the soft limit (None: unlimited), which may be lower than the unit requests. `open` is the number in use,
+    or None if the kernel shows it only to root and the owner."""
     soft = re.findall(r"Max open files\s+(\w+)", read(f"{process}/limits"))[0]
-    size: int | None = os.stat(f"{process}/fd").st_size  # the count, since Linux 6.2; 0 before
+    # Since Linux 6.2, this directory's size is the number of open descriptors. Older kernels report 0.
+    size: int | None = os.stat(f"{process}/fd").st_size
     try:
         size = size or len(os.listdir(f"{process}/fd"))
     except PermissionError:
@@ -123,7 +126,7 @@ def _owed(pid: int, port: int) -> int | None:
         entered = namespace if elsewhere else None
         with closing(InetDiag(entered)) as diag:
             return diag.count(port, OWED_AFTER).owed
-    except Exception:  # an older Python cannot import it; the /proc counts still apply
+    except Exception:  # an older Python cannot import inetdiag; the counts from /proc are still reported
         return None
 
 

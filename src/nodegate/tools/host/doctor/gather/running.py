@@ -16,7 +16,7 @@ from nodegate.tools.host.doctor.gather.process import UNITS, find
 SETTINGS = "/etc/nodegate/nodegate.toml"
 GATEWAY = ("nodegate.service", "nodegate-haproxy.service")
 PROBE_TIMEOUT = 10.0
-"""Seconds; a healthy node needs about 0.1 s, or a few seconds on a busy host."""
+"""Seconds to wait for a response. A healthy node needs about 0.1 s, or a few seconds on a busy host."""
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")
 _LOOPBACKS_OF = {
     "127.0.0.1": ("127.0.0.1",),
@@ -24,11 +24,13 @@ _LOOPBACKS_OF = {
     "::1": ("::1",),
     "::": ("127.0.0.1", "::1"),
 }
-"""The loopback addresses at which a listener may respond."""
+"""By a listener's bind address, the loopback addresses on which it may be reachable."""
 
 
 def resolved(params: Mapping[str, Any]) -> dict[str, Any]:
-    """Add the ports and kind from this host's nodegate.toml, unless the operator overrode `params["usual"]`."""
+    """Return `params` with the ports and the kind from this host's nodegate.toml.
+
+    A value that the operator has changed from its default in `params["usual"]` is kept."""
     usual = params.get("usual", {})
     found = {name: value for name, value in _configured().items() if params.get(name) == usual.get(name)}
     return {**params, **found}
@@ -65,7 +67,7 @@ def _configured() -> dict[str, Any]:
 
 
 def expected(params: Mapping[str, Any]) -> dict[str, Any]:
-    """Pass the values from `resolved` to the rules; `node` is true if the gateway has a node on this host."""
+    """The ports and the kind that the rules should expect. `node` is true if the gateway has a node on this host."""
     names = ("client_port", "node_port", "kind", "no_certificate", "unread")
     return {**{name: params[name] for name in names if name in params}, "node": "node_path" in params}
 
