@@ -40,7 +40,7 @@ def main() -> int:
         return 0
     code = subprocess.run([program, "install"], check=False).returncode
     if original := _original_of(environment):
-        _try_repair(original)  # the services do not depend on it
+        _try_repair(original)  # the services do not use the original, so a failure is ignored
     return code
 
 
@@ -59,7 +59,7 @@ def _repair(environment: Path) -> None:
     if not (environment / "pyvenv.cfg").is_file() or not _package_folders(environment):
         raise FileNotFoundError("it is not a virtual environment with nodegate")
     if os.geteuid() == 0 and environment.stat().st_uid != 0:
-        with tempfile.TemporaryDirectory() as trial:  # the owner could not install what pip needs
+        with tempfile.TemporaryDirectory() as trial:  # installs python3-venv if needed, which requires root
             _create_installer(Path(trial))
         _run("runuser", "-u", environment.owner(), "--", sys.executable, "-I", __file__, environment)
         return
@@ -71,7 +71,7 @@ def _repair(environment: Path) -> None:
 
 
 def _rebuild(environment: Path) -> None:
-    """The environment changes only after the new packages have been imported successfully."""
+    """Rebuild the environment for the new Python. It changes only after nodegate has been imported from a draft."""
     folders = _package_folders(environment)
     target = _site_packages(environment)
     if target in folders:
@@ -90,7 +90,7 @@ def _rebuild(environment: Path) -> None:
         _replace_compiled(draft, work / "pip")
         _check(draft)
         _link_python(environment)
-        if any(target.iterdir()):  # from an attempt to repair it by hand
+        if any(target.iterdir()):  # left by an attempt at a manual repair
             target.rename(target.with_name(f"{target.name}.kept-{os.getpid()}"))
         packages.rename(target)
         shutil.rmtree(former, ignore_errors=True)
@@ -99,7 +99,7 @@ def _rebuild(environment: Path) -> None:
 
 
 def _replace_compiled(draft: Path, installer: Path) -> None:
-    """Also adds the dependencies that only the new Python needs."""
+    """Reinstall the draft's compiled packages for the new Python, and add the dependencies that only it needs."""
     packages = list(distributions(path=[str(_site_packages(draft))]))
     compiled = [package.name for package in packages if is_compiled(package)]
     if not compiled:
@@ -124,7 +124,10 @@ def is_compiled(package: Distribution) -> bool:
 
 
 def requirements(packages: Sequence[Distribution], operator: str) -> list[str]:
-    """What to ask pip for. nodegate and packages from a URL are never looked up by name: an index may have a namesake."""
+    """The pip requirements for reinstalling `packages`, with versions compared by `operator`.
+
+    nodegate and packages from a URL are never requested by name: an index may have an unrelated package of that
+    name."""
     found = []
     for package in packages:
         origin = package.read_text("direct_url.json")
@@ -148,7 +151,7 @@ def _url(direct_url: str) -> str:
 
 
 def _create_installer(folder: Path) -> None:
-    """Create an environment with pip. Debian packages that separately, so it may be missing or not upgraded yet."""
+    """Create a virtual environment with pip. Debian ships pip separately, so root installs or upgrades it if needed."""
     command = (sys.executable, "-I", "-m", "venv", "--clear", folder)
     if subprocess.run(command, capture_output=True, check=False).returncode == 0:
         return
@@ -159,7 +162,7 @@ def _create_installer(folder: Path) -> None:
 
 
 def _link_python(environment: Path) -> None:
-    """All names of the interpreter stay, because scripts and certbot's hook use them."""
+    """Point every `bin/python*` link to the new interpreter. Scripts and certbot's hook may use the old names."""
     for path in list(environment.glob("bin/python*")):
         if re.fullmatch(r"python[\d.]*", path.name):
             path.unlink()
