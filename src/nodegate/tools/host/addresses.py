@@ -34,7 +34,7 @@ class Process:
     pid: int
     name: str
     unit: str
-    """Its system service, if any."""
+    """The systemd service that the process runs in; empty if there is none."""
 
     def __str__(self) -> str:
         if self.unit:
@@ -43,7 +43,7 @@ class Process:
 
 
 def taken_addresses(settings: Settings, state: Path) -> Iterator[Obstacle]:
-    """The addresses that the services on `state` could not bind after a restart."""
+    """Yield each configured address that the services with the state directory `state` could not bind on restart."""
     binds: tuple[str, ...] = ()
     if _haproxy_runs(state):
         binds = parse_binds(read_private(Paths(directory=state / "haproxy").config) or "")
@@ -71,7 +71,7 @@ def taken_addresses(settings: Settings, state: Path) -> Iterator[Obstacle]:
 
 
 def other_gateway(state: Path) -> Iterator[Obstacle]:
-    """A gateway that runs on `state`, but not as the service."""
+    """Yield an obstacle if a gateway other than the systemd service uses the state directory `state`."""
     pid = _daemon(state)
     if pid and (process := _process(pid)) and process.unit not in UNITS:
         yield Obstacle(
@@ -114,7 +114,7 @@ def _addresses(settings: Settings) -> Iterator[tuple[str, str, bool]]:
 
 
 def _how_to_stop(holder: Process) -> str:
-    """No command is offered for a unit, because it may be Docker's or SSH's, and hold much else."""
+    """Advice on stopping the process. It has no command for a unit, which may be a vital one such as Docker or SSH."""
     if holder.pid == 1:
         return "disable its socket unit, which `systemctl list-sockets` shows"
     if holder.unit:

@@ -38,21 +38,23 @@ CERTBOT = Path("/etc/letsencrypt/live")
 """certbot's directory with the latest certificate per name."""
 SEARCH_TIMEOUT = 60.0
 _SETTINGS_FOLDERS = ("etc", "opt", "srv", "usr/local")
-"""Where other programs may name a certificate."""
+"""Top-level directories to search for other programs' references to a certificate."""
 _HOOK = re.compile(r"(?m)^(?:renew|deploy)_hook *=.*-m nodegate certificate install .*\n?")
-"""The line by which certbot's settings for a certificate have its renewals installed for a gateway."""
+"""Matches the deploy hook in certbot's renewal configuration that installs a renewed certificate for a gateway."""
 _PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?PRIVATE KEY-----\n", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewayPaths:
-    """The gateway's nodegate.toml, which names the certificate file, and its state directory, whose owner reads it."""
+    """The gateway's nodegate.toml and its state directory, whose owner must be able to read the certificate."""
 
     config: Path
     state: Path
 
     def files(self, *, acme: bool = False) -> tuple[Path, ...]:
-        """Return `gateway.tls_certificate` and any `tls_key`. Raises BadDocument if it is unset, or if `acme` and `gateway.acme` is."""
+        """Return the paths of `gateway.tls_certificate` and of any `tls_key`.
+
+        Raises BadDocument if `tls_certificate` is unset. With `acme`, `gateway.acme` must be set too."""
         gateway = load_settings(self.config, {}, try_files=False).gateway
         if gateway.tls_certificate is None:
             message = 'is not set: name the certificate file, such as "certificate.pem"'
@@ -66,8 +68,8 @@ class GatewayPaths:
 def request(
     names: Sequence[str], paths: GatewayPaths, *, email: str | None, server: str | None, quiet: bool = False
 ) -> Instant | None:
-    """Obtain a certificate for `names` with certbot, set up renewal, and return the expiry time. The gateway's
-    certificates for other names are detached.
+    """Obtain a certificate for `names` with certbot, set up renewal, and return the expiry time. Renewals of the
+    gateway's certificates for other names are no longer installed.
 
     `server` is the ACME directory URL (None: Let's Encrypt). certbot writes directly to the terminal; if
     `quiet`, its output only becomes the message of an error.
@@ -123,38 +125,40 @@ def request(
 
 
 def own_lineages(config: Path) -> list[str]:
-    """certbot's names of the certificates whose renewals are installed for the gateway with this nodegate.toml."""
+    """The certbot lineages (certificate names) whose deploy hook installs them for the gateway with this `config`."""
     option = shlex.join(["--config", str(config.absolute()), "--state"])
     files = sorted(CERTBOT.with_name("renewal").glob("*.conf"))
     return [file.stem for file in files if any(option in hook for hook in _HOOK.findall(text_of(file)))]
 
 
 def served_lineages(paths: GatewayPaths) -> list[str]:
-    """Those of the gateway's `own_lineages` that have the names of the certificate which it serves."""
+    """The gateway's certbot lineages that have the same host names as the certificate that it serves."""
     served = _names_in(paths.files()[0])
     return [each for each in own_lineages(paths.config) if _names_in(CERTBOT / each / "cert.pem") == served]
 
 
 def lineages_without(names: Sequence[str], config: Path) -> list[str]:
-    """Those of the gateway's `own_lineages` whose renewal would end its service for one of `names`."""
+    """The gateway's certbot lineages that lack one of `names`. Their renewal would break HTTPS for that name."""
     return [each for each in own_lineages(config) if not _names_in(CERTBOT / each / "cert.pem") >= set(names)]
 
 
 def detach(lineage: str) -> None:
-    """Stop installing the renewals of one of the gateway's certificates. certbot keeps it."""
+    """Remove nodegate's deploy hook from a certbot lineage, so that its renewals are no longer installed."""
     settings = CERTBOT.with_name("renewal") / f"{lineage}.conf"
     write(settings, _HOOK.sub("", text_of(settings)))
 
 
 def retire(lineage: str) -> None:
-    """Detach one of the gateway's certificates, and delete it unless another program seems to use it. Raises Unavailable."""
+    """Remove nodegate's deploy hook from a lineage, and delete the lineage unless another program seems to use it.
+
+    Raises Unavailable."""
     detach(lineage)
     if not _is_used(lineage) and shutil.which("certbot") is not None:
         run("certbot", "delete", "--non-interactive", f"--cert-name={lineage}")
 
 
 def _is_used(lineage: str) -> bool:
-    """True if a link, a file or one of certbot's hooks names the certificate. A search that takes too long counts too."""
+    """True if a symlink, a file or a certbot hook refers to the certificate, or if the search times out."""
     folders = [str(CERTBOT.with_name(name) / lineage) for name in ("live", "archive")]
     root = CERTBOT.parents[2]
     places = [str(root / name) for name in _SETTINGS_FOLDERS]
@@ -175,8 +179,8 @@ def _is_used(lineage: str) -> bool:
 
 
 def is_superseded(renewed: Path, paths: GatewayPaths) -> bool:
-    """True if certbot has renewed one of the gateway's certificates, in the folder `renewed`, while the gateway serves
-    another of them. Releases up to 0.8.0 kept the certificate of a former domain."""
+    """True if the certificate that certbot has renewed in the directory `renewed` must not be installed, because the
+    gateway serves another of its lineages. Releases up to 0.8.0 kept renewing the certificate of a former domain."""
     lineages = own_lineages(paths.config)
     served = _names_in(paths.files()[0])
     if renewed.name not in lineages or _names_in(renewed / "cert.pem") >= served:
@@ -185,7 +189,7 @@ def is_superseded(renewed: Path, paths: GatewayPaths) -> bool:
 
 
 def installed_files(file: Path) -> list[Path]:
-    """The gateway's certificate and its receipt, if `install` has put it there."""
+    """The certificate file and its digest file; empty unless `install` wrote the certificate."""
     with suppress(OSError):
         if _digest(file.read_bytes()) == _receipt(file).read_bytes():
             return [file, _receipt(file)]
@@ -193,13 +197,13 @@ def installed_files(file: Path) -> list[Path]:
 
 
 def remove(file: Path) -> None:
-    """Delete the gateway's certificate, if `install` has put it there."""
+    """Delete the gateway's certificate file, if `install` wrote it."""
     for path in installed_files(file):
         path.unlink()
 
 
 def covers(file: Path, name: str) -> bool:
-    """Whether the file has an unexpired certificate that names `name`."""
+    """True if the file has an unexpired certificate for the host name `name`."""
     return name in _names_in(file) and _first_in(file).not_valid_after_utc > datetime.now(UTC)
 
 
@@ -216,7 +220,9 @@ def _first_in(file: Path) -> x509.Certificate:
 
 
 def _lineage(name: str) -> str:
-    """certbot's name for the certificate. Reusing that of another program's would replace its domains and its hook."""
+    """Choose certbot's lineage name for the domain `name`.
+
+    Another program's lineage is never reused, because that would replace its domains and its deploy hook."""
     renewals = CERTBOT.with_name("renewal")
     usual, separate = lineages_of(name)
     if (renewals / f"{separate}.conf").exists():
@@ -246,7 +252,7 @@ def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:
     parts = [text]
     if len(targets) > 1:
         parts = [_PRIVATE_KEY.sub("", text), "".join(_PRIVATE_KEY.findall(text))]
-    # The key first: the gateway waits for ACME only while the certificate's file is missing.
+    # Write the key first: the gateway stops waiting for ACME as soon as the certificate file exists.
     for target, part in reversed(list(zip(targets, parts, strict=True))):
         if reader is None and target.exists():
             _keep_foreign(target.resolve(), part, _receipt(target))
@@ -255,13 +261,14 @@ def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:
             _keep_foreign(target, part, _receipt(target))
             config = paths.config.stat()
             write_private(target, part, owner=reader or (config.st_uid, config.st_gid))
-        with suppress(Unavailable):  # without it, the next installation only keeps one more copy
+        # Without the digest, the next installation merely makes a needless backup.
+        with suppress(Unavailable):
             write_private(_receipt(target), _digest(part.encode()))
     return certificate_expiry(text)
 
 
 def _keep_foreign(target: Path, text: str, receipt: Path) -> None:
-    """Keep a copy of what `text` replaces, unless this command has installed it. Renewals thus leave no old keys."""
+    """Back up `target` before `text` replaces it, unless `install` wrote it. Renewals thus leave no old keys behind."""
     if not os.path.lexists(target):
         return
     with suppress(OSError):

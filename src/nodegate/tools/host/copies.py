@@ -1,4 +1,4 @@
-"""Keeps what a host tool replaces, beside the original and under a name that systemd and nodegate do not read."""
+"""Backups of the files that host tools replace, stored beside them under names that systemd and nodegate ignore."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def keep_copy(path: Path) -> Path:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-            if os.geteuid() == 0:  # another user's copy stays private, because its group may differ
+            if os.geteuid() == 0:  # without root, the copy stays private, because its group may differ
                 os.fchown(file.fileno(), original.st_uid, original.st_gid)
                 shutil.copystat(path, copy)
     except OSError as error:
@@ -41,7 +41,7 @@ def move_aside(path: Path) -> Path:
 
 
 def copies_of(path: Path) -> list[Path]:
-    """The copies that have been kept of `path`, oldest first."""
+    """The backups of `path`, oldest first."""
     prefix = f"{path.name}.kept-"
     numbers = (each.name.removeprefix(prefix) for each in path.parent.glob(f"{glob.escape(prefix)}*"))
     return [path.with_name(prefix + number) for number in sorted(filter(str.isdecimal, numbers), key=int)]

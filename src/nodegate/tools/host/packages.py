@@ -17,7 +17,7 @@ HAPROXY_UNIT = "haproxy.service"
 """The package's own service, which nodegate does not use."""
 
 DPKG_JOURNAL = Path("/var/lib/dpkg/updates")
-"""It has files while dpkg runs, and after dpkg was interrupted. apt then refuses to work."""
+"""dpkg's journal, which has files while dpkg runs and after it was interrupted. apt then refuses to work."""
 
 _UNATTENDED = ("env", "DEBIAN_FRONTEND=noninteractive")
 _APT_OPTIONS = ("-o", "DPkg::Lock::Timeout=60", "-o", "DPkg::Options::=--force-confold")
@@ -48,7 +48,7 @@ def lacks_haproxy() -> bool:
 
 
 def has_own_haproxy_service() -> bool:
-    """True if the package would replace a service of the owner's."""
+    """True if the host already has a haproxy.service, which installing the package would replace."""
     return Survey().has_unit(HAPROXY_UNIT) or unit_property(HAPROXY_UNIT, "SubState") == "running"
 
 

@@ -103,8 +103,9 @@ def closed_to(user: str, path: Path) -> Path | None:
 
 
 def begin_as_root(*arguments: str) -> None:
-    """Begin the command with these `arguments`, which changes the services. Raises Refused unless run as root, and
-    Unavailable without systemd."""
+    """Check the preconditions for a command that changes the services; `arguments` are for the hint to use sudo.
+
+    Raises Refused unless run as root, and Unavailable without systemd."""
     if os.geteuid() != 0:
         raise Refused(f"this needs root: {shlex.join(['sudo', str(own_program()), *arguments])}")
     disown_bytecode(Path(sys.prefix))
@@ -123,9 +124,9 @@ def install(
     """Start and enable both services, sending progress messages to `report`. `responds` waits for the gateway.
 
     `given` is a nodegate.toml to copy to /etc/nodegate, with the adjacent files that it names; None keeps the current
-    one. Raises Refused unless run as root, NotFound without a configuration, Unsafe or Conflict for what is in the way
-    and has no answer, BadDocument if the services could not use the configuration, Unsafe if nodegate cannot be
-    copied, and Unavailable, with the last log lines, if a service does not stay up.
+    one. Raises Refused unless run as root, NotFound without a configuration, Unsafe or Conflict for obstacles that
+    `answers` does not resolve, BadDocument if the services could not use the configuration, Unsafe if nodegate cannot
+    be copied, and Unavailable, with the last log lines, if a service does not stay up.
     """
     begin_as_root("install", *([str(given)] if given else []), *answers.options())
     source = given or CONFIG
@@ -155,7 +156,7 @@ def install(
     run("systemd-sysusers", "--inline", user.text.strip())
     _copy_config(files, report)
     _check(program)
-    _give_up(given_up, report)  # only now, so that a bad configuration stops nobody's service
+    _give_up(given_up, report)  # after the check, so that a bad configuration stops no existing service
     if any(each.name == str(SERVICE_STATE) and answers.adopts(each) for each in obstacles):
         note_adopted(SERVICE_STATE)
     for each in filter(answers.adopts, prepared):
@@ -167,10 +168,10 @@ def install(
 
 
 def disown_bytecode(environment: Path) -> None:
-    """Give the bytecode directories that root has created in a user's installation to that user, and create no more.
+    """Give root's `__pycache__` directories in a user's installation to that user, and stop writing bytecode.
 
-    By default uv installs without bytecode, so Python writes it at the first import, also under sudo. The user could not upgrade
-    or remove an installation that has directories of root's.
+    By default, uv installs without bytecode, so Python writes it at the first import, even under sudo. The user could
+    not upgrade or remove an installation that contains root-owned directories.
     """
     owner = environment.stat()
     if owner.st_uid == 0:
@@ -182,13 +183,13 @@ def disown_bytecode(environment: Path) -> None:
 
 
 def note_adopted(state: Path) -> None:
-    """Note what the owner has in the future state directory, so that `uninstall --purge` leaves it."""
+    """Record the owner's existing entries in the adopted state directory, so that `uninstall --purge` keeps them."""
     if names := owners_entries(state):
         write_private(state / ADOPTED, "\0".join(names))
 
 
 def _give_up(obstacles: Sequence[Obstacle], report: Callable[[str], None]) -> None:
-    """Units are stopped first, while their own definitions still say how."""
+    """Stop the obstacles' units, then move their files aside. Stopping comes first, as it needs the unit files."""
     for unit in sorted({each.unit for each in obstacles if each.unit}):
         if unit_property(unit, "ActiveState") not in {"inactive", "failed"}:
             run("systemctl", "stop", unit)
@@ -199,7 +200,7 @@ def _give_up(obstacles: Sequence[Obstacle], report: Callable[[str], None]) -> No
 
 
 def _repair_command(program: Path) -> str:
-    """Empty outside a virtual environment: the system's own packages are up to its package manager."""
+    """The command that repairs `program` after a Python upgrade; empty if it is not in a virtual environment."""
     environment = program.parents[1]
     if (environment / PROVISIONED).exists():
         return "nodegate provision"
@@ -271,10 +272,11 @@ def _python_advice() -> str:
 
 
 def _runnable_program(report: Callable[[str], None]) -> Path:
-    """Return a compiled nodegate that services can run, copying this one if it is in a home directory."""
+    """Return the path of a byte-compiled nodegate that the services can run, copying this one if they cannot."""
     program = own_program()
     if _runs_in_place():
-        if sys.prefix != sys.base_prefix:  # the system's own packages are up to its package manager
+        # Outside a virtual environment, the files belong to the package manager.
+        if sys.prefix != sys.base_prefix:
             _compile(Path(sysconfig.get_path("purelib")))
             disown_bytecode(Path(sys.prefix))
         return program
@@ -287,10 +289,11 @@ def _runnable_program(report: Callable[[str], None]) -> Path:
 
 
 def copy_environment(packages: Path, destination: Path) -> Path | None:
-    """Create a virtual environment at `destination` with this nodegate and its `packages`. An existing one is swapped
-    in one step, so running processes still find their modules. Raises Unavailable and keeps the old one on failure.
+    """Create a virtual environment at `destination` with this nodegate and its `packages`.
 
-    Returns the new path of the old one, if that is not entirely of nodegate's making."""
+    An existing one is swapped in one step, so running processes still find their modules. If it has anything that
+    nodegate did not create, it is moved aside, and its new path is returned. On failure, raises Unavailable and keeps
+    the old one."""
     work = destination.with_name(f".{destination.name}-install")
     draft = work / "new"
     kept = None
@@ -326,7 +329,7 @@ def _populate(draft: Path, packages: Path, python: Path) -> None:
 
 
 def _compile(packages: Path) -> None:
-    """The services cannot write bytecode, and would compile what they import at every start."""
+    """Byte-compile the packages. The services cannot write bytecode, and would otherwise compile at every start."""
     subprocess.run([sys.executable, "-I", "-m", "compileall", "-qq", "-j0", packages], check=False)
 
 
@@ -398,11 +401,13 @@ def _start(changed: set[str], responds: Callable[[], bool]) -> None:
     run("sh", "-c", services, "services", "restart", CONTROL)
     check = ("sh", "-c", settled, "settled", since, TRAFFIC, CONTROL)
     run(*check)
-    if not responds():  # on a slow machine, the first crash may come after that check
+    if not responds():  # on a slow machine, the first crash may come only after the first check
         run(*check)
         raise Unavailable(f"{CONTROL} runs but does not respond; see `journalctl -u {CONTROL} -u {TRAFFIC}`")
 
 
 def _is_failing() -> bool:
-    """Whether HAProxy's unit is between two attempts. The next one would count as a crash of this installation."""
+    """True if HAProxy's unit is not running, as between automatic restarts.
+
+    The next automatic restart would be mistaken for a crash of this installation."""
     return unit_property(TRAFFIC, "SubState") != "running"

@@ -33,7 +33,7 @@ from nodegate.tools.host.doctor.gather import running
 from nodegate.tools.host.doctor.gather.base import Unknown
 
 MAX_FILE_BYTES = 2_000_000
-"""Logs keep their tail, other files their head."""
+"""The size limit for each file in the bundle. A longer log keeps its tail, and any other file its head."""
 JOURNAL_LINES = 3000
 _UNITS = ("nodegate", "nodegate-haproxy", "keepalived", "consul")
 _ENVIRONMENT = re.compile(r"^EnvironmentFile=-?(/\S+)", re.MULTILINE)
@@ -58,7 +58,7 @@ class Item:
 
 
 def versions() -> Item:
-    """nodegate, Python, the system, and everything installed beside them."""
+    """The versions of nodegate, Python, the operating system and all installed Python packages."""
     packages = {f"{found.metadata['Name']} {found.version}" for found in distributions()}
     document = {
         "nodegate": __version__,
@@ -164,7 +164,7 @@ def unit_settings(unit: str) -> str:
 
 
 def journal(node: str | None) -> Iterator[Item]:
-    """The last lines of the units that belong to a gateway, and of the node's own."""
+    """Yield the last journal lines of the gateway's units, and of the unit `node`."""
     for unit in (*_UNITS, *([node] if node else [])):
         command = ["journalctl", "--no-pager", "-q", "-n", str(JOURNAL_LINES), "-u", unit]
         name = f"journal/{unit.removesuffix('.service')}.log"

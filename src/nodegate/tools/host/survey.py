@@ -29,9 +29,9 @@ PROVISIONED = ".provisioned"
 STATE_FILES = ("registry.db", "metrics-token", "api-keys.db", "passwords", "restored-config")
 """A gateway's state directory has at least one of these."""
 ADOPTED = ".adopted"
-"""In the state directory: the names of the owner's entries from before the installation, separated by NUL."""
+"""A file in the state directory that lists the entries which predate the installation, separated by NUL."""
 LAUNCHER = "from nodegate.cli import main\n\nmain()\n"
-"""The program in the services' copy of nodegate, after its first line."""
+"""The text of `bin/nodegate` in the services' copy of nodegate, without its shebang line."""
 
 _LOWER_PREFIXES = ("/run", "/usr/local/lib", "/usr/lib", "/lib")
 """systemd ignores a file below these if /etc has one of the same name."""
@@ -49,7 +49,7 @@ _OWN_LINE = re.compile(
 )
 _OTHER_PROGRAM = re.compile(r"^\s*ExecStart\s*=(?!.*nodegate)[ \t]*\S", re.MULTILINE)
 _PREPARED_ENTRIES = {"token", "metrics-token", "passwords", "policies", "keys", "lost+found"}
-"""What a script may put into the state directory before the first start."""
+"""The entries that an operator's script may put into the state directory before the first start."""
 _ENVIRONMENT_ENTRIES = {
     "bin",
     "include",
@@ -66,16 +66,16 @@ _RENAMED = "it is renamed to *.kept-N"
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The host whose file system is at `root`."""
+    """Finds the obstacles to an installation on the host whose file system is at `root`."""
 
     root: Path = Path("/")
 
     def services(self) -> Iterator[Obstacle]:
-        """What is in the way of the units, their account and their state."""
+        """Yield the obstacles to installing the units, their account and their state directory."""
         return (each for each in self._findings() if not each.is_prepared)
 
     def prepared(self) -> Iterator[Obstacle]:
-        """What somebody has made for nodegate's services in advance."""
+        """Yield the drop-ins and the state directory that the operator has prepared for nodegate's services."""
         return (each for each in self._findings() if each.is_prepared)
 
     def _findings(self) -> Iterator[Obstacle]:
@@ -88,7 +88,7 @@ class Survey:
             yield from self._state()
 
     def environment(self) -> Iterator[Obstacle]:
-        """What is in the way of the services' copy of nodegate."""
+        """Yield an obstacle if something else occupies the path for the services' copy of nodegate."""
         path = self._at(GATEWAY)
         is_in_use = self._has_service() and f"ExecStart={GATEWAY}/bin/" in text_of(self._unit_file(CONTROL))
         if _is_vacant(path) or _is_own_environment(path) or is_in_use:
@@ -102,7 +102,7 @@ class Survey:
         )
 
     def configuration(self, files: Mapping[Path, Path], *, replace: bool) -> Iterator[Obstacle]:
-        """What is in the way of `files`, which maps each target to its origin."""
+        """Yield the obstacles to copying the configuration `files`, which maps each target to its origin."""
         for target, origin in files.items():
             if differ(target, origin):
                 if not replace:
@@ -165,7 +165,9 @@ class Survey:
                 )
 
     def _drop_ins(self, unit: str, *, has_foreign_unit: bool) -> Iterator[Obstacle]:
-        """Without another unit of this name, a drop-in is meant for nodegate's, unless it starts another program."""
+        """Yield the unit's drop-ins that nodegate did not write.
+
+        A drop-in counts as prepared for nodegate, unless a foreign unit has this name or it starts another program."""
         for folder in self._search(f"systemd/system/{unit}.d"):
             for path in sorted(folder.glob("*.conf")):
                 if path.name == "jit.conf":
@@ -212,7 +214,7 @@ class Survey:
         return any(is_own(self._unit_file(unit)) for unit in UNITS)
 
     def _was_installed(self) -> bool:
-        """The account's definition outlasts the removal of the services."""
+        """True if nodegate is or was installed here. Its sysusers file remains when only the units are removed."""
         return self._has_service() or is_own(self._at("/etc/sysusers.d/nodegate.conf"))
 
     def _search(self, name: str) -> list[Path]:
@@ -232,7 +234,7 @@ class Survey:
 
 
 def text_of(path: Path) -> str:
-    """Empty for anything but a regular file."""
+    """The file's text; empty for anything but a regular file."""
     return path.read_text(encoding="utf-8", errors="replace") if path.is_file() else ""
 
 
@@ -256,12 +258,12 @@ def is_gateway_state(path: Path, root: Path = Path("/")) -> bool:
 
 
 def owners_entries(state: Path) -> list[str]:
-    """The names in a future state directory that are not meant for a gateway."""
+    """The entries of a future state directory that are the owner's own data, and not prepared for a gateway."""
     return sorted({entry.name for entry in state.iterdir()} - _PREPARED_ENTRIES)
 
 
 def differ(target: Path, origin: Path) -> bool:
-    """Whether copying the file `origin` would replace something else."""
+    """True if `target` exists and differs from the file `origin`, so that copying would overwrite it."""
     if not target.exists() or not origin.is_file():
         return False
     return not target.is_file() or target.read_bytes() != origin.read_bytes()
@@ -300,7 +302,7 @@ def _foreign_file(path: Path, unit: str = "") -> Iterator[Obstacle]:
 
 
 def _other_state(unit_file: Path) -> Iterator[Obstacle]:
-    """One of nodegate's units whose state directory would be abandoned."""
+    """Yield an obstacle if nodegate's existing unit uses another state directory, which would be abandoned."""
     state = re.search(r"^ExecStart=.* --state (\S+)", text_of(unit_file), re.MULTILINE)
     if state and Path(state[1]).resolve() != SERVICE_STATE.resolve():
         yield Obstacle(

@@ -12,10 +12,10 @@ from nodegate.common.errors import BadDocument, Conflict, Unsafe
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Obstacle:
-    """Something of the owner's that is in the way. `name` is its path, account or address.
+    """An existing file, account or listener that blocks the installation. `name` is its path, account or address.
 
-    `keep` and `remove` say what the owner can do. `adopt` and `give_up` describe the effect of these options, and are
-    empty if they do not apply."""
+    `keep` and `remove` say what the owner can do. `adopt` and `give_up` describe the effects of --adopt and --give-up,
+    and are empty if they do not apply."""
 
     name: str
     problem: str
@@ -24,13 +24,13 @@ class Obstacle:
     give_up: str = ""
     remove: str = ""
     unit: str = ""
-    """The unit to stop if it is given up."""
+    """The unit to stop if the obstacle is given up."""
     moves: bool = False
-    """Whether it must be moved aside before the services start, if it is given up."""
+    """Whether giving the obstacle up moves it aside before the services start."""
     is_conflict: bool = False
-    """Whether it has the exit code of a conflict, unless another obstacle is unsafe."""
+    """Whether to raise Conflict instead of Unsafe. That happens only if all unresolved obstacles are conflicts."""
     is_prepared: bool = False
-    """Whether it was made for nodegate. It is then adopted, unless it is given up."""
+    """Whether the operator has prepared this for nodegate. It is then adopted, unless it is given up."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,8 +23,10 @@ LOCKED = frozenset({"attachToTangle", "findTransactions", "getTips", "getTrytes"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cause:
-    """A reason why requests hang. `rule` is the rule that refuses them (as in X-Nodegate-Rule) and `key` its setting
-    in the shipped policy of `kind`; both may be empty. `{see}` in the advice expands to them."""
+    """A reason why requests hang.
+
+    `rule` is the policy rule that refuses such requests (as in X-Nodegate-Rule), and `key` is its setting in the
+    shipped policy of `kind`. Both may be empty. `{see}` in the advice expands to a reference to them."""
 
     name: str
     summary: str = ""
@@ -133,7 +135,9 @@ def _finding(group: UnansweredGroup, cause: Cause) -> CaptureFinding:
 
 
 def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
-    """The cause in the policy listing most `commands`. None if none lists any, or the method is not denied or costly."""
+    """Derive the cause of a hanging `command` from the shipped policy that lists the most of `commands`.
+
+    Returns None if no policy lists any of them, or if the method is neither denied nor expensive."""
     known = {
         policy.kind: sum(_method(policy, name) is not None for name in commands) for policy in _policies()
     }

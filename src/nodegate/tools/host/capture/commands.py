@@ -10,7 +10,7 @@ MAX_BODY = 65536
 MAX_EXCERPT = 200
 """Characters of a body that are shown."""
 MAX_CALLS = 1000
-"""Elements of a batch that are counted."""
+"""Maximum calls of a batch that are counted."""
 
 _NAMED = re.compile(rb'"(command|method)"\s*:\s*"([^"\\\x00-\x20]{1,64})"')
 _OLD_REFERENCE = re.compile(rb'"reference"\s*:\s*"')
@@ -38,7 +38,7 @@ def commands_of(method: str, target: bytes, body: bytes) -> tuple[str, ...]:
 
 
 def has_reference(body: bytes) -> bool:
-    """True if the body has a `reference`, like the call that stalled nodes in January 2018."""
+    """True if the body has a `reference` field, like the tip selection call that stalled IRI nodes in January 2018."""
     return _OLD_REFERENCE.search(body) is not None
 
 
@@ -52,7 +52,7 @@ def excerpt(body: bytes) -> str:
 
 
 def _flat(body: bytes) -> tuple[str, ...]:
-    """Fast path: without nested objects, the first name is the only one."""
+    """Find the command's name without parsing the JSON. In a body without nested objects, the first match is right."""
     found = _NAMED.search(body)
     if found is None:
         return ()

@@ -70,7 +70,8 @@ class Conversation:
 
     def finish(self) -> None:
         """Flush both streams. Unanswered requests stay in `open`."""
-        for _, stream in sorted(self._streams.items()):  # requests first
+        # Flush the client's stream first, so that requests precede their responses.
+        for _, stream in sorted(self._streams.items()):
             self._exact = self._exact and stream.whole
             stream.finish()
         for request in self.open:
@@ -81,7 +82,7 @@ class Conversation:
             self._book.unfinished += 1
 
     def settle(self, now: float) -> None:
-        """`finish`, then record the remaining requests as unanswered."""
+        """Flush both streams, then record the remaining requests as unanswered."""
         self.finish()
         outcome, when = self._outcome(now)
         for request in self.open:
@@ -95,7 +96,7 @@ class Conversation:
     def _outcome(self, now: float) -> tuple[str, float]:
         if not self.fins:
             return "it waits", now
-        side, when = next(iter(self.fins.items()))  # who ended it first
+        side, when = next(iter(self.fins.items()))  # the side that closed first
         if side == "client":
             return "the client gave up", when
         return CLOSED_BY_NODE, when
@@ -170,7 +171,9 @@ class Conversation:
             self._latest = None
 
     def _has_response(self, request: Request) -> bool:
-        """Apply the ACK rule. A single byte is no response: it is the server's FIN, if the capture lost that packet."""
+        """True if the server has sent data beyond the request's mark, although no response was parsed.
+
+        A single sequence number is not enough: it may be the server's FIN, if the capture lost that packet."""
         responses = self._streams.get("server")
         if responses is None or (self._exact and responses.whole):
             return False

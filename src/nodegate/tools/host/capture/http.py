@@ -18,14 +18,14 @@ RESPONSE_START = re.compile(rb"HTTP/1\.[01] [1-5]\d\d")
 LENGTH = re.compile(rb"\r\ncontent-length:[ \t]*(\d{1,10})[ \t]*\r\n", re.IGNORECASE)
 OFFER = re.compile(rb"\r\nupgrade(?=:[ \t]*h2c)", re.IGNORECASE)
 IGNORED = b"\r\nx-grade"
-"""Masks the h2c upgrade that Java's client offers in its first request. Nodes decline it, but the parser would
-treat the body as HTTP/2."""
+"""Replacement for the `Upgrade: h2c` header name, which Java's client sends in its first request. Nodes decline the
+upgrade, but the parser would treat the body as HTTP/2."""
 EXPECT = re.compile(rb"\r\nexpect:[ \t]*100-continue", re.IGNORECASE)
 HEAD_END = b"\r\n\r\n"
 MAX_HEAD = 65536
 SWITCHING = 101
 MAX_FILL = 8 << 20
-"""Lost body bytes that are padded with zeros; after a larger gap the parser resets."""
+"""The largest gap in a body, in bytes, that is padded with zeros. After a larger gap, the parser resets."""
 
 
 class Parser(ABC):

@@ -26,7 +26,7 @@ BATCH = 512
 STOP_GRACE_SECONDS = 1.0
 """Seconds that a stream has to end after Ctrl-C."""
 MAX_DRAIN_BATCHES = 200
-"""Batches read after stopping: enough to drain the buffer, but bounded under constant traffic."""
+"""Maximum batches to read after the capture stops: enough to drain the buffer, but bounded under constant traffic."""
 ETH_P_ALL = 3
 SO_ATTACH_FILTER = 26
 SO_RCVBUFFORCE = 33
@@ -40,7 +40,10 @@ Instruction = tuple[int, int, int, int]
 
 
 class _Source:
-    """`dropped` counts lost packets, `damage` describes corruption, `done` and `total` are bytes (0: unknown)."""
+    """Base class of capture sources.
+
+    `dropped` counts lost packets, and `damage` describes any corruption. `done` and `total` are the progress in bytes
+    (0: unknown)."""
 
     dropped = done = total = 0
     damage: str | None = None
@@ -121,8 +124,11 @@ class InterfaceSource(_Source):
         self._ports = ports
 
     def frames(self, wait: float) -> Iterator[list[Frame]]:
-        """As `FileSource.frames`. Raises Refused without CAP_NET_RAW, NotFound (no interface) or Unavailable."""
-        with _open(self._interface, self._ports) as sock:  # only now is Ctrl-C handled cleanly
+        """Yield batches of frames, and an empty one after `wait` idle seconds.
+
+        Raises Refused without CAP_NET_RAW, NotFound for an unknown interface, and Unavailable for other errors."""
+        # The socket is opened here, not in `__init__`, because only by now is Ctrl-C handled cleanly.
+        with _open(self._interface, self._ports) as sock:
             sock.setblocking(False)
             while self._end is None or time.monotonic() < self._end:
                 if self._end is None:
@@ -186,9 +192,8 @@ def _open(interface: str, ports: Sequence[int]) -> socket.socket:
         code = b"".join(struct.pack("HBBI", *step) for step in program)
         held = create_string_buffer(code)
         sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HL", len(program), addressof(held)))
-        sock.setsockopt(
-            socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES
-        )  # as much as rmem_max allows
+        # The kernel caps SO_RCVBUF at rmem_max.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
         with suppress(PermissionError):
             sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, SOCKET_BUFFER_BYTES)
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)

@@ -43,7 +43,9 @@ class Fragmented(Exception):
 
 
 def segment_of(link: int, data: bytes) -> Segment | None:
-    """None if not TCP or too short. Raises Fragmented for an IP fragment, KeyError for an unknown link type."""
+    """Decode a frame of the link type `link` into a TCP segment; None if it is not TCP or is too short.
+
+    Raises Fragmented for an IP fragment, and KeyError for an unknown link type."""
     position = LINKS[link](data)
     if position is None or position >= len(data):
         return None
@@ -64,7 +66,7 @@ def _ipv4(data: bytes, position: int) -> Segment | None:
         return None
     if offset & 0x3FFF:
         raise Fragmented
-    # Segmentation offload writes 0 if the length does not fit the field.
+    # With TCP segmentation offload, the total length is 0 if the real one does not fit the field.
     end = position + total if total else captured
     return _tcp(data, position + (first & 0x0F) * 4, end, source, target)
 

@@ -133,7 +133,7 @@ _Interface = tuple[int, float, int, int]
 
 
 class _Pcapng:
-    """The newer format: blocks; each section has its own byte order and interfaces."""
+    """Parser for pcapng, a sequence of blocks in which each section has its own byte order and interfaces."""
 
     def __init__(self) -> None:
         self._order = "<"

@@ -50,7 +50,7 @@ class Latencies:
 class Request:
     """A complete request. `mark` is the earliest position in the server's stream at which its response can begin.
 
-    `began` is the time of its last byte, in seconds since the epoch.
+    `began` is when the wait for the response began: the time of the request's last byte, in seconds since the epoch.
     """
 
     began: float

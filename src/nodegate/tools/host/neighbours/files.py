@@ -55,7 +55,7 @@ class Edit:
 
 def apply_edit(name: str, text: str, edit: Edit, *, keys: Sequence[str] = KEYS) -> str:
     """Apply `edit` to a file's text. Raises BadDocument, citing `name`, if the file is ambiguous."""
-    # A copy may have any name, and no settings file starts with a brace.
+    # Check the content too: a copy of peering.json may have any name, and no settings file starts with a brace.
     is_json = name.lower().endswith(".json") or text.lstrip().startswith("{")
     if is_json:
         return _with_peers(name, text, edit)
@@ -80,7 +80,9 @@ def _with_peers(name: str, text: str, edit: Edit) -> str:
 
 
 def _with_moved_peers(text: str, addresses: Sequence[str], added: Sequence[str]) -> str:
-    """Replace the `addresses` of those peers in peering.json that are `added` with another one. Their aliases stay."""
+    """Update the entries in peering.json of peers that are `added` with a new address, keeping their aliases.
+
+    `addresses` are those of the file's entries, in order."""
     for identity in {normalise_address(uri) for uri in added if "/p2p/" in uri}:
         given = [uri for uri in added if normalise_address(uri) == identity]
         known = [address for address in addresses if normalise_address(address) == identity]
@@ -150,7 +152,7 @@ def _array(
 
 
 def _peer(uri: str, alias: str) -> dict[str, str]:
-    """An entry for HORNET 1 and 2, or, for an address of IRI's form, for HORNET 0.x."""
+    """Build an entry for peering.json: in HORNET 0.x's format for a URI such as `tcp://…`, else in that of 1 and 2."""
     _, separator, rest = uri.partition("://")
     if separator:
         return {"identity": rest, "alias": alias}

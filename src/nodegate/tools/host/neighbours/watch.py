@@ -1,4 +1,4 @@
-"""The watch loop: polls the node, updates the tracks, optionally removes dead neighbours, and reports."""
+"""The watch loop: polls the node, tracks each neighbour's state, optionally removes dead ones, and reports."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from nodegate.tools.host.neighbours import store
 from nodegate.tools.host.neighbours.files import Edit, apply_edit
 
 INTERVAL = Seconds(10.0)
-"""The polling interval of IOTA's peer manager."""
+"""The default polling interval, the same as that of IOTA's peer manager."""
 MAX_GAP_INTERVALS = 3
-"""Intervals without a response that still count as observed, so that one lost response is not a gap."""
+"""The longest time between responses, in polling intervals, that still counts as continuous observation. A single lost
+response thus does not interrupt it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

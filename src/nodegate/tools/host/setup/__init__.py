@@ -1,1 +1,1 @@
-"""What `nodegate setup` adds to `init`, `install`, `provision`, `certificate` and `join`, which do its work."""
+"""The parts of `nodegate setup` beyond the commands that it combines: init, install, provision, certificate, join."""

@@ -15,7 +15,7 @@ FILE = Path("/etc/nodegate/setup.toml")
 
 
 class Answers(Section):
-    """None means that the owner wants none."""
+    """The answers to the questions of `nodegate setup`. None means that the owner has declined that option."""
 
     domain: Domain | None = None
     email: Mailbox | None = None

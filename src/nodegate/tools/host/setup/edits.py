@@ -1,4 +1,4 @@
-"""Edits of nodegate.toml and fleet.toml that follow a changed answer. The owner's other settings stay. Pure."""
+"""Edits of nodegate.toml and fleet.toml for when an answer to `setup` changes. Other settings are preserved. Pure."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from nodegate.tools.host.rules import WANTED
 from nodegate.tools.host.setup.plan import Ports
 
 _POOL_KEYS_OF_NODE = ("chain", "grpc", "upstream_path")
-"""The settings of a pool that follow from its node, even if another one is of the same kind."""
+"""The pool settings that depend on the particular node. They are replaced even if the new node has the same kind."""
 
 
 def without_https(config: str) -> str:
-    """Take back what `with_https` has added. A certificate or a challenge's address that the owner has chosen stays."""
+    """Revert `with_https`. Nothing changes if the owner has configured their own certificate or ACME address."""
     document = tomlkit.parse(config)
     gateway = document.get("gateway", {})
     added = (CERTIFICATE_FILE, host_port("::", ACME_PORT))
@@ -38,7 +38,7 @@ def without_https(config: str) -> str:
 
 
 def with_node_of(config: str, fresh: str) -> str:
-    """Replace the only node of `config` with that of the new file `fresh`."""
+    """Replace the only node in the nodegate.toml `config` with the node in the newly generated one, `fresh`."""
     document, wanted = tomlkit.parse(config), tomlkit.parse(fresh).unwrap()
     (node,) = wanted["nodes"]
     old: Any = next(iter(document.get("nodes", ())), {})
@@ -58,7 +58,7 @@ def with_node_of(config: str, fresh: str) -> str:
 
 
 def with_grpc_port(config: str, port: str) -> str:
-    """Publish the gRPC at this port of the file's first IOTA node, or with an empty port, none. Raises BadDocument."""
+    """Publish the gRPC API on `port` of the file's first IOTA node; an empty `port` disables it. Raises BadDocument."""
     document = tomlkit.parse(config)
     node = next((each for each in document.get("nodes", ()) if each.get("kind") == PRIMARY_KIND), None)
     if node is None:
@@ -89,7 +89,7 @@ def with_open_ports(fleet: str, ports: Collection[int], former: Iterable[int] = 
 
 
 def with_host_ports(fleet: str, ports: Ports) -> str:
-    """Set which of the ports that programs listen on stay open. The owner's answers about paths stay."""
+    """Set the ports in the host's `keep` and `give_up` lists. The paths in those lists are preserved."""
     document: Any = tomlkit.parse(fleet)
     host = document["hosts"][0]
     for key, names in (("keep", ports.kept), ("give_up", ports.closed)):
@@ -107,8 +107,9 @@ def with_admin(fleet: str, admin: str) -> str:
 
 
 def with_release(fleet: str, release: Release | None) -> str:
-    """Have the fleet file install this release of IOTA's node, or none. One that names the release stays as it is, and so
-    do the owner's own downloads."""
+    """Make the fleet file install this release of IOTA's node, or no node if `release` is None.
+
+    A file that already names the release is returned unchanged. The owner's own downloads are preserved."""
     if release is not None and all(
         each in fleet for each in (f"v{release.version.removeprefix('v')}-", release.network)
     ):

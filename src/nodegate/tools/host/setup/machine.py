@@ -1,4 +1,4 @@
-"""What `nodegate setup` needs to know about its own host, and the administrator's first keys.
+"""Facts about the local host for `nodegate setup`, and the installation of the administrator's first SSH keys.
 
 The facts come from the modules with which provisioning inspects a host, so that both agree.
 """
@@ -31,7 +31,7 @@ ANSIBLE_SYSTEMS = ("debian 13",)
 FLEET = CONFIG.with_name("fleet.toml")
 ACCOUNT_FILE = Path("/etc/sysusers.d/nodegate.conf")
 MARKER = Path(record.RECORD).with_name("setup")
-"""Exists if `setup` has hardened this host, and not a fleet file on another machine."""
+"""A marker file that exists if `setup` has hardened this host, as opposed to `provision` from another machine."""
 DOWNLOADS = Path("/var/cache/nodegate-downloads")
 """Where `setup` keeps the downloads of a node that it installs. They are too large for /etc."""
 
@@ -50,10 +50,10 @@ def local_ports() -> set[int]:
 
 
 def ports_at_risk(gateway_ports: Collection[int], former_ports: Collection[int]) -> list[str]:
-    """The ports that other hosts can reach now, and that a new firewall would close. Those of the gateway's
-    `former_ports` that it still holds itself do not count.
+    """The ports that other hosts can currently reach, and that a new firewall would close.
 
-    There are none if the owner's own ufw or firewalld goes on deciding."""
+    The gateway's `former_ports` do not count while the gateway itself holds them. The result is empty if the owner's
+    own ufw or firewalld keeps control of the ports."""
     if not closes_ports():
         return []
     opened = {f"{port}/tcp" for port in (*gateway_ports, *ssh_ports())}
@@ -90,15 +90,15 @@ def closes_ports() -> bool:
 
 
 def own_firewall_files() -> list[str]:
-    """The owner's rules for nftables, which provisioning would otherwise ask about."""
+    """The owner's own nftables.conf, if it is in use. Provisioning asks about that file unless `keep` lists it."""
     has_rules = firewalls.in_charge() == "nftables" and firewalls.is_foreign_ruleset()
     return [firewalls.NFTABLES] if has_rules else []
 
 
 def is_managed_remotely() -> bool:
-    """True if `provision` has set this host up with a fleet file that is not here.
+    """True if `provision` has set up this host from a fleet file on another machine.
 
-    That is not so if the owner has only deleted the files of `setup`, unless it had installed a node."""
+    A host whose local fleet file from `setup` was deleted counts too, but only if `setup` had installed a node."""
     if FLEET.exists() or not Path(record.RECORD).exists():
         return False
     return bool(record.read()["units"]) or not MARKER.exists()
@@ -127,7 +127,7 @@ def addresses_of(domain: str) -> list[str]:
 
 
 def awaits_login() -> bool:
-    """Whether SSH still accepts the old way in."""
+    """True while SSH still accepts the old login, because the owner has not yet confirmed the new one."""
     return "ExposeAuthInfo" in facts.text_of(SSHD_FILE)
 
 
@@ -136,14 +136,14 @@ def has_key(user: str) -> bool:
 
 
 def share_root_keys(admin: str) -> bool:
-    """Give root's keys to an administrator that provisioning has made, and that has none. Returns True if it has.
+    """Copy root's authorised keys to an administrator that provisioning created without any. Returns True if copied.
 
     The lines keep their options, so that a restricted key gains no shell."""
     source = Path(facts.home_of("root"), ".ssh/authorized_keys")
     if not Path(record.SUDO + admin).exists() or has_key(admin) or not has_key("root"):
         return False
     account = pwd.getpwnam(admin)
-    # As that user, because root must not follow links in another user's home.
+    # Write as the administrator, because root must not follow symlinks in another user's home.
     subprocess.run(
         ["sh", "-c", "umask 077 && mkdir -p .ssh && cat >> .ssh/authorized_keys"],
         input=facts.text_of(str(source)).encode(),
@@ -157,7 +157,9 @@ def share_root_keys(admin: str) -> bool:
 
 
 def missing_packages(*, with_certbot: bool) -> list[str]:
-    """The Debian packages that the steps need and this host lacks. Raises Unavailable if Ansible is no such package."""
+    """The Debian packages that `setup` needs and this host lacks.
+
+    Raises Unavailable if Ansible is missing and this system has no suitable package of it."""
     missing = ["certbot"] if with_certbot and shutil.which("certbot") is None else []
     try:
         playbook_program()

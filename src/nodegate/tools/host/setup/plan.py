@@ -27,7 +27,7 @@ Nodes = Collection[tuple[str, int]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ports:
-    """What the firewall does with the ports that programs listen on now. Each is named like `8084/udp`."""
+    """The listening ports that the firewall keeps open, and those that it closes. Each is named like `8084/udp`."""
 
     kept: tuple[str, ...] = ()
     closed: tuple[str, ...] = ()
@@ -36,13 +36,13 @@ class Ports:
 def ports_for(
     ports: Ports, *, nodes: Nodes, former_nodes: Nodes, listening: Collection[str], added: Collection[str]
 ) -> Ports:
-    """Close the APIs of the local `nodes`, open their peer ports, and take that back for the `former_nodes`.
+    """Close the API ports of the local `nodes` and open their peer ports, and revert both for the `former_nodes`.
 
-    - `ports`: what is decided so far. The owner's own decisions among them stay.
-    - `listening`: the ports on which programs listen now.
-    - `added`: those of them that are to stay open, unless they are decided or a node's API.
+    - `ports`: the decisions so far. Those that the owner has made are preserved.
+    - `listening`: the ports on which programs currently listen.
+    - `added`: the listening ports to keep open, unless they are already in `ports` or are a node's API.
 
-    A node's usual peer ports are open even if it does not listen there yet, as while it restores a snapshot."""
+    A node's usual peer ports are opened even if it does not listen on them yet, as while it restores a snapshot."""
     apis, former_apis = _apis(nodes), _apis(former_nodes)
     peers, former_peers = _peers(nodes), _peers(former_nodes)
     undecided = [name for name in added if name not in (*ports.kept, *ports.closed)]
@@ -77,7 +77,7 @@ def _peer_ports(kind: str) -> tuple[tuple[int, str], ...]:
 
 
 def ssh_port_for(present: Collection[int]) -> int:
-    """An owner who has already moved SSH keeps that port."""
+    """Choose SSH's port, given its `present` ones. If the owner has already moved it from 22, that port is kept."""
     return min(set(present) - {DEFAULT_SSH_PORT}, default=WANTED.ssh_port)
 
 
@@ -112,7 +112,7 @@ def plan_lines(
     trusts_containers: bool = False,
     changes: Sequence[str] = (),
 ) -> Iterator[str]:
-    """The plan's sentences. `nodes` name what is published, and `changes` what an earlier run has done otherwise."""
+    """Yield the plan's sentences. `nodes` describe the published nodes; `changes` are differences from the last run."""
     yield from changes
     if release is not None:
         yield f"Download IOTA's node {release.version} for {release.network}, and start it from the latest snapshot."
@@ -137,7 +137,7 @@ def plan_lines(
 
 
 def withdrawals(before: Answers, now: Answers, *, has_https: bool) -> Iterator[str]:
-    """The plan's sentences about the answers that no longer hold."""
+    """Yield the plan's sentences about undoing the earlier answers that have changed."""
     if before.domain is not None and now.domain is None and has_https:
         yield "Keep HTTPS, because you have changed its settings in nodegate.toml."
     elif before.domain not in {None, now.domain}:

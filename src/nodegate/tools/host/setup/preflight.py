@@ -1,4 +1,4 @@
-"""Finds what would stop `nodegate setup` halfway, before it changes anything. The checks are those of its steps."""
+"""Preflight checks that find what would stop `nodegate setup` halfway. They reuse the checks of its steps."""
 
 from __future__ import annotations
 
@@ -35,8 +35,10 @@ def check_system() -> None:
 
 
 def check_plan(settings: Settings, fleet: Fleet, *, with_certbot: bool) -> None:
-    """Raise Conflict if another program has one of the gateway's ports, Unsafe if SSH or the firewall cannot be changed,
-    and Unavailable if Ansible cannot be had."""
+    """Check that the plan can be carried out.
+
+    Raises Conflict if another program has one of the gateway's ports, Unsafe if SSH or the firewall cannot be changed,
+    and Unavailable if Ansible cannot be installed."""
     if problems := list(dict.fromkeys(_taken_ports(settings))):
         needs_web_ports = with_certbot and any(map(_WEB_PORTS.search, problems))
         advice = _WITHOUT_WEB_PORTS if needs_web_ports else "Afterwards, repeat the command."
@@ -48,7 +50,7 @@ def check_plan(settings: Settings, fleet: Fleet, *, with_certbot: bool) -> None:
 
 def _taken_ports(settings: Settings) -> Iterator[str]:
     for each in taken_addresses(settings, SERVICE_STATE):
-        # What follows the colon is advice for a file that may not exist yet.
+        # Drop the text after the colon: it advises editing a nodegate.toml that may not exist yet.
         yield each.problem.partition(": ")[0] + (f"; to free it, {each.remove}" if each.remove else "")
 
 

@@ -21,7 +21,8 @@ from nodegate.tools.host.rules import WANTED
 from nodegate.tools.host.sockets.inetdiag import InetDiag, SocketCounts
 
 OWED_AFTER = 10.0
-"""Seconds. A healthy node responds sooner, and IRI's policy allows most commands 10 to 20."""
+"""Seconds after which a request counts as unanswered. A healthy node responds sooner, and IRI's policy allows most
+commands 10 to 20 seconds."""
 
 
 class Level(IntEnum):
@@ -72,7 +73,9 @@ class Reading:
 
 
 class Gauge(Collector):
-    """Samples ports' sockets on demand, caching their process. Raises like InetDiag, or NotFound for an unknown `pid`."""
+    """Samples the sockets of ports on demand, and caches which process listens on each.
+
+    Raises like InetDiag, and NotFound for an unknown `pid`."""
 
     def __init__(
         self,

@@ -31,11 +31,11 @@ ATTEMPTS = 3
 _HEADER = struct.Struct("=IHHII")
 _REQUEST = struct.Struct("=BBBxI")
 _MESSAGE = struct.Struct("=IHH8xxB54xIIII")
-"""Its length, kind and flags; the socket's state, queues, owner and inode. Attributes follow."""
+"""A netlink header (length, type, flags) and an inet_diag_msg (state, queues, uid, inode). Attributes follow it."""
 _ATTRIBUTE = struct.Struct("=HH")
 _TIMES = struct.Struct("=44xI4xI72xQ20xI")
-"""Of tcp_info up to data_segs_out (Linux 4.6): last_data_sent and last_data_recv (milliseconds ago), bytes_received and
-data_segs_out."""
+"""Fields of tcp_info: last_data_sent and last_data_recv (in milliseconds ago), bytes_received, and data_segs_out, which
+needs Linux 4.6."""
 
 ESTABLISHED = 1
 FIN_WAIT2 = 5
@@ -84,7 +84,7 @@ class InetDiag:
     """Queries the kernel for the sockets of one network namespace."""
 
     def __init__(self, namespace: Path | None = None) -> None:
-        """Raises Refused and NotFound when the namespace cannot be entered (None: this process's own)."""
+        """Open a netlink socket in `namespace` (None: this process's own). Raises Refused or NotFound if it cannot."""
         self._socket = _netlink() if namespace is None else _netlink_in(namespace)
 
     def close(self) -> None:
@@ -139,7 +139,7 @@ class InetDiag:
                 raise Unavailable(f"the kernel's inet_diag does not respond: {error.strerror}") from error
             offset = 0
             end = len(data)
-            data += bytes(_MESSAGE.size)  # the last message is a short one
+            data += bytes(_MESSAGE.size)  # padding, because the final message is shorter than _MESSAGE
             while offset < end:
                 length, kind, flags, state, waiting, backlog_limit, uid, inode = _MESSAGE.unpack_from(
                     data, offset
@@ -184,7 +184,9 @@ def _netlink() -> socket.socket:
 
 
 def _netlink_in(namespace: Path) -> socket.socket:
-    """A netlink socket stays in the namespace where it was created, so a short-lived thread suffices."""
+    """Open a netlink socket in another network namespace.
+
+    A socket stays in the namespace where it was created, so only a short-lived thread has to enter it."""
 
     def make() -> socket.socket:
         with namespace.open("rb") as handle:

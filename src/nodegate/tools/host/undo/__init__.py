@@ -1,4 +1,4 @@
-"""`nodegate uninstall`: takes back what `install` and `setup` have done to this host.
+"""`nodegate uninstall`: reverts what `install` and `setup` have done to this host.
 
-Each module looks at the host, and yields the steps that are still to be taken. So an interrupted run continues with the
-same command, and hosts of earlier releases need no record."""
+Each module inspects the host, and yields the steps that remain. Repeating the command therefore resumes an interrupted
+run, and hosts set up by earlier releases need no record."""

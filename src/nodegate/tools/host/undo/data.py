@@ -58,7 +58,9 @@ def _purge_steps(*, keeps_fleet: bool) -> Iterator[Step]:
 
 
 def _account_step(account: pwd.struct_passwd, remaining: list[Path]) -> Step:
-    """The next system user would get the same number, and with it the files that remain."""
+    """The step that deletes the service account, unless it owns any of the `remaining` files.
+
+    The next new system user would get the same uid, and with it those files."""
     if any(path.lstat().st_uid == account.pw_uid for path in remaining):
         return Step(f"The user {USER} stays, as their owner.")
     return Step(f"Delete the user {USER}.", partial(run, "userdel", "--force", USER))
@@ -74,7 +76,9 @@ def _own_settings(*, keeps_fleet: bool) -> list[Path]:
 
 
 def _own_state() -> list[Path]:
-    """The files by which a state directory is recognised are last, so that an interrupted purge continues."""
+    """The gateway's own entries in the state directory, in the order of deletion.
+
+    The files that identify a state directory come last, so that an interrupted purge can be resumed."""
     if not is_gateway_state(SERVICE_STATE):
         return []
     adopted = {ADOPTED, *text_of(SERVICE_STATE / ADOPTED).split("\0")}
@@ -83,7 +87,7 @@ def _own_state() -> list[Path]:
 
 
 def _is_freed(deleted: list[Path]) -> bool:
-    """Whether nothing is left at the state directory's path without these of its entries."""
+    """True if deleting these entries empties the state directory, so that its path becomes free."""
     if SERVICE_STATE.is_symlink() or SERVICE_STATE.is_mount() or SERVICE_STATE.is_file():
         return False
     return set(SERVICE_STATE.glob("*")) <= set(deleted)
@@ -100,7 +104,7 @@ def _delete(paths: list[Path], folder: Path) -> None:
 
 
 def _delete_state() -> None:
-    """The entries are listed again, because the gateway has run since the plan."""
+    """Delete the gateway's state. Its entries are listed again, as the gateway may have added some since the plan."""
     _delete(_own_state(), SERVICE_STATE)
 
 

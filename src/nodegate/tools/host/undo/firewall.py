@@ -66,26 +66,26 @@ def _leave_nftables() -> None:
         if text_of(_NFTABLES_BEFORE) == text_of(_NFTABLES):
             delete(_NFTABLES_BEFORE)
     elif f"table inet {firewalls.NAME}" in text:
-        # It is not stopped, because that would flush the rules of Docker and others too.
+        # Disable the unit without stopping it, which would also flush the rules of Docker and others.
         run("systemctl", "disable", "--quiet", "nftables.service")
         put_back(_NFTABLES_BEFORE, _NFTABLES)
     for path in (firewalls.INCLUDED, firewalls.STOP_FILE):
         delete(Path(path))
     delete_if_empty(Path(firewalls.STOP_FILE).parent)
     run("systemctl", "daemon-reload")
-    with suppress(Unavailable):  # it may not be loaded
+    with suppress(Unavailable):  # the table may not be loaded
         run("nft", "delete", "table", "inet", firewalls.NAME)
 
 
 def _leave_ufw(ssh_ports: list[int], *, reopens: bool) -> None:
-    """`reopens`: ufw has accepted everything by default."""
+    """Remove the role's rules from ufw, but allow `ssh_ports`. With `reopens`, restore the default policy `allow`."""
     if reopens:
         run("ufw", "default", "allow", "incoming")
     for version, path in _UFW_FILES.items():
         openings = [{"protocol": "tcp", "port": port, "sources": []} for port in ssh_ports]
         wanted = {"openings": openings, "trusted_interfaces": [], f"tor{version}": []}
         rules = "".join(firewalls.ufw_rules(wanted, version)) if openings else ""
-        # Without the role's comment, they are the owner's rules.
+        # Strip the role's comment, so that the SSH rules count as the owner's.
         write(path, firewalls.ufw_merged(text_of(path), rules.replace(firewalls.UFW_COMMENT, "\n")))
     if firewalls.ufw_runs():
         run("ufw", "reload")

@@ -1,4 +1,4 @@
-"""Takes back what `install` has done, and the gateway's certificates."""
+"""Reverts what `install` has done, and removes the gateway's certificates."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def service_steps() -> Iterator[Step]:
 
 
 def program_steps() -> Iterator[Step]:
-    """These come last, because this command may run from the program that they delete."""
+    """Yield the step that removes nodegate's programs. It must come last: this command may be running from them."""
     paths = [
         path for path in (ACCOUNT_FILE, Path(REPAIR_PROGRAM), Path(COMMAND), Path(GATEWAY)) if _is_ours(path)
     ]
@@ -55,7 +55,7 @@ def _remove_units(units: list[str]) -> None:
     run("systemctl", "disable", "--now", "--quiet", *units)
     for unit in units:
         # The relay outlives the daemon's unit, so that a restart does not interrupt it.
-        with suppress(Unavailable):  # no process may be left
+        with suppress(Unavailable):  # fails if the unit has no processes left
             run("systemctl", "kill", "--signal=KILL", unit)
         folder = UNIT_FOLDER / f"{unit}.d"
         drop_ins = {path.with_name(path.name.partition(".kept-")[0]) for path in folder.glob("*.conf*")}
@@ -64,14 +64,14 @@ def _remove_units(units: list[str]) -> None:
         )
         delete_if_empty(folder)
     run("systemctl", "daemon-reload")
-    with suppress(Unavailable):  # it fails for units that had not failed
+    with suppress(Unavailable):  # fails for units that are not in the failed state
         run("systemctl", "reset-failed", *units)
 
 
 def _retire(lineages: list[str]) -> None:
     file = CONFIG.with_name(CERTIFICATE_FILE)
     if certificate.installed_files(file):
-        # A new installation would serve HAProxy's copy until it expires, and nothing would renew it.
+        # Delete HAProxy's copy too. A new installation would serve it until it expires, and nothing would renew it.
         delete(Paths(directory=SERVICE_STATE / "haproxy").certificate)
     certificate.remove(file)
     for lineage in lineages:
@@ -91,7 +91,7 @@ def _is_ours(path: Path) -> bool:
 
 
 def _original_of(path: Path) -> Path | None:
-    """The copy of what nodegate has replaced at `path`."""
+    """The latest backup of the owner's file that nodegate has replaced at `path`; None if there is none."""
     return next((copy for copy in reversed(copies_of(path)) if not _is_ours(copy)), None)
 
 

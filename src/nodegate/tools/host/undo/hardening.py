@@ -1,4 +1,4 @@
-"""Takes back the system settings that `setup` has had the provisioning role make, apart from SSH and the firewall."""
+"""Reverts the system settings that `setup` made through the provisioning role, except SSH and the firewall."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nodegate.tools.host.undo.steps import Step, delete, delete_if_empty, listed
 
 FOLDER = Path(record.RECORD).parent
 REPLACED = FOLDER / "replaced"
-"""Has the role's copy of each file that it has replaced, below that file's path."""
+"""The role's backups of the files that it has replaced, each under its original path."""
 
 RECOVERY_UNIT = "nodehost-recover.service"
 _READERS = ("systemd-journald.service", "systemd-timesyncd.service")
@@ -28,7 +28,7 @@ def copy_of(path: str) -> Path:
 
 def steps() -> Iterator[Step]:
     made = record.read()
-    # The files of a node are named after it, and all others after the role.
+    # The role's system settings have `nodehost` in their file names. A node's files do not, so they stay.
     own = [
         Path(each)
         for each in made["files"]
@@ -47,7 +47,9 @@ def steps() -> Iterator[Step]:
 
 
 def record_steps() -> Iterator[Step]:
-    """These follow all others that read the role's record. That of an installed node stays, for a later `setup`."""
+    """Yield the steps that remove the role's record. They must follow all steps that read it.
+
+    If a node is installed, the record stays for a later `setup`."""
     if not FOLDER.exists():
         return
     if copies := sorted(
@@ -60,7 +62,7 @@ def record_steps() -> Iterator[Step]:
 
 
 def _remove(files: list[Path]) -> None:
-    with suppress(Unavailable):  # an interrupted run may have removed it
+    with suppress(Unavailable):  # an interrupted run may have removed the unit already
         run("systemctl", "disable", "--quiet", RECOVERY_UNIT)
     for path in files:
         delete(path)
@@ -68,7 +70,7 @@ def _remove(files: list[Path]) -> None:
             delete_if_empty(path.parent)
     run("systemctl", "daemon-reload")
     for unit in _READERS:
-        with suppress(Unavailable):  # the host may keep its time by other means
+        with suppress(Unavailable):  # the host may use another time service
             run("systemctl", "try-restart", unit)
 
 

@@ -1,4 +1,4 @@
-"""Brings back the SSH settings from before `setup`, without ever closing the way by which the owner has come."""
+"""Restores the SSH settings from before `setup`, without ever closing the port of the owner's current login."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ _FILES = (Path(SSHD_FILE), Path(sshd.SOCKET_FILE))
 def ports_afterwards(*, restore: bool) -> set[int]:
     """The ports on which SSH listens after the uninstallation.
 
-    The former ones may have been closed at the hosting provider since. So the present ones stay beside them, until the
-    owner has logged in on a former one, or works at the console."""
+    The hosting provider's firewall may block the former ports by now. The current ports therefore stay open too, unless
+    the owner is logged in on a former port or at the console."""
     present = sshd.present_ports()
     if not restore or not _FILES[0].exists():
         return present
@@ -33,7 +33,7 @@ def ports_afterwards(*, restore: bool) -> set[int]:
 
 
 def steps(*, restore: bool, command: str) -> Iterator[Step]:
-    """`command` is the one that uninstalls, for the advice to repeat it."""
+    """Yield the steps for SSH. `command` is the uninstall command, which the advice may ask the owner to repeat."""
     if not _FILES[0].exists():
         return
     ports = ports_afterwards(restore=restore)
@@ -62,7 +62,7 @@ def _former_ports() -> set[int]:
 
 
 def _restore(ports: set[int], former: set[int]) -> None:
-    """Raises Unavailable if SSH does not come back. It then has the settings from before this command."""
+    """Restore SSH's former settings, listening on `ports`. If SSH does not come up, roll back and raise Unavailable."""
     before = {path: text_of(path) for path in _FILES}
     wanted = dict.fromkeys(_FILES, "")
     if ports != former:
@@ -85,7 +85,8 @@ def _load(files: dict[Path, str]) -> None:
         else:
             delete(path)
     delete_if_empty(_FILES[1].parent)
-    Path("/run/sshd").mkdir(exist_ok=True)  # it is removed whenever ssh.service stops
+    # `sshd -t` needs this, and systemd removes it when ssh.service stops.
+    Path("/run/sshd").mkdir(exist_ok=True)
     run("sshd", "-t")
     run("systemctl", "daemon-reload")
     if unit_property("ssh.socket", "UnitFileState") == "enabled":

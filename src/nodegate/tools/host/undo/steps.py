@@ -13,7 +13,7 @@ from nodegate.common.errors import Unavailable
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One sentence of the plan. Without an `action`, it names something that stays."""
+    """One step of the plan, described by `text`. A step without an `action` only reports something that stays."""
 
     text: str
     action: Callable[[], object] | None = None
