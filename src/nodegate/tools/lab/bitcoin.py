@@ -51,7 +51,7 @@ class BitcoinNode(ChainNode):
     def __init__(self, chain: Chain, *, name: str, delay: Seconds) -> None:
         super().__init__(chain, name=name, delay=delay)
         self.login = "lab:" + _digest(f"{chain.seed}/password/{name}")[:20]
-        self.mempool: dict[str, str] = {}  # by id; other nodes never hear of these transactions
+        self.mempool: dict[str, str] = {}  # raw transactions by txid; they are not gossiped to other nodes
 
     def headers(self) -> Mapping[str, str]:
         return {"Content-Type": "application/json"}
@@ -102,14 +102,14 @@ class BitcoinNode(ChainNode):
         return method(self, _named(name, names, params or []), now)
 
     def block_hash(self, height: int, now: Instant) -> str:
-        """It begins with zeros like a real one, and ends with the height, by which the node finds the block."""
+        """A block's hash. It begins with zeros like a real one, and ends with the height, for lookups by hash."""
         digits = self.hash_of(height, now).removeprefix("0x")
         if self.has_fault(FaultName.WRONG_CHAIN):
             digits = _digest(f"other network/{digits}")
         return f"{0:019}{digits[:37]}{height:0{_HEIGHT_DIGITS}x}"
 
     def txid(self, height: int, now: Instant) -> str:
-        """The id of a block's transaction. It ends with the height too."""
+        """The id of the block's only transaction. It ends with the block's height, for lookups by id."""
         return f"{_digest(self.block_hash(height, now))[:56]}{height:0{_HEIGHT_DIGITS}x}"
 
     def first_block(self, now: Instant) -> int:
@@ -135,7 +135,9 @@ def _reply(response: Mapping[str, Any]) -> Reply:
 
 
 def _named(method: str, names: tuple[str, ...], params: list[Any] | dict[str, Any]) -> Arguments:
-    """The arguments by name. The first one is required. A real node responds to a wrong number with its help text."""
+    """Map a call's arguments to their `names`, of which the first is required.
+
+    A wrong number of arguments is rejected with a usage line, in place of a real node's help text."""
     if isinstance(params, dict) and (unknown := [name for name in params if name not in names]):
         raise rpc_rejection(-8, f"Unknown named parameter {unknown[0]}")
     if len(params) > len(names) or (names and not params):
@@ -184,7 +186,7 @@ def _header(node: BitcoinNode, height: int, now: Instant) -> dict[str, Any]:
 
 
 def _raw(name: str, size: int) -> str:
-    """`size` bytes in hex that stand for the header, block or transaction with this hash."""
+    """`size` bytes of deterministic filler in hex, standing in for the header, block or transaction `name`."""
     return hashlib.shake_128(name.encode()).hexdigest(size)
 
 
@@ -196,7 +198,7 @@ def _blockchain_info(node: BitcoinNode, arguments: Arguments, now: Instant) -> A
         "headers": node.latest(now),
         "bestblockhash": node.block_hash(height, now),
         "mediantime": node.time_of(height - 5, now),
-        "initialblockdownload": False,  # a real node that falls behind does not set it again
+        "initialblockdownload": False,  # a real node does not set this again when it falls behind
         "pruned": node.first_block(now) > 0,
         "warnings": "",
     }
@@ -240,7 +242,7 @@ def _block(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _transaction(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:
-    """Like a node with a transaction index, which a pruned one cannot have."""
+    """getrawtransaction, as with `-txindex`. A pruned node has no such index, so it searches only its mempool."""
     txid = _hash_argument(arguments.get("txid"), "parameter 1")
     height = int(txid[-_HEIGHT_DIGITS:], 16)
     found: dict[str, Any]

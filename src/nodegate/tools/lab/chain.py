@@ -29,7 +29,8 @@ class Chain:
         self.seed = seed
         self.first = first
         self._times = [Instant(now - (history - index) * step) for index in range(1, history + 1)]
-        self._reorgs: deque[tuple[Instant, int]] = deque(maxlen=RETAINED_BLOCKS)  # time, first replaced block
+        # Each entry is the time of a reorg and the first height that it replaced.
+        self._reorgs: deque[tuple[Instant, int]] = deque(maxlen=RETAINED_BLOCKS)
 
     def extend(self, now: Instant) -> int:
         self._times.append(now)
@@ -122,7 +123,7 @@ class ChainNode(ABC):
             return usual
         if usual.startswith("0x"):
             return _hash(f"fork/{usual}")
-        return usual[::-1]  # IRI's hashes are trytes
+        return usual[::-1]  # an IRI hash is in trytes, so it is reversed instead
 
     def first_state(self, now: Instant) -> int:
         """The oldest block whose state the node has."""
@@ -132,7 +133,7 @@ class ChainNode(ABC):
         return max(0, self.height(now) - kept)
 
     def time_of(self, height: int, now: Instant) -> int:
-        """A block's Unix timestamp. A lying node reports the current time, as a careful liar would."""
+        """A block's Unix timestamp. With the fault `lie`, it is the current time, so the false height looks real."""
         if self.has_fault(FaultName.LIE):
             return int(now)
         return self.chain.time_of(height)

@@ -198,7 +198,7 @@ class Listener:
 def _bind(host: str, port: int) -> socket.socket:
     try:
         sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-    except OSError as error:  # each node needs one
+    except OSError as error:  # out of file descriptors: each node needs one
         raise Unavailable(
             f"cannot listen on {host}: {error.strerror}; raise the limit (ulimit -n)"
         ) from error

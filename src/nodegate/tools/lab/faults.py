@@ -115,7 +115,8 @@ class Fault:
     milestones: Annotated[int, Field(strict=True, ge=1, le=1_000_000_000)] = 20
     status: Annotated[int, Field(strict=True, ge=500, le=599)] = 503
     layer: Layer = "body"
-    software: Literal["geth", "erigon", "nethermind", "besu", "reth"] = "geth"  # whose wording errors have
+    # The client whose error messages are imitated.
+    software: Literal["geth", "erigon", "nethermind", "besu", "reth"] = "geth"
     neighbours: Annotated[int, Field(strict=True, ge=1, le=1000)] = 1
 
     def document(self) -> dict[str, Any]:

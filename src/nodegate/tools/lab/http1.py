@@ -157,7 +157,9 @@ def head(status: int, headers: Mapping[str, str], length: int, *, keep_alive: bo
 
 
 def format_request(request: Request) -> bytes:
-    """Serialise a request. Adds `Connection: close` except on upgrades: the next request may be for the node itself."""
+    """Serialise a request, to forward it to a plug-in or hand it over to aiohttp.
+
+    Adds `Connection: close` except on upgrades, because the client's next request may be for the node itself."""
     headers = dict(request.headers)
     if "upgrade" not in headers:
         headers["connection"] = "close"

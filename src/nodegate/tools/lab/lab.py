@@ -106,7 +106,7 @@ class Lab:
             raise Refused("the interval between milestones must be at least 0.05 s: making one costs 4 ms")
         self._networks: dict[type, Chain] = {}
         self._nodes: dict[str, NodeServer] = {}
-        self._listeners: dict[str, Listener] = {}  # by node
+        self._listeners: dict[str, Listener] = {}  # by node id
         self._addresses = map(_address, count())
         self._common_port = 0
         """The port shared by all nodes that have their own address."""

@@ -135,7 +135,7 @@ class Target:
     host: str
     port: int
     path: str
-    name: str  # for the Host header
+    name: str  # the value of the Host header
     tls: ssl.SSLContext | None
 
 
@@ -219,7 +219,6 @@ class Load:
         return self.report()
 
     def report(self) -> LoadReport:
-        """The results so far."""
         until = self._ended or time.monotonic()
         elapsed = 0.0
         if self._began:

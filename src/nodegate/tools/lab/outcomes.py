@@ -13,7 +13,7 @@ from nodegate.tools.lab.http1 import Request
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """A response before encoding. `document` is JSON, or None for an empty body."""
+    """A response before encoding. `document` is a JSON value, raw bytes, or None for an empty body."""
 
     status: int = 200
     document: Any = None

@@ -106,9 +106,9 @@ class LabProcess:
     ) -> None:
         self._process = process
         self.nodes = nodes
-        """The nodes it started with."""
+        """The nodes with which the lab started."""
         self.remote = remote
-        """Faults and counters, over the control port."""
+        """The client for the lab's control API, for faults and counters."""
 
     @classmethod
     async def start(cls, count: int = 5, kind: str = "iri", *, arguments: Sequence[str] = ()) -> LabProcess:

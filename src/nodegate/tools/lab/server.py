@@ -205,7 +205,7 @@ class BaseConnection(asyncio.Protocol):
         if self._transport is None:
             return
         sock = self._transport.get_extra_info("socket")
-        if sock is not None and sock.fileno() >= 0:  # a WebSocket may have closed it a moment ago
+        if sock is not None and sock.fileno() >= 0:  # a WebSocket may have just closed the socket
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         self._transport.abort()
 

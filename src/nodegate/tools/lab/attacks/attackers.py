@@ -1,4 +1,4 @@
-"""The attacking side of one attack: its connections, and what became of their requests."""
+"""Runs one attack: opens its connections, and counts the outcomes of their requests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from nodegate.tools.lab.load import Target
 
 _RETRY_DELAY: Final = 0.05  # avoids a busy loop when connections are refused
 _CONNECT_TIMEOUT: Final = 5.0
-_MAX_HANDSHAKES: Final = 8  # more would only queue, and test the target's CPU instead of its limits
+_MAX_HANDSHAKES: Final = 8  # concurrent TLS handshakes; more would test the target's CPU, not its limits
 _MAX_HEAD_BYTES: Final = 64 * 1024
 _RULE_HEADER: Final = "x-nodegate-rule"
 
@@ -58,9 +58,10 @@ class AttackRun:
         return self._sent
 
     def _source(self, number: int, count: int) -> tuple[str, int] | None:
-        """Return the local address of one of `count` attackers. On Linux all of 127.0.0.0/8 is local.
+        """Return the source address for attacker `number` of `count`. On Linux, all of 127.0.0.0/8 is local.
 
-        Two addresses begin, and take what they can before the others come. Equal shares would be easier for a gateway."""
+        The first two addresses get a third of the attackers each, and start before the others. That is harder for a
+        gateway to handle than equal shares."""
         if "." not in self._target.host:
             return None
         addresses = self._attack.addresses
@@ -120,7 +121,8 @@ class AttackRun:
                     await self._read_response(reader)
                     responses += 1
         except TimeoutError:
-            # Silence after a response: the server ignored the remainder, or honest clients will notice.
+            # A timeout after a first response does not count: either the server ignored the rest of the script, or the
+            # effect shows in the honest clients' results.
             self._sent.timed_out += not slow and not responses
         except (OSError, EOFError, Malformed):
             self._sent.cut += not responses
@@ -148,7 +150,7 @@ async def _send(script: Script, writer: asyncio.StreamWriter) -> None:
     again = repeat(script.pieces[-1]) if script.drips else ()
     with suppress(OSError):
         for piece in chain(script.pieces, again):
-            if writer.is_closing():  # uvloop would raise, and not an OSError
+            if writer.is_closing():  # a write would make uvloop raise an error that is not an OSError
                 return
             writer.write(piece)
             await writer.drain()

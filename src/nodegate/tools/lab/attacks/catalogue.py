@@ -20,9 +20,8 @@ from nodegate.tools.lab.iri.tangle import OLD_REFERENCE
 from nodegate.tools.lab.iri.transaction import TRANSACTION_TRYTES
 
 HEADERS: Final = {"Content-Type": "application/json", "X-IOTA-API-Version": "1"}
-_RESPONSE_TIMEOUT: Final = Seconds(
-    2.0
-)  # refusals are immediate: a request pending this long is occupying a node
+# Refusals are immediate, so a request that is pending this long is occupying a node.
+_RESPONSE_TIMEOUT: Final = Seconds(2.0)
 _NO_PAUSE: Final = Seconds(0.0)
 _DRIP_INTERVAL: Final = Seconds(0.5)
 FOREVER: Final = Seconds(3600.0)  # longer than any attack
@@ -30,12 +29,12 @@ _HASH: Final = "A" * 81
 
 
 class Protocol(Enum):
-    """What a script speaks. HTTP is wrapped in TLS if the target's URL says so."""
+    """The protocol of a script's bytes. HTTP is wrapped in TLS if the target has an https URL."""
 
     HTTP1 = auto()
     HTTP2 = auto()
     TLS = auto()
-    """The handshake itself."""
+    """Raw TLS handshake records."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,6 +1,6 @@
 """Attacks that hold a gateway's connections or memory with requests that never end. Pure.
 
-Each comes from sixteen addresses, and asks for more connections than a gateway has by default.
+Each comes from sixteen addresses, and opens more connections than a gateway allows by default.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ADDRESSES: Final = 16
 _CONNECTION_FACTOR: Final = 64
 _DRIP_INTERVAL: Final = Seconds(5.0)  # well within a gateway's timeout for silent clients
 _SMALL_BODY_BYTES: Final = 14_000  # nearly fills HAProxy's buffer
-_LARGE_BODY_BYTES: Final = 98_000  # nearly the most that the policy for IRI allows
+_LARGE_BODY_BYTES: Final = 98_000  # just under the body size limit of IRI's policy
 _WITHHELD_BYTES: Final = 1000
 
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -37,7 +37,7 @@ _NO_WINDOW: Final = (4).to_bytes(2) + (0).to_bytes(4)
 """The HTTP/2 setting INITIAL_WINDOW_SIZE with the value 0, which forbids the server to send any body."""
 _STREAM_IDS: Final = range(1, 41, 2)  # as many streams as a gateway allows on one connection
 
-_HELLO_BYTES: Final = 131_000  # nearly the most that OpenSSL accepts
+_HELLO_BYTES: Final = 131_000  # just under the largest ClientHello that OpenSSL accepts
 _RECORD_BYTES: Final = 16_384
 _HANDSHAKE_RECORD, _CLIENT_HELLO = b"\x16\x03\x01", b"\x01"
 

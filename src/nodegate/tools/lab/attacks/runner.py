@@ -34,7 +34,8 @@ from nodegate.tools.lab.load import ClientConnection, Load, LoadOptions, Target,
 MAX_CONNECTIONS: Final = 500
 MAX_SECONDS: Final = 60.0
 DEFAULT_SECONDS: Final = Seconds(4.0)
-HOLD_SECONDS: Final = Seconds(30.0)  # long enough to fill a gateway, and to keep it full
+# Long enough to exhaust a gateway's connections, and to keep them exhausted.
+HOLD_SECONDS: Final = Seconds(30.0)
 _BASELINE_SECONDS: Final = Seconds(3.0)
 _RECOVERY_TIMEOUT: Final = 5.0  # how long honest clients may take to recover before the next attack
 _REQUEST_TIMEOUT: Final = 10.0
@@ -43,8 +44,8 @@ _POLL_INTERVAL: Final = 0.1
 _ADDRESS: Final = "HONEST9CLIENT".ljust(81, "9")
 
 _GROUPS: Final[dict[str, tuple[float, tuple[dict[str, Any], ...]]]] = {
-    # Requests per second, and typical wallet requests to send in turn. Reads do not need the node's lock;
-    # lookups need the lock that the stall attack holds.
+    # Per group of honest clients: requests per second, and typical wallet requests to send in turn. Reads do not need
+    # the node's lock; lookups need the lock that the stall attack holds.
     "reads": (
         40.0,
         (
@@ -65,8 +66,11 @@ _GROUPS: Final[dict[str, tuple[float, tuple[dict[str, Any], ...]]]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AttackOptions:
-    """Target and intensity. `seconds` is per attack; `connections` is multiplied by `Attack.connection_factor`.
-    `names` selects attacks; by default, they are all but the holds, or with `holds` only those. Honest clients are first measured for `quiet` seconds as a baseline."""
+    """The target and intensity of the attacks.
+
+    `seconds` is per attack, and `connections` is multiplied by `Attack.connection_factor`. `names` selects attacks.
+    Without names, `holds` selects the attacks that hold connections open, instead of all others. Honest clients are
+    first measured for `quiet` seconds as a baseline."""
 
     url: str
     names: Sequence[str] = ()
@@ -83,8 +87,10 @@ _ALL_ATTACKS: Final = (*HOLDS, *ATTACKS)
 
 
 def select_attacks(names: Sequence[str], *, holds: bool = False, has_tls: bool = False) -> tuple[Attack, ...]:
-    """Return the named attacks in catalogue order. Without names, return all but the holds, or with `holds` those that
-    apply to the target. Raises NotFound, or Refused for a named attack that needs TLS."""
+    """Return the named attacks in catalogue order.
+
+    Without names, return ATTACKS or, with `holds`, those HOLDS that apply to the target. Raises NotFound for an unknown
+    name, and Refused for a named attack that needs TLS if the target has none."""
     known = {attack.name for attack in _ALL_ATTACKS}
     if unknown := [name for name in names if name not in known]:
         raise NotFound(f"no attack {', '.join(unknown)}: there are {', '.join(sorted(known))}")
@@ -134,8 +140,8 @@ async def run(options: AttackOptions, *, on_report: OnReport = lambda report: No
 
 
 async def _attack(attack: Attack, options: AttackOptions, reference: str, index: int) -> AttackCounters:
-    """Run one attack. A hold gets a process of its own, because its thousands of connections would delay the honest
-    clients in this one."""
+    """Run one attack. A connection-holding attack runs in its own process, because its thousands of connections would
+    delay the honest clients in this one."""
     if attack not in HOLDS:
         return await _run_attackers(attack, options, reference, index)
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
@@ -231,7 +237,9 @@ async def _wait_for_recovery(honest: dict[str, Load], quiet: Phase) -> frozenset
 
 
 async def _old_reference(target: Target) -> str:
-    """The coordinator's oldest transaction (any client can find it), else the 2018 reference. Raises Unavailable."""
+    """Find an old reference for the stall attack: the coordinator's oldest transaction, which any client can look up.
+
+    Falls back to OLD_REFERENCE. Raises Unavailable."""
     try:
         async with asyncio.timeout(_REQUEST_TIMEOUT):
             info = await _call(target, command="getNodeInfo")

@@ -41,9 +41,8 @@ EVENTS_PATH: Final = "/eth/v1/events"
 BLOBS_PER_BLOCK: Final = 6
 
 _BLOB: Final = "0x" + "00" * 131_072
-_ROOT_LOOKUP_SLOTS: Final = (
-    4 * SLOTS_PER_EPOCH
-)  # of older blocks, only those that a response has named are found
+# Slots to search for a block root. An older block is found only if a response has included its root.
+_ROOT_LOOKUP_SLOTS: Final = 4 * SLOTS_PER_EPOCH
 
 
 class BeaconChain(Chain):
@@ -60,22 +59,22 @@ class BeaconChain(Chain):
         return set()
 
     def commitments(self, slot: int) -> list[bytes]:
-        """One for each blob of the block at `slot`."""
+        """The KZG commitments of the block at `slot`, one per blob."""
         count = 0 if slot in self.blobless_slots else BLOBS_PER_BLOCK
         return [hashlib.sha384(f"{self.seed}/{slot}/{index}".encode()).digest() for index in range(count)]
 
     @cached_property
     def orphaned(self) -> dict[int, int]:
-        """By the slot of each orphaned block, the slot of the later block that was not built on it."""
+        """Maps the slot of each orphaned block to the slot of the block that skipped it in a reorg."""
         return {}
 
     @cached_property
     def named_slots(self) -> dict[str, int]:
-        """The slots of the block roots that responses have named, oldest first."""
+        """Maps each block root that a response has included to its slot, oldest first."""
         return {}
 
     def orphan(self, depth: int, now: Instant) -> None:
-        """A reorg: the next slot's block will skip the latest `depth` slots, which then count as empty."""
+        """Simulate a reorg: the next slot's block will skip the latest `depth` slots, which then count as empty."""
         head = self.height(now)
         for slot in range(head - depth + 1, head + 1):
             self.orphaned.setdefault(slot, head + 1)
@@ -103,7 +102,7 @@ class _Call:
         return parse_qs(self.request.target.partition("?")[2]).get(name, [])
 
     def number(self, name: str) -> int:
-        """A path or query parameter. Raises Rejected."""
+        """Read a path or query parameter as an integer. Raises Rejected."""
         text = self.parameters.get(name) or "".join(self.query(name))
         if not _is_number(text):
             raise Rejected(error(400, f"{name} is invalid"))
@@ -123,9 +122,8 @@ class BeaconNode(ChainNode):
         self.events = events
         self.registrations = Registrations()
         self.published = Gossip()
-        self.lost_blobs: set[int] = (
-            set()
-        )  # the slots for which it returns an empty list, however recent they are
+        # Slots whose blob list is returned empty, even if they are recent.
+        self.lost_blobs: set[int] = set()
 
     def set_fault(self, fault: Fault | None, now: Instant) -> None:
         super().set_fault(fault, now)
@@ -237,7 +235,7 @@ class BeaconNode(ChainNode):
         raise Rejected(error(404, "Not found"))
 
     def _block_slot(self, call: _Call) -> int:
-        """Raises Rejected, with the same response for an empty slot as for missing history."""
+        """The slot of the requested block. Raises Rejected with the same 404 for an empty slot and missing history."""
         name = call.parameters["block"]
         slot = self._slot_of(name, call.now)
         if self._latest_block(name, slot, call.now) != slot or self._lacks_history(slot):
@@ -245,7 +243,7 @@ class BeaconNode(ChainNode):
         return slot
 
     def _latest_block(self, name: str, slot: int, now: Instant) -> int:
-        """The newest block at or before `slot`, which was given as `name`. Only its root finds an orphaned block."""
+        """The slot of the newest block at or before `slot`. It can be orphaned only if `name` is a block root."""
         if name.startswith("0x"):
             return self.chain.last_block(slot, slot)
         return self._last_block(slot, now)
@@ -296,7 +294,7 @@ class BeaconNode(ChainNode):
         return _blob_list(call, [{"index": str(index), "blob": _BLOB} for index in self._blob_indices(call)])
 
     def _blob_indices(self, call: _Call) -> list[int]:
-        """Those of the requested blobs that the node has. Like Prysm 5, it omits the others. Raises Rejected."""
+        """The indices of the requested blobs that the node has. Like Prysm 5, omits the others. Raises Rejected."""
         slot = self._block_slot(call)
         if self.has_fault(FaultName.NO_BLOBS):
             raise Rejected(error(400, "Too few data columns"))
@@ -323,8 +321,10 @@ class BeaconNode(ChainNode):
         return _data(**checkpoints)
 
     def _state(self, call: _Call, **fields: str) -> dict[str, Any]:
-        """A state with the balance that all validators have. Without the history, it is computed as if every slot had
-        been empty. Prysm marks only the state of an empty slot as finalized, so it marks just those wrong states."""
+        """The response for the requested state, in which all validators have the same balance.
+
+        A node that lacks the history computes a wrong state, as if every slot had been empty. Like Prysm, it marks only
+        the states of empty slots as finalized, and that includes the wrong ones."""
         name = call.parameters["state"]
         slot = self._slot_of(name, call.now)
         root = self._root(self._latest_block(name, slot, call.now), call.now)
@@ -432,7 +432,7 @@ class _Route:
 
         def run(now: Instant) -> Reply:
             if node.has_fault(FaultName.ERROR):
-                return Reply()  # the server replaces it
+                return Reply()  # the server replaces this with the fault's error response
             return self._handler(node, _Call(request, parameters, now))
 
         return Work(run=run)
@@ -451,14 +451,14 @@ def versioned_hash(commitment: bytes) -> str:
 
 
 def _blob_list(call: _Call, items: list[Any]) -> Reply:
-    """In SSZ, a list of items with a fixed size has no header, so an empty one has no bytes."""
+    """Return a list of blobs as JSON or SSZ. An SSZ list of fixed-size items has no header, so it can be zero bytes."""
     if call.request.headers.get("accept", "").startswith(SSZ):
         return Reply(document=bytes.fromhex(_BLOB[2:]) * len(items), headers={"Content-Type": SSZ})
     return Reply(document={"data": items})
 
 
 def _versioned(call: _Call, document: dict[str, Any], **headers: str) -> Reply:
-    """A response that names its fork. In place of SSZ, a client that prefers it gets the JSON of `data` as bytes."""
+    """Build a response with the fork's name. A client that asks for SSZ gets the JSON of `data`, labelled as SSZ."""
     headers["Eth-Consensus-Version"] = FORK
     headers["Access-Control-Expose-Headers"] = ", ".join(headers)
     if call.request.headers.get("accept", "").startswith(SSZ):

@@ -21,7 +21,7 @@ ZERO_ADDRESS: Final = f"0x{0:040x}"
 VALIDATORS: Final = 1_000_000
 """The size of the validator set."""
 PROPOSERS: Final = 64
-"""Only the validators with the lowest indices propose, so that a small client has every slot."""
+"""Only this many validators, those with the lowest indices, propose. A small validator client thus gets every slot."""
 MAX_PUBLISHED: Final = 10_000
 
 _UINT: Final = re.compile(r"[0-9]{1,20}")
@@ -64,16 +64,18 @@ def proposer_of(seed: str, slot: int) -> int:
 
 @dataclass(slots=True)
 class Registrations:
-    """What validator clients leave in a node's memory. Each method raises Rejected and then stores nothing."""
+    """The registrations and subscriptions that a beacon node keeps in memory for validator clients.
+
+    For an invalid request, each method raises Rejected and stores nothing."""
 
     fee_recipients: dict[int, str] = field(default_factory=dict)
-    """By validator index."""
+    """Fee recipient addresses, by validator index."""
     builder: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Signed builder registrations, by public key."""
     committees: dict[tuple[int, int], dict[str, Any]] = field(default_factory=dict)
     """Beacon committee subscriptions, by validator index and slot."""
     sync_committees: dict[int, dict[str, Any]] = field(default_factory=dict)
-    """By validator index."""
+    """Sync committee subscriptions, by validator index."""
 
     def prepare_proposers(self, request: Request) -> Reply:
         for item in _parse_items(request, _PREPARATION):

@@ -46,7 +46,7 @@ class CometNode(ChainNode):
 
     def __init__(self, chain: Chain, *, name: str, delay: Seconds) -> None:
         super().__init__(chain, name=name, delay=delay)
-        self.mempool: dict[bytes, None] = {}  # oldest first; other nodes never hear of these transactions
+        self.mempool: dict[bytes, None] = {}  # oldest first; not gossiped to other nodes
         self.subscribers: set[object] = set()  # the WebSockets that have a subscription
 
     @property
@@ -104,7 +104,7 @@ class CometNode(ChainNode):
         return name if name in METHODS else "unknown", self._batch([data], now)
 
     def _url_call(self, request: Request, now: Instant) -> Reply:
-        """Whatever the HTTP method, a form in the body counts like the query."""
+        """Handle a call of the form `/METHOD?arguments`. With any HTTP method, a form body extends the query."""
         if "?" in request.target:
             target = request.target
         else:
@@ -121,7 +121,7 @@ class CometNode(ChainNode):
         return Reply(status=500 if "error" in response else 200, document=response)
 
     def _batch(self, calls: list[Any], now: Instant) -> Reply:
-        """A single response is never in an array, and calls without an id are skipped."""
+        """Handle a batch as CometBFT does: calls without an id are skipped, and a lone response is not in an array."""
         if len(calls) > MAX_BATCH:
             return Reply(document=rpc_error_response(None, -32600, "Invalid Request"))
         answered = [call for call in calls if isinstance(call, dict) and call.get("id") is not None]
@@ -131,7 +131,6 @@ class CometNode(ChainNode):
         return Reply(document=responses or None)
 
     def call(self, call: Mapping[str, Any], now: Instant) -> dict[str, Any]:
-        """The response to one call."""
         name = str(call.get("method"))
         if name not in METHODS:
             return rpc_error_response(call["id"], -32601, "Method not found")
@@ -143,7 +142,7 @@ class CometNode(ChainNode):
 
 
 def transaction_of(height: int) -> bytes:
-    """The transaction in a block."""
+    """The bytes of the only transaction in the block at `height`."""
     return f"block={height}".encode()
 
 
@@ -152,7 +151,7 @@ def transaction_hash(transaction: bytes) -> str:
 
 
 def internal_error(cause: str) -> Rejected:
-    """The error of any method that fails, even through the client's mistake."""
+    """Build CometBFT's internal error, which it returns for any failing method, even if the client is at fault."""
     return Rejected(Reply(document={"code": -32603, "message": "Internal error", "data": cause}))
 
 
@@ -161,7 +160,7 @@ def _invalid(cause: str) -> Rejected:
 
 
 def _decode(params: object, encodings: Mapping[str, Encoding]) -> Arguments:
-    """Named or positional arguments by name, as integers and bytes."""
+    """Decode named or positional arguments by their `encodings`, and return them by name."""
     if isinstance(params, list):
         if len(params) != len(encodings):
             raise _invalid(f"expected {len(encodings)} parameters, got {len(params)}")
@@ -190,7 +189,7 @@ def _decode_value(value: Any, encoding: Encoding) -> Any:
 
 
 def _height(node: CometNode, arguments: Arguments, now: Instant) -> int:
-    """The argument `height`, by default the head."""
+    """The `height` argument, which defaults to the head. Raises Rejected if the node does not have that block."""
     head = node.height(now)
     height: int = arguments.get("height", head)
     if height <= 0:
@@ -211,7 +210,7 @@ def _recent_height(node: CometNode, now: Instant, matches: Callable[[int], bool]
 
 
 def _status(node: CometNode, arguments: Arguments, now: Instant) -> Any:
-    """`catching_up` is true only during a node's initial sync, so a node that falls behind later does not show it."""
+    """The `status` method. `catching_up` is always false: a real node sets it only during its initial sync."""
     head = node.height(now)
     return {
         "node_info": {"network": node.chain_id, "version": "0.38.21", "moniker": node.name},
@@ -258,7 +257,7 @@ def _commit(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _blockchain(node: CometNode, arguments: Arguments, now: Instant) -> Any:
-    """The range is narrowed to what the node has, and a limit of 0 is none (rpc/core/blocks.go)."""
+    """The `blockchain` method. The range is clamped to the node's blocks, and 0 means no limit (rpc/core/blocks.go)."""
     lowest = arguments.get("minHeight", 0)
     highest = arguments.get("maxHeight", 0)
     if min(lowest, highest) < 0:
@@ -303,7 +302,7 @@ def _tx(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _tx_search(node: CometNode, arguments: Arguments, now: Instant) -> Any:
-    """Only by hash or by one height. What the node has pruned is left out without an error."""
+    """The `tx_search` method, only by hash or by a single height. Pruned transactions are silently omitted."""
     query = _SEARCH.fullmatch(str(arguments.get("query")))
     if query is None:
         raise internal_error("failed to parse query")
@@ -315,8 +314,9 @@ def _tx_search(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _abci_query(node: CometNode, arguments: Arguments, now: Instant) -> Any:
-    """The only state is the height, which every key of a store has too, apart from `00`. Failures are results, with the
-    codes and logs of the Cosmos SDK."""
+    """The `abci_query` method. Every key's value is the queried height, except that the store key `00` is absent.
+
+    As in the Cosmos SDK, a failure is a result with a code and a log message, not a JSON-RPC error."""
     head = node.height(now)
     height = arguments.get("height") or head
     response = {
@@ -384,4 +384,4 @@ METHODS: Final[
     "tx": (_tx, {"hash": Encoding.BASE64, "prove": Encoding.JSON}),
     "tx_search": (_tx_search, _SEARCH_ARGUMENTS),
 }
-"""Each method, and its arguments in their order."""
+"""Each method's function, and the names and encodings of its arguments in order."""

@@ -32,7 +32,7 @@ class CometSession:
         self._server = server
         self._node = node
         self._socket = socket
-        self._ids: dict[str, object] = {}  # of the calls that subscribed, by query
+        self._ids: dict[str, object] = {}  # the id of each subscribe call, by its query
 
     async def run(self) -> None:
         publisher = asyncio.create_task(self._publish())

@@ -62,13 +62,14 @@ def logs_of(height: int, block_hash: str) -> list[dict[str, Any]]:
     ]
 
 
-CHAIN_ID: Final = 1337  # what development chains use
+CHAIN_ID: Final = 1337  # the usual id of development chains
 OTHER_CHAIN_ID: Final = 31337
 MAX_BATCH: Final = 1_000
 HEALTHY_LAG: Final = 2  # blocks that a wasp node may lag and still report healthy
 _TRANSFER_GAS: Final = 50_000
 _GAS_LIMIT: Final = 30_000_000
-_EMPTY_ROOT: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"  # of an empty trie
+# The root hash of an empty trie.
+_EMPTY_ROOT: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
 _NO_UNCLES: Final = "0x1dcc4de8dec75d7aab85b567b6ccd41ad312451b948a7413f0a142fd40d49347"
 _BODY_FIELDS: Final = frozenset({"transactions", "uncles", "size", "totalDifficulty"})
 
@@ -85,7 +86,7 @@ class EvmNode(ChainNode):
     ) -> None:
         self.habit = habit
         self.peers = peers
-        self.sent = 0  # transactions that it has accepted; other nodes never hear of them
+        self.sent = 0  # the number of accepted transactions, which are not gossiped to other nodes
         super().__init__(chain, name=name, delay=delay)
 
     @property
@@ -272,12 +273,14 @@ def _transaction(log: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _has_lost(node: EvmNode, fault: FaultName, height: int, now: Instant) -> bool:
-    """True if the node prunes in the way of `fault`, and the block at `height` is older than what it keeps."""
+    """True if the node has the pruning fault `fault`, and has pruned the block at `height`."""
     return 0 < node.fault_blocks(fault) <= node.height(now) - height
 
 
 def _indexed_log(node: EvmNode, params: list[Any], now: Instant) -> dict[str, Any] | None:
-    """The log of the transaction in the first argument, if the node finds that. Its hash is the number of the log."""
+    """The log of the transaction whose hash is the first argument; None if the node cannot find that transaction.
+
+    A lab transaction's hash is the sequence number of its only log."""
     height, index = divmod(optional_quantity(params[0] if params else None) or 0, LOGS_PER_BLOCK)
     if not node.chain.first <= height <= node.height(now):
         return None
@@ -350,7 +353,7 @@ def _block(node: EvmNode, height: int, now: Instant, *, full: bool = False) -> R
 def _with_state(
     index: int, result: Callable[[EvmNode], Result]
 ) -> Callable[[EvmNode, list[Any], Instant], Result]:
-    """A method that needs the state of the block in argument `index`."""
+    """Wrap `result` as a method that fails if the state of the block in argument `index` is pruned."""
 
     def call(node: EvmNode, params: list[Any], now: Instant) -> Result:
         tag = params[index] if index < len(params) else None

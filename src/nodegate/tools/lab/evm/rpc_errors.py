@@ -30,7 +30,7 @@ PLAN_EXHAUSTED: Final = (-32000, "the monthly quota of your plan is used up")
 _FAILING: Final = frozenset(
     {"eth_call", "eth_getBalance", "eth_getLogs", "eth_getTransactionCount", "eth_getTransactionReceipt"}
 )
-"""The reads that fail. Health probes use none of them, so the node looks healthy."""
+"""The methods that fail under these faults. Health probes use none of them, so the node looks healthy."""
 
 
 def error_of(fault: Fault | None, method: str) -> tuple[int, str] | None:

@@ -46,7 +46,7 @@ class Terms:
     retry_after: int | None = 1
     """`Retry-After` seconds for rate limit and quota errors; None omits the header."""
     refusal_status: int = 429
-    """The status of those errors; some providers return 200 with the error only in the body."""
+    """The HTTP status of rate limit and quota errors. Some providers return 200, with the error only in the body."""
     max_batch: int | None = None
     max_block_range: int | None = None
     """Blocks that `eth_getLogs` may search."""
@@ -64,7 +64,7 @@ class Terms:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Refusal:
-    """`reason` is one of host, path, key, unreadable, batch, rate, quota, method and range."""
+    """A provider's error response. `reason` is host, path, key, unreadable, batch, rate, quota, method or range."""
 
     reason: str
     message: str

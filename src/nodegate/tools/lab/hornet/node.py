@@ -71,7 +71,7 @@ class Stardust(Chain):
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """An API route; `name` is its request counter."""
+    """An API route. `name` is its key in the node's request counter."""
 
     name: str
     method: str
@@ -98,7 +98,7 @@ class StardustNode(ChainNode):
         self.pow = pow
         self.programs = programs or {}
         self.pruned = 0
-        """The newest milestone that was pruned by hand."""
+        """The newest milestone that was pruned through the API."""
         super().__init__(network, name=name, delay=delay)
 
     @property
@@ -228,7 +228,7 @@ def _info(node: StardustNode, request: Request, match: re.Match[str], now: Insta
 
 
 def _milestone_info(node: StardustNode, index: int, now: Instant) -> dict[str, Any]:
-    """A milestone in the info; one that the node only knows from its snapshot has neither time nor id."""
+    """A milestone's entry in the info response. One known only from the snapshot has neither timestamp nor id."""
     if node.has_fault(FaultName.SNAPSHOT):
         return {"index": index}
     return {
@@ -244,7 +244,7 @@ def _tips(node: StardustNode, request: Request, match: re.Match[str], now: Insta
 
 
 def _tips_of(node: StardustNode, now: Instant) -> tuple[bytes, ...]:
-    """The newest blocks, or where there are none yet those of the newest milestones."""
+    """The tips: the ids of the newest blocks that the node has or, if it has none, of the newest milestones."""
     newest = [block_id for block_id in reversed(node.network.blocks) if _seen(node, block_id, now)][:4]
     indexes = range(node.height(now), node.height(now) - 4, -1)
     return tuple(sorted(bytes.fromhex(each[2:]) for each in newest or map(node.chain.hash_of, indexes)))
@@ -333,7 +333,8 @@ def _milestone(node: StardustNode, request: Request, match: re.Match[str], now: 
     index = int(match["index"])
     if not node.pruning_index(now) < index <= node.height(now):
         return error(404, f"milestone index not found: {index}")
-    empty_root = "0x" + "0e5751c026e543b2e8ab2eb06099daa1d1e5df47778f7787faab45cdf12fe3a8"  # of an empty tree
+    # The Merkle root of an empty tree.
+    empty_root = "0x" + "0e5751c026e543b2e8ab2eb06099daa1d1e5df47778f7787faab45cdf12fe3a8"
     return Reply(
         document={
             "type": 7,

@@ -32,7 +32,7 @@ class Peer:
     silent_at: float | None = None
     relation: str = "known"
     stored: str = ""
-    """Its address in peering.json, if that is not the listed one."""
+    """The peer's address in peering.json, if it differs from the one that the API lists."""
 
     @property
     def id(self) -> str:
@@ -67,7 +67,7 @@ class HornetNode(LoopbackServer):
             self._peers[peer_id].silent_at = time.monotonic()
 
     def accept(self, address: str) -> None:
-        """A peer connects that the node was not told about."""
+        """Simulate an inbound connection from a peer that is not in the node's configuration."""
         peer = Peer(address, "", time.monotonic(), relation="unknown")
         self._peers.setdefault(peer.id, peer)
 
@@ -108,7 +108,7 @@ class HornetNode(LoopbackServer):
             return _failure(400, "invalid multiAddress")
         peer = Peer(address, str(body.get("alias", "")), time.monotonic())
         listed = self._peers.setdefault(peer.id, peer)
-        if listed.relation != "known":  # HORNET 2.0.1 goes on listing the connection's address
+        if listed.relation != "known":  # like HORNET 2.0.1, keep listing the existing connection's address
             listed.relation, listed.alias, listed.stored = "known", peer.alias, address
         return self._respond(self._document(listed))
 

@@ -97,7 +97,7 @@ def _resolves(uri: str) -> bool:
 
 
 def _add_neighbors(node: IriNode, params: Params, now: Instant) -> Document:
-    """Like IRI 1.8: it takes only TCP, says nothing about a refusal, and counts a neighbour that it has as added."""
+    """addNeighbors as in IRI 1.8: accepts only TCP, refuses silently, and counts existing neighbours as added."""
     uris = [uri for uri in strings(node, params, "uris") if _is_uri(uri) and uri.startswith("tcp://")]
     for uri in uris:
         if uri not in node.neighbors and len(node.neighbors) < iri.MAX_NEIGHBORS:
@@ -235,7 +235,7 @@ def _check_consistency(node: IriNode, params: Params, now: Instant) -> Document:
     return {"state": True, "info": ""}
 
 
-# --- writing to it ---
+# --- writing to the tangle ---
 
 
 def _get_transactions_to_approve(node: IriNode, params: Params) -> Work:

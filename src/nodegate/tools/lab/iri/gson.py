@@ -59,7 +59,7 @@ def request_map(text: str) -> dict[str, Any] | None:
         raise Malformed(f"expected an object but was {type(value).__name__} at the beginning")
     found: dict[str, Any] = {}
     for name, item in pairs:
-        # A first null does not count as a value, which is how Gson misses that duplicate.
+        # Like Gson, accept a duplicate key if its first value was null.
         if found.get(str(name)) is not None:
             raise Malformed(f"duplicate key: {name}")
         found[str(name)] = item

@@ -43,9 +43,8 @@ _HEADERS: Final = {
     "Content-Type": "application/json",
 }
 NO_TIME: Final = Seconds(0.0)
-STALL_SECONDS: Final = Seconds(
-    20.0
-)  # shorter than what was measured in 2018 (up to minutes), so that a lab recovers
+# How long a stall lasts: less than the minutes measured in 2018, so that a lab recovers.
+STALL_SECONDS: Final = Seconds(20.0)
 WALK_SECONDS: Final = Seconds(0.02)
 POW_SECONDS: Final = Seconds(0.05)  # about as fast as a GPU; no real work is done
 MAX_BODY_CHARACTERS: Final = 1_000_000
@@ -71,8 +70,8 @@ class Release:
 
     app_version: str
     legacy: bool = False
-    """No features or local snapshots, more required parameters, serves requests while lagging, and swaps the
-    statuses of parse errors and validation errors."""
+    """True for the old release, which has no features or local snapshots, requires more parameters, serves requests
+    while lagging, and swaps the statuses of parse errors and validation errors."""
     added: frozenset[str]  # commands that only this one of the two releases has
     remote_limited: frozenset[str] = frozenset()
 
@@ -96,11 +95,12 @@ class IriProfile:
     release: Release = RELEASES[DEFAULT_RELEASE]
     remote_limited: frozenset[str] = RELEASES[DEFAULT_RELEASE].remote_limited
     neighbors: tuple[str, ...] = ()
-    delay: Seconds = NO_TIME  # from a milestone's issue until the node sees it
-    solidify: Seconds = NO_TIME  # from seeing it until it is solid
-    stall: Seconds = STALL_SECONDS  # tip selection from an old reference; 0: refused, as since 1.4.2.1
-    walk: Seconds = WALK_SECONDS  # tip selection otherwise
-    work: Seconds = POW_SECONDS  # proof of work of one transaction
+    delay: Seconds = NO_TIME  # time from a milestone's issue until the node sees it
+    solidify: Seconds = NO_TIME  # time from seeing a milestone until it is solid
+    # Duration of a tip selection from an old reference. With 0, such a call is refused, as in IRI since 1.4.2.1.
+    stall: Seconds = STALL_SECONDS
+    walk: Seconds = WALK_SECONDS  # duration of a normal tip selection
+    work: Seconds = POW_SECONDS  # duration of the proof of work for one transaction
 
 
 class IriNode(ChainNode):
@@ -194,7 +194,8 @@ class IriNode(ChainNode):
             raise Rejected(error("Invalid API Version"))
         text = request.body.decode("utf-8", "replace")
         limit = MAX_BODY_CHARACTERS
-        if len(text) > limit // 2 and len(text.encode("utf-16-le")) // 2 > limit:  # as Java counts them
+        # The limit is in UTF-16 code units, as Java counts characters.
+        if len(text) > limit // 2 and len(text.encode("utf-16-le")) // 2 > limit:
             raise Rejected(error("Request too long"))
         try:
             params = request_map(text)

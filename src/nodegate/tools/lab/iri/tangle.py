@@ -18,13 +18,12 @@ from nodegate.tools.lab.iri import transaction
 from nodegate.tools.lab.iri.transaction import GENESIS, SUPPLY, Transaction, fake_trytes
 
 RETAINED_TRANSACTIONS: Final = 20_000
-"""About 60 MB. Older ones are pruned as a real node's snapshot does."""
+"""The maximum number of stored transactions, about 60 MB. Older ones are pruned, as by a real node's snapshot."""
 FIRST_INDEX: Final = 1_500_000  # the mainnet index when IRI 1.8 was current
-HISTORY_MILESTONES: Final = (
-    30  # milestones before the lab's start: references can be old and a lag shows from the start
-)
+# Milestones issued before the lab starts, so that old references and lag are possible from the start.
+HISTORY_MILESTONES: Final = 30
 OLD_REFERENCE: Final = "GFCCGTGSUEVBZYFK9QNAHOVHXUMEATUFLGBZLDKMOGWCXVUZDVEJVCLLCJJ9NQOIMOLMUMFMGZSI99999"
-"""The reference that was sent to the public nodes in January 2018; every lab knows it as a very old one."""
+"""The old reference that stalled public nodes in January 2018. Every lab treats it as a very old transaction."""
 
 
 @dataclass(slots=True)
@@ -36,7 +35,7 @@ class _Gossip:
 
 
 class Tangle(Chain):
-    """Grows by `extend` (a milestone) and `add` (a transaction); everything else reads."""
+    """The tangle that all IRI nodes share. Only `extend` (a milestone) and `add` (a transaction) change it."""
 
     def __init__(self, *, seed: str, now: Instant, step: float = 2.0) -> None:
         """A tangle with `HISTORY_MILESTONES` milestones, `step` seconds apart, the last issued at `now`."""
@@ -54,14 +53,14 @@ class Tangle(Chain):
         self.missing: dict[str, None] = {}
         """Unknown transactions that stored ones approve."""
         self._gossip: dict[str, _Gossip] = {}
-        """By hash. A transaction without an entry is known to all nodes."""
+        """Each transaction's propagation state, by hash. A transaction without an entry is known to all nodes."""
         self._ledger: defaultdict[str, list[tuple[int, int]]] = defaultdict(list)
         self._ledger[self.treasury].append((0, SUPPLY))
         self.spent: set[str] = set()
         """Addresses that a stored transaction spends from, confirmed or pending."""
         self._pruned: dict[str, None] = {}
         self._milestones: dict[int, str] = {}
-        """Hashes by index."""
+        """Milestone hashes, by index."""
         for back in range(HISTORY_MILESTONES, 0, -1):
             self.extend(Instant(now - (back - 1) * step))
 
@@ -96,7 +95,7 @@ class Tangle(Chain):
         return self.first - 1
 
     def hash_of(self, height: int) -> str:
-        """The milestone's hash. One that is not known (pruned, or never issued) has a made-up one."""
+        """The hash of milestone `height`. A pruned or future milestone gets a made-up hash."""
         return self._milestones.get(height) or fake_trytes(f"{self.seed}/unknown/{height}")
 
     # --- transactions ---

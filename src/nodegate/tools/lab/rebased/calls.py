@@ -1,4 +1,4 @@
-"""What the methods of a simulated IOTA Rebased node share: its state at one moment, and a call's parameters. Pure."""
+"""Shared parts of a simulated IOTA Rebased node's methods: a view of its state, and parameter parsing. Pure."""
 
 from __future__ import annotations
 
@@ -32,8 +32,10 @@ Params = list[Any]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class State:
-    """The node `name` has the checkpoints from `lowest` to `height`, and the very first one. It has the inputs of the
-    transactions from `first_object` on, and index entries from `first_indexed` on, unless that is None."""
+    """The view of the ledger that the node `name` has at one moment.
+
+    It has the genesis checkpoint, and those from `lowest` to `height`. It has transactions' input objects from
+    checkpoint `first_object` on, and index entries from checkpoint `first_indexed` on (None: no indexes)."""
 
     ledger: Ledger
     release: Release
@@ -41,14 +43,14 @@ class State:
     network: str
     height: int
     next_checkpoint: int
-    """The network's, into which a new transaction goes."""
+    """The network's next checkpoint, which will include a new transaction."""
     lowest: int
     first_object: int
     first_indexed: int | None
     first_owned: int
     """The indexes of owners, coins and dynamic fields have the objects that were written from this checkpoint on."""
     caches_pruned: bool
-    """Pruned transactions are still in the node's cache, which lacks their checkpoints."""
+    """True if pruned transactions are still served from the node's cache, without their checkpoint numbers."""
     digest_of: Callable[[int], str]
     time_of: Callable[[int], int]
 
@@ -60,7 +62,7 @@ class State:
         return executed.node == self.name or executed.checkpoint <= self.height
 
     def indexed_since(self, message: str = NO_INDEX_STORE) -> int:
-        """Raises Rejected with this message if the node has no indexes."""
+        """The first indexed checkpoint. Raises Rejected with `message` if the node has no indexes."""
         if self.first_indexed is None:
             raise rpc_rejection(INVALID_PARAMS, message)
         return self.first_indexed
@@ -70,13 +72,13 @@ class State:
 
 
 class Method(NamedTuple):
-    """`run` returns a call's result, or raises Rejected with the error. `names` are those of the parameters."""
+    """A JSON-RPC method. `run` returns the result or raises Rejected; `names` lists the parameters, space-separated."""
 
     run: Callable[[State, Params], Any]
     names: str = ""
 
     def positional(self, params: Any) -> Params:
-        """The node takes each name in snake case and in camel case."""
+        """Convert named parameters to positional ones. Like the real node, accept both snake case and camel case."""
         if not isinstance(params, Mapping):
             return params if isinstance(params, list) else []
         camel = {name: re.sub("_(.)", lambda found: found[1].upper(), name) for name in self.names.split()}
@@ -88,7 +90,7 @@ def invalid(reason: str) -> Rejected:
 
 
 def optional(params: Params, index: int, kind: type[Value]) -> Value | None:
-    """Raises Rejected if the parameter has the wrong type."""
+    """The parameter at `index`, or None if it is absent. Raises Rejected if it has the wrong type."""
     value = params[index] if index < len(params) else None
     if value is not None and (not isinstance(value, kind) or (kind is int and isinstance(value, bool))):
         raise invalid(f"invalid type of parameter {index}")
@@ -126,7 +128,7 @@ def as_number(text: object) -> int:
 
 
 def as_address(text: object) -> str:
-    """An address or an object's id in its full length."""
+    """Normalise an address or object id to 64 lower-case hex digits. Raises Rejected if it is invalid."""
     if not isinstance(text, str) or _ADDRESS.fullmatch(text) is None:
         raise invalid("byte deserialization failed, cause by: AccountAddressParseError")
     return "0x" + text[2:].lower().zfill(64)

@@ -34,7 +34,7 @@ _NOT_FOUND: Final = "Verified checkpoint not found for"
 
 
 def summary(state: State, number: int, contents: int) -> Document:
-    """The summary of `number`, with the transactions of `contents`."""
+    """The summary of checkpoint `number`, with the transactions of checkpoint `contents`."""
     ledger = state.ledger
     end_of_epoch = {"nextEpochCommittee": [], "nextEpochProtocolVersion": "1", "epochCommitments": []}
     return {
@@ -86,7 +86,8 @@ def page_limit(params: Params) -> int:
 
 
 def _get_checkpoints(state: State, params: Params) -> Document:
-    """Like the real node, it pairs all summaries with the contents that are left."""
+    """iota_getCheckpoints. Like a real pruned node, it pairs the summaries with the contents that remain, which may
+    belong to other checkpoints."""
     cursor = optional(params, 0, str)
     limit = page_limit(params)
     if required(params, 2, bool):
@@ -105,7 +106,7 @@ def _get_checkpoints(state: State, params: Params) -> Document:
 
 
 def _total_transactions(state: State, _: Params) -> str:
-    """It counts the node's index entries."""
+    """iota_getTotalTransactionBlocks, which counts only the transactions in the node's index."""
     first = state.indexed_since()
     return str(state.ledger.total(state.height) - (state.ledger.total(first - 1) if first else 0))
 
@@ -130,7 +131,7 @@ def _system_state(state: State, _: Params) -> Document:
 
 
 def _validators_apy(state: State, _: Params) -> Document:
-    """It is computed from the index of dynamic fields, and so is 0 on a node whose index begins after a snapshot."""
+    """iotax_getValidatorsApy. The APY comes from the dynamic field index, so it is 0 if that begins at a snapshot."""
     state.indexed_since()
     apy = 0.0 if state.first_owned else APY
     return {"apys": [{"address": VALIDATOR, "apy": apy}], "epoch": str(state.ledger.epoch_of(state.height))}

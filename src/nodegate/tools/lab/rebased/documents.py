@@ -87,7 +87,7 @@ def transaction_document(executed: Executed, options: Mapping[str, Any], epoch: 
 def system_transaction_document(
     digest: str, checkpoint: int, options: Mapping[str, Any], epoch: int
 ) -> Document:
-    """The transaction with which each checkpoint begins. It sets the clock, and costs nothing."""
+    """The system transaction with which each checkpoint begins. It sets the clock, and costs no gas."""
     clock = clock_reference(checkpoint + 1)
     shared = {"Shared": {"initial_shared_version": 1}}
     kind = {"kind": "ConsensusCommitPrologueV1" if checkpoint else "Genesis"}
@@ -126,7 +126,7 @@ def clock_reference(version: int) -> Document:
 
 
 def events(transaction: Transaction, outcome: Effects, epoch: int) -> list[Document]:
-    """Only staking emits any."""
+    """A transaction's events. In the lab, only staking emits any."""
     stakes = (coin for coin in _changed(outcome)[0] if coin.validator)
     return [
         {

@@ -1,6 +1,7 @@
 """The methods of a simulated IOTA Rebased node for dynamic fields. Pure.
 
-The only ones are the exchange rates of the validator's staking pool: one from genesis, and one more as each epoch ends."""
+The only dynamic fields are the exchange rates of the validator's staking pool: one from genesis, and one more as each
+epoch ends."""
 
 from __future__ import annotations
 
@@ -22,14 +23,14 @@ from nodegate.tools.lab.rebased.calls import (
 from nodegate.tools.lab.rebased.transaction import SYSTEM_PACKAGE, Document, digest_of
 
 EXCHANGE_RATES: Final = "0x" + "e8" * 32
-"""The id of the table."""
+"""The object id of the staking pool's table of exchange rates."""
 
 _RATE: Final = "staking_pool::PoolTokenExchangeRate"
 _FIELD: Final = f"0x2::dynamic_field::Field<u64, 0x3::{_RATE}>"
 
 
 def _indexed_later(state: State) -> range:
-    """The epochs whose rates are in the node's index, apart from epoch 0, which always is."""
+    """The epochs after genesis whose exchange rates are in the node's index. That of epoch 0 is always indexed."""
     return range(state.ledger.epoch_of(state.first_owned) + 1, state.ledger.epoch_of(state.height + 1) + 1)
 
 
@@ -40,7 +41,7 @@ def _is_table(state: State, params: Params) -> bool:
 
 
 def _id(epoch: int) -> str:
-    """Unlike real ids, these sort by epoch, so a page needs no list of all of them."""
+    """The object id of an epoch's exchange rate. Unlike real ids, these sort by epoch, so paging needs no full list."""
     return f"0x{'f1' * 24}{epoch:016x}"
 
 

@@ -107,7 +107,7 @@ def _checkpoint(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     wanted = _integer(fields(message).get(2, node.height(now)))
     if not node.lowest(now) <= wanted <= node.height(now):
         return Status(NOT_FOUND, f"checkpoint {wanted} not found")
-    # Only a read mask asks for the summary, with the digest.
+    # The summary, which has the digest, is returned only if the request has a read mask (field 4).
     summary = b""
     if 4 in fields(message):
         summary = field(2, field(1, field(1, bytes.fromhex(node.hash_of(wanted, now)[2:]))))
@@ -116,7 +116,8 @@ def _checkpoint(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _transactions(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
-    """Each checkpoint has one transaction whose digest is the checkpoint's number in 32 bytes, and those that clients have sent."""
+    """GetTransactions. Besides the transactions that clients have sent, each checkpoint has one whose digest is the
+    checkpoint's number in 32 bytes."""
     digests = [_submessage(_submessage(each, 1), 1) for each in repeated(_submessage(message, 1), 1)]
 
     def result(digest: bytes) -> bytes:
@@ -130,7 +131,7 @@ def _transactions(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _objects(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
-    """Each object has a version in each checkpoint, with its number."""
+    """GetObjects. Every object has one version per checkpoint, and the version is the checkpoint's number."""
     versions = (
         fields(_submessage(each, 1)).get(2, node.height(now)) for each in repeated(_submessage(message, 1), 1)
     )
@@ -140,7 +141,8 @@ def _objects(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _result(node: RebasedGrpcNode, checkpoint: int, item: bytes, now: Instant) -> bytes:
-    """The `item` of a checkpoint, NOT_FOUND, or FAILED_PRECONDITION if only its objects are pruned."""
+    """Wrap `item` as a result, or return an error: NOT_FOUND if the node lacks `checkpoint`, FAILED_PRECONDITION if it
+    has pruned only the objects."""
     if not node.lowest(now) <= checkpoint <= node.height(now):
         return _error(NOT_FOUND, b"not found")
     if checkpoint < node.first_state(now):
@@ -193,7 +195,7 @@ def _stream(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _execute(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
-    """Return each transaction's digest, immediately or with the next checkpoint."""
+    """ExecuteTransactions. Returns each transaction's digest, immediately or, on request, with the next checkpoint."""
     wait = min(_MAX_WAIT_MS, _integer(fields(message).get(3, 0))) / 1000
     transactions = [each for each in repeated(message, 1) if isinstance(each, bytes)]
     if not 1 <= len(transactions) <= MAX_TRANSACTIONS:
@@ -208,7 +210,7 @@ def _execute(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _run(node: RebasedGrpcNode, item: bytes, now: Instant) -> bytes:
-    """Any bytes count as a transaction, which the next checkpoint includes."""
+    """Accept any bytes as a transaction for the next checkpoint, and return the result message."""
     try:
         data = _submessage(_submessage(_submessage(item, 1), 2), 1)
     except Malformed:

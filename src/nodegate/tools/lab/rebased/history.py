@@ -1,6 +1,6 @@
 """The methods of a simulated IOTA Rebased node that read transactions and events, and query its indexes. Pure.
 
-Pruning leaves the indexes, so a query finds transactions that the node cannot show any more."""
+Pruning does not remove index entries, so a query can find transactions that the node can no longer return."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from nodegate.tools.lab.rebased.releases import INPUT_ERROR
 from nodegate.tools.lab.rebased.transaction import SYSTEM_PACKAGE, Document, digest_of
 
 _CHANGES: Final = {"showBalanceChanges": "balance", "showObjectChanges": "object"}
-"""The options that need a transaction's inputs."""
+"""The response options that need a transaction's input objects, each with its name in error messages."""
 
 
 class _Entry(NamedTuple):
@@ -45,7 +45,7 @@ class _Entry(NamedTuple):
 
 
 def checkpoint_of(state: State, digest: str) -> int | None:
-    """None if the node has never seen the transaction."""
+    """The checkpoint of the transaction with this digest; None if the node has never seen it."""
     if executed := state.ledger.executed.get(digest):
         return executed.checkpoint if state.knows(executed) else None
     number = state.ledger.system_checkpoint(digest)
@@ -71,7 +71,9 @@ def _unsupported(state: State, what: str) -> Rejected:
 
 
 def _transaction(state: State, digest: str, options: Mapping[str, Any], failure: str) -> Document:
-    """For one that the node has. `failure` is the text for changes whose inputs it has pruned."""
+    """The response for a transaction that the node has.
+
+    `failure` is the error template for balance or object changes that need pruned inputs."""
     checkpoint = checkpoint_of(state, digest) or 0
     lost = [name for name in _CHANGES if options.get(name) is True and 0 < checkpoint < state.first_object]
     shown = {name: value for name, value in options.items() if name not in lost}
@@ -97,7 +99,7 @@ def _get_transaction(state: State, params: Params) -> Document:
 
 
 def _transactions(state: State, digests: list[str], options: Mapping[str, Any]) -> list[Document]:
-    """An unknown one has only its digest."""
+    """The responses for several transactions. That of an unknown transaction has only its digest."""
     if len(set(digests)) < len(digests):
         raise rpc_rejection(INVALID_PARAMS, "Input contains duplicates")
     for option, name in _CHANGES.items():
@@ -132,7 +134,7 @@ def _get_events(state: State, params: Params) -> list[Document]:
 
 
 def _entry(state: State, digest: str, first: int) -> _Entry:
-    """Raises Rejected unless the indexes, which begin at the checkpoint `first`, have it."""
+    """A transaction's index entry. Raises Rejected unless it is indexed; the indexes begin at checkpoint `first`."""
     checkpoint = checkpoint_of(state, digest)
     if checkpoint is None or not first <= checkpoint <= state.height:
         raise _unknown(digest)
@@ -175,7 +177,7 @@ def _transaction_filter(state: State, name: str, value: Any) -> Callable[[Execut
 
 
 def _indexed(state: State, query: Any, cursor: str | None, *, is_descending: bool) -> Iterator[_Entry]:
-    """The entries that match, from behind the cursor."""
+    """The index entries that match `query`, starting after the cursor."""
     step = -1 if is_descending else 1
     name, value = ("", None) if query is None else _only_field(query)
     first = 0 if name == "Checkpoint" else state.indexed_since(NO_INDEXING)

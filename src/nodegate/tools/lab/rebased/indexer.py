@@ -33,11 +33,11 @@ HABIT: Final = "indexer"
 DESCRIPTION: Final = "for the kind rebased: is an indexer, a second behind the full nodes"
 
 LAG: Final = Seconds(1.0)
-"""The time that it takes to write a checkpoint to the database."""
+"""The indexer's lag behind the full nodes: the time that it takes to write a checkpoint to its database."""
 
 
 def _error(text: str) -> Rejected:
-    """Whatever went wrong, the code is that of an internal error."""
+    """Build an indexer's error. It uses the code of an internal error for every failure."""
     return rpc_rejection(INTERNAL_ERROR, text)
 
 
@@ -46,7 +46,7 @@ def _not_found(what: str) -> Rejected:
 
 
 def _pruned(text: str) -> Rejected:
-    """Also for data that does not exist yet."""
+    """Build the error for pruned data, which the indexer also returns for data that does not exist yet."""
     return _error(f"Missing data due to pruning: `{text}`")
 
 
@@ -55,7 +55,7 @@ def _as_node(name: str, state: State, params: Params) -> Any:
 
 
 def _has_transaction(state: State, digest: str) -> bool:
-    """It has the transactions that it has executed itself at once."""
+    """True if the indexer has the transaction. One that was submitted through it is available immediately."""
     checkpoint = history.checkpoint_of(state, digest)
     return checkpoint is not None and checkpoint >= state.lowest
 
@@ -75,7 +75,7 @@ def _get_checkpoint(state: State, params: Params) -> Any:
 
 
 def _get_checkpoints(state: State, params: Params) -> Document:
-    """A page that would lack checkpoints is an error, and so is the empty one after the newest."""
+    """iota_getCheckpoints. A page that reaches pruned checkpoints is an error, and so is one beyond the newest."""
     cursor = None if optional(params, 0, str) is None else as_number(params[0])
     limit = checkpoints.page_limit(params)
     if required(params, 2, bool):
@@ -104,7 +104,7 @@ def _get_transaction(state: State, params: Params) -> Any:
 
 
 def _get_transactions(state: State, params: Params) -> Any:
-    """Those that it lacks are left out, without a sign."""
+    """iota_multiGetTransactionBlocks. Unknown transactions are silently omitted."""
     digests = dict.fromkeys(map(as_digest, items_at(params, 0)))
     known = [each for each in digests if _has_transaction(state, each)]
     return _as_node("iota_multiGetTransactionBlocks", state, [known, *params[1:]])
@@ -145,7 +145,7 @@ def _query_events(state: State, params: Params) -> Any:
 
 
 def _execute(state: State, params: Params) -> Any:
-    """It passes the transaction to a full node over gRPC, and quotes that node's refusal."""
+    """iota_executeTransactionBlock. A real indexer forwards it to a full node over gRPC, and quotes any error."""
     try:
         return _as_node("iota_executeTransactionBlock", state, params)
     except Rejected as rejected:

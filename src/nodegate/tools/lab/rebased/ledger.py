@@ -60,7 +60,7 @@ class Coin:
 
 @lru_cache(maxsize=4096)
 def _reference(coin: Coin) -> ObjectRef:
-    """A page of transactions names each coin several times."""
+    """A coin's object reference. Cached, because a page of transactions names each coin several times."""
     text = f"{coin.id}/{coin.version}/{coin.balance}/{coin.owner}/{coin.transaction}"
     return ObjectRef(id=coin.id, version=coin.version, digest=digest_of("Object", text.encode()))
 
@@ -91,13 +91,13 @@ class Executed:
 
 
 Seen = Callable[[Executed], bool]
-"""True if a node knows of the transaction."""
+"""A predicate that is true if a node knows of the transaction."""
 
 Find = Callable[[ObjectRef], Coin]
 
 
 class Ledger(Chain):
-    """Grows by `extend` (a checkpoint) and `add` (a transaction); everything else reads."""
+    """The ledger that all IOTA Rebased nodes share. It grows by `extend` (a checkpoint) and `add` (a transaction)."""
 
     def __init__(self, *, seed: str, now: Instant, step: float = 2.0) -> None:
         super().__init__(seed=f"{seed}/rebased", now=now, step=step)
@@ -105,13 +105,13 @@ class Ledger(Chain):
         """The digest of the transaction that created all initial coins."""
         self.epoch_length = CHECKPOINTS_PER_EPOCH
         self.epoch_seconds = CHECKPOINTS_PER_EPOCH * step
-        """The least time that an epoch takes."""
+        """The minimum duration of an epoch, in seconds."""
         self.executed: dict[str, Executed] = {}
         self.sent: dict[bytes, tuple[int, str]] = {}
         """The checkpoint and the executing node of each transaction that came over gRPC, by digest."""
-        self._order: list[Executed] = []  # the same, oldest first
+        self._order: list[Executed] = []  # the values of `executed`, oldest first
         self._pruned_count = 0
-        self._versions: dict[str, list[Coin]] = {}  # by id, oldest first
+        self._versions: dict[str, list[Coin]] = {}  # each coin's versions by coin id, oldest first
         self._held: dict[str, dict[str, None]] = {}  # ids of the coins that an address has or had
 
     def epoch_of(self, checkpoint: int) -> int:
@@ -150,7 +150,7 @@ class Ledger(Chain):
         return number if self.system_digest(number) == digest else None
 
     def versions(self, coin_id: str, seen: Seen) -> list[Coin]:
-        """Those that a node has seen, oldest first."""
+        """The versions of a coin that a node has `seen`, oldest first."""
         return [each for each in self._versions.get(coin_id, ()) if self._is_seen(each, seen)]
 
     def total(self, checkpoint: int) -> int:
@@ -170,7 +170,7 @@ class Ledger(Chain):
         return [coin for coin in self.objects(owner, seen) if coin.validator is None]
 
     def objects(self, owner: str, seen: Seen) -> list[Coin]:
-        """Coins and stakes."""
+        """The coins and stakes that `owner` has, as far as a node has `seen`."""
         found = (self.coin(coin_id, seen) for coin_id in list(self._coins_of(owner)))
         return [coin for coin in found if coin is not None and coin.owner == owner]
 
@@ -213,8 +213,9 @@ def validate_inputs(
     *,
     release: Release = RELEASES[DEFAULT_RELEASE],
 ) -> dict[str, Coin]:
-    """Validate a transaction and return its input coins by id. They must be the newest versions, unless a dry run's `find`
-    returns them. Raises Refused with the real node's message."""
+    """Validate a transaction and return its input coins by id. Raises Refused with the real node's message.
+
+    The inputs must be the newest versions, unless a dry run passes `find` to look up older ones."""
     if transaction.price < GAS_PRICE:
         raise Refused(f"Gas price {transaction.price} under reference gas price (RGP) {GAS_PRICE}")
     owners = {ref: transaction.sender for ref in transaction.inputs if isinstance(ref, ObjectRef)}

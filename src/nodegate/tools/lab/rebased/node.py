@@ -1,6 +1,6 @@
 """A simulated IOTA Rebased full node: JSON-RPC without batches, and `/health`. Pure.
 
-`tests/contract/test_rebased_node.py` holds it to a real node's behaviour."""
+`tests/contract/test_rebased_node.py` checks it against a real node's behaviour."""
 
 from __future__ import annotations
 

@@ -34,7 +34,9 @@ _METADATA: Final = {
 
 
 def kept_versions(state: State, coin_id: str) -> list[Coin]:
-    """Oldest first. A version is pruned with the checkpoint that has replaced it."""
+    """The versions of a coin that the node still has, oldest first.
+
+    A version is pruned together with the checkpoint that replaced it."""
     versions = state.ledger.versions(coin_id, state.knows)
     replaced = pairwise(versions)
     kept = [coin for coin, later in replaced if _checkpoint_of(state, later) >= state.first_object]
@@ -55,8 +57,10 @@ def _is_indexed(state: State, coin: Coin) -> bool:
 
 
 def _owned(state: State, params: Params) -> list[Coin]:
-    """The indexed objects of the address in the first parameter. A new index of owners starts with the genesis objects,
-    but a new index of coins starts empty."""
+    """The indexed objects of the address in the first parameter.
+
+    After a restore without indexes, the owner index still has the genesis objects, while the coin index starts
+    empty."""
     owner = as_address(required(params, 0, object))
     state.indexed_since()
     objects = state.ledger.objects(owner, state.knows)
@@ -69,7 +73,9 @@ def _coins(state: State, params: Params, kind: str | None = None) -> list[Coin]:
 
 
 def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], Any]) -> Document:
-    """Its cursor and its limit are the parameters from `first` on. Any id is a cursor, because the list is sorted by them."""
+    """Build a page of `coins`. The cursor is the parameter at index `first`, and the limit follows it.
+
+    Any id is a valid cursor, because the coins are sorted by id."""
     cursor = optional(params, first, str)
     after = "" if cursor is None else as_address(cursor)
     rest = sorted((coin for coin in coins if coin.id > after), key=lambda coin: coin.id)
@@ -158,7 +164,9 @@ def _get_past_object(state: State, params: Params) -> Document:
 
 
 def _get_object_before(state: State, params: Params) -> Document:
-    """The newest version up to the given one. If there is none, or it is deleted, the real node looks up version 0."""
+    """iota_tryGetObjectBeforeVersion: the newest version up to the given one.
+
+    If there is none, or it is deleted, version 0 is looked up, as on the real node."""
     id_ = as_address(required(params, 0, str))
     limit = required(params, 1, int)
     earlier = [each for each in kept_versions(state, id_) if each.version <= limit]

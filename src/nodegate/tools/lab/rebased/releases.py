@@ -22,7 +22,7 @@ _REFERENCE: Final = "({ref.id}, SequenceNumber({ref.version}), o#{ref.digest})"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Release:
-    """A release's behaviour, and the templates of its errors. Those for queries and dry runs follow `INPUT_ERROR`."""
+    """A release's behaviour and error templates. The errors of queries and dry runs get the prefix `INPUT_ERROR`."""
 
     version: str
     missing_methods: frozenset[str]

@@ -1,4 +1,4 @@
-"""The methods of a simulated IOTA Rebased node that execute a transaction, or try it out. Pure."""
+"""The methods of a simulated IOTA Rebased node that execute or dry-run a transaction. Pure."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from nodegate.tools.lab.rebased.transaction import Document, ObjectRef, Transact
 
 _TRANSACTION_REFUSED: Final = -32002
 _ED25519_BYTES: Final = 97
-"""The scheme's flag, which is 0, the signature and the public key."""
+"""The length of a serialised Ed25519 signature: the scheme flag (0), the signature and the public key."""
 
 _INTENT: Final = bytes(3)
 
@@ -45,7 +45,7 @@ def _execute(state: State, params: Params) -> Document:
     options = options_at(params, 2)
     wait = optional(params, 3, str)
     executed = state.ledger.executed.get(transaction.digest)
-    if executed is not None:  # validators no longer return its objects
+    if executed is not None:  # a resubmission: validators do not return the objects again
         options = options | {"showBalanceChanges": False, "showObjectChanges": False}
     else:
         try:
@@ -70,7 +70,7 @@ def _execute(state: State, params: Params) -> Document:
 
 
 def _verify(signature: bytes, raw: bytes, transaction: Transaction) -> None:
-    """Only Ed25519 is checked. Anything else passes, so that a script needs no key."""
+    """Verify an Ed25519 signature. Any other signature is accepted, so that a test script needs no key."""
     if len(signature) != _ED25519_BYTES or signature[0]:
         return
     public_key = signature[-32:]
@@ -85,7 +85,7 @@ def _verify(signature: bytes, raw: bytes, transaction: Transaction) -> None:
 
 
 def _dry_run(state: State, params: Params) -> Document:
-    """It needs only the node's own copies of the inputs, so a spent coin will do."""
+    """iota_dryRunTransactionBlock. It uses any input version that the node still has, so a spent coin is accepted."""
     transaction = _decoded(_bytes(required(params, 0, str)))
     try:
         outcome = execute(transaction, validate_inputs(transaction, state.ledger, partial(_version, state)))
