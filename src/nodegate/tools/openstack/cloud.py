@@ -28,7 +28,7 @@ def connect(cloud: str | None, environ: Mapping[str, str] = os.environ) -> Conne
         from openstack import exceptions
     except ImportError as error:
         raise Unavailable(INSTALL_HINT) from error
-    # Otherwise it prints warnings before the error message.
+    # Without a handler, keystoneauth prints warnings before our error message.
     logging.getLogger("keystoneauth").addHandler(logging.NullHandler())
     if cloud in {None, environ.get("OS_CLOUD")}:
         _check_values(environ)
@@ -125,7 +125,7 @@ def _translate(error: Exception) -> NodegateError | None:
     from keystoneauth1 import exceptions as auth
     from openstack import exceptions
 
-    # keystoneauth has no class for it.
+    # keystoneauth raises a plain Exception for a missing required attribute.
     missing = _REQUIRED.search(str(error)) if type(error) is Exception else None
     message = _short_message(error)
     match error:
@@ -192,8 +192,10 @@ def _from_nova(connection: Connection, network: str) -> Iterator[CloudServer]:
 
 
 def _from_ironic(connection: Connection, network: str) -> Iterator[CloudServer]:
-    """The name of an instance is its allocation's, or the display name; its addresses are those of the
-    Neutron ports that Ironic attached or that carry its MAC addresses."""
+    """Yield Ironic's deployed machines as servers.
+
+    A server's name is that of its allocation, or else its display name or the machine's. Its addresses are those of the
+    Neutron ports that Ironic attached or that have its MAC addresses."""
     wanted = connection.network.find_network(network)
     if wanted is None:
         raise NotFound(f"the cloud has no network {network!r}")

@@ -72,7 +72,7 @@ def parse_machine(xml: str, name: str, network: str, bridges: Mapping[str, str |
 
 
 def _networks(interface: ElementTree.Element, bridges: Mapping[str, str | None]) -> set[str | None]:
-    """An interface's network and bridge names. While running, type `network` is reported as `bridge` with both."""
+    """An interface's network and bridge names. In a running domain, type `network` appears as `bridge`, with both."""
     source = interface.find("source")
     if source is None:
         return set()
@@ -102,7 +102,7 @@ def as_json(machines: Sequence[Machine], _: Power) -> str:
 
 
 def ironic(machines: Sequence[Machine], power: Power) -> str:
-    """For `openstack baremetal create FILE`."""
+    """Format the machines as the input file of `openstack baremetal create FILE`."""
     nodes = [
         {
             "name": machine.name.replace("_", "-"),

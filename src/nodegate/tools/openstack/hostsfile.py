@@ -124,7 +124,7 @@ def entries_of(
     problems: list[str] = []
     for name, server in sorted(named, key=lambda each: (natural(each[0]), each[1].name)):
         if not server.addresses and name in present:
-            continue  # a namesake on another network
+            continue  # another server with this name is on the selected network
         if problem := _problem(server, name, network, uses):
             problems.append(problem)
             continue

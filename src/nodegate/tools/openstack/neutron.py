@@ -108,7 +108,8 @@ def _extension_users(network: Any) -> dict[Key, str]:
 
 
 def _with_owners(found: dict[Key, Resource], project_id: str) -> list[Resource]:
-    """Add the parents that these credentials cannot see, and assign to a parent's project what it controls."""
+    """Add placeholders for parents that these credentials cannot see, and attribute implicit resources and RBAC
+    policies to their parent's project."""
     hidden = {key for each in found.values() for key in each.wholes} - found.keys()
     resources = dict(found)
     for kind, identifier in sorted(hidden):
@@ -135,7 +136,7 @@ def _concerning(resources: list[Resource], project_id: str) -> tuple[Resource, .
 
 
 def _resources(items: Found, forwardings: Found) -> Iterator[Resource]:
-    interfaces: Found = {}  # of each router
+    interfaces: Found = {}  # interface port ids, by router id
     for port in items[Kind.PORT]:
         if port.device_owner in INTERFACE_OWNERS:
             interfaces.setdefault(port.device_id, []).append(port.id)
@@ -162,7 +163,7 @@ def _resources(items: Found, forwardings: Found) -> Iterator[Resource]:
 
 
 def _hidden_subnets(items: Found) -> Iterator[Resource]:
-    """A network names all of its subnets, including those that these credentials cannot list."""
+    """Yield placeholders for the subnets that a network names but that these credentials cannot list."""
     listed = {each.id for each in items[Kind.SUBNET]}
     for network in items[Kind.NETWORK]:
         parent = (Kind.NETWORK.value, network.id)
@@ -230,7 +231,7 @@ def _port(port: Any) -> Iterator[Resource]:
             part_of=(Kind.ROUTER.value, port.device_id),
         )
     elif owner in NETWORK_SERVICE_OWNERS:
-        # It does not hold its subnets: Neutron releases the addresses.
+        # Such a port does not block the deletion of its subnets: Neutron releases its addresses.
         yield _service_port(port, name, groups, (Kind.NETWORK.value, port.network_id))
     elif owner in DEVICE_KINDS:
         yield _service_port(port, name, uses | groups, (DEVICE_KINDS[owner].value, port.device_id))
@@ -244,7 +245,7 @@ def _port(port: Any) -> Iterator[Resource]:
 
 
 def _service_port(port: Any, name: str, uses: frozenset[Key], parent: Key) -> Resource:
-    """A port that Neutron creates and deletes itself. Its age says nothing about the parent's."""
+    """Build the resource for a port that Neutron manages itself. Its age is dropped, as it is not the parent's age."""
     found = _resource(
         Kind.PORT, port, uses=uses, part_of=parent, cascades=True, name=name, note=port.device_owner
     )
@@ -305,7 +306,7 @@ def _rbac(rbac: Any) -> Iterator[Resource]:
     if target is None:
         yield replace(policy, protection="shares a resource of another service")
     else:
-        # Neutron's marker of an external network cannot be deleted first.
+        # The policy that marks a network as external is deleted only together with the network.
         yield replace(policy, implicit=rbac.action == "access_as_external")
 
 

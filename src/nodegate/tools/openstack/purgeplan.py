@@ -19,7 +19,7 @@ Key = tuple[str, str]
 
 
 SHARED_BY_POLICY = "shared by an RBAC policy"
-"""A `Resource.protection`."""
+"""The `Resource.protection` of a resource that an RBAC policy shares."""
 
 
 class Kind(StrEnum):
@@ -59,11 +59,11 @@ class Resource:
     alters: frozenset[Key] = frozenset()
     """Resources besides the parent that change when this one is deleted, such as a trunk's ports."""
     cascades: bool = False
-    """Deleting the parent deletes this resource."""
+    """True if deleting the parent also deletes this resource."""
     implicit: bool = False
-    """It is deleted only by that cascade, like a DHCP port."""
+    """True if the resource can be deleted only together with its parent, like a DHCP port."""
     permanent: bool = False
-    """Only its parts are deleted. Neutron would recreate the default security group."""
+    """True if only the resource's parts are deleted. Neutron would recreate a default security group."""
     worker: str = ""
     """Resources with the same worker are deleted sequentially, since a router's interfaces update the same row."""
     created_at: str = ""
@@ -124,7 +124,7 @@ def _order(resource: Resource) -> tuple[int, str, str]:
 def with_dependencies(
     resources: Mapping[Key, Resource], kept: Mapping[Key, str], *, whole: bool = True
 ) -> dict[Key, str]:
-    """Extend `kept` with all that must stay for it to remain unchanged, each with a reason.
+    """Extend `kept` with every resource whose deletion would change a kept one, each with a reason.
 
     Without `whole`, a kept resource may lose the parts that can be deleted separately.
     """
@@ -173,10 +173,10 @@ class PurgePlan:
     layers: tuple[tuple[Resource, ...], ...]
     to_keep: tuple[tuple[Resource, str], ...] = ()
     blocked: frozenset[Key] = frozenset()
-    """Those of `to_keep` that the operator wanted deleted."""
+    """The resources in `to_keep` that the operator wanted deleted."""
     selection: Selection = Selection()
     is_detailed: bool = True
-    """False for a dry run of 0.7.0, which has no notes and omits implicit deletions."""
+    """False for a plan saved by release 0.7.0, which has no notes and omits implicit deletions."""
 
     @property
     def to_delete(self) -> tuple[Resource, ...]:
@@ -234,7 +234,7 @@ def _staying(
     for key, each in resources.items():
         if each.kind not in only and not each.implicit and not each.permanent:
             stay.setdefault(key, "excluded by --only")
-    # `--only subnet` asks for parts of the networks that it excludes.
+    # Excluded resources may lose their parts: `--only subnet` deletes subnets of the networks that it keeps.
     return with_dependencies(resources, stay, whole=False)
 
 

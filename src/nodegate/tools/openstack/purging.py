@@ -61,7 +61,7 @@ def purge(
     cascaded = _cascades(plan)
     carried = {each.key for group in cascaded.values() for each in group}
     results: dict[Key, Result] = {}
-    failures: dict[Key, str] = {}  # of the current round
+    failures: dict[Key, str] = {}  # error messages of the current round, by resource
 
     def note(result: Result) -> None:
         """Record a result; a failed deletion may still succeed in the next round."""

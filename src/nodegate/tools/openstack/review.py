@@ -14,7 +14,7 @@ from nodegate.tools.openstack.purgeplan import Key, Kind, PurgePlan, Resource, S
 
 
 def rechecked(reviewed: PurgePlan, existing: Sequence[Resource], now: Instant) -> PurgePlan:
-    """Restrict a reviewed plan to the deletions that still have no effect beyond it."""
+    """Restrict a reviewed plan to the deletions that still affect no resource outside that plan."""
     plan_again = partial(
         plan, existing, reviewed.selection, project_id=reviewed.project_id, project=reviewed.project, now=now
     )
