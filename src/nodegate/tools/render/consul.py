@@ -32,7 +32,7 @@ class ConsulHost:
     node: str
     bind: str
     join: Sequence[str] | None
-    """None if another file names the servers."""
+    """The servers' addresses for `retry_join`; None if another file names them."""
     key: str
     servers: int = 0
     datacenter: str = "dc1"
@@ -82,8 +82,8 @@ def _identity(host: ConsulHost) -> dict[str, Any]:
     server: dict[str, Any] = {"server": bool(host.servers)}
     if host.servers:
         server["bootstrap_expect"] = host.servers
-        # Otherwise Consul removes a server that is down for ten seconds, which then returns without a vote. Restarting the
-        # next server during the following twenty seconds would cost the quorum.
+        # Without min_quorum, Consul removes a server that is down for ten seconds, and it returns as a non-voter.
+        # Restarting the next server within the following twenty seconds would lose the quorum.
         server["autopilot"] = {"min_quorum": host.servers}
     return {
         "node_name": host.node,
@@ -94,7 +94,7 @@ def _identity(host: ConsulHost) -> dict[str, Any]:
         "advertise_addr": host.bind,
         **({} if host.join is None else {"retry_join": list(host.join)}),
         "retry_interval": "5s",
-        # The default of 5 waits 12 to 19 s for a new leader, 1 waits 3.
+        # Electing a new leader takes 3 s with a multiplier of 1, and 12 to 19 s with the default of 5.
         **({"performance": {"raft_multiplier": 1}} if host.servers else {}),
         # A stopped agent leaves the cluster; a restarted server must stay a member.
         "leave_on_terminate": not host.servers,
@@ -121,7 +121,7 @@ def _listeners(host: ConsulHost) -> dict[str, Any]:
 
 
 def _tls(host: ConsulHost) -> dict[str, Any]:
-    """Servers have certificates; agents get theirs from the servers, and need only the CA's."""
+    """The TLS settings. Servers have their own certificates; agents need only the CA's, and use auto_encrypt."""
     server = bool(host.servers)
     files = {"ca_file": f"{host.tls}/ca.pem"}
     if server:

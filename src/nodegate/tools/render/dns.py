@@ -97,7 +97,7 @@ def _configuration(geodns: NearestGateway) -> str:
     nearest = [f"datacenters => {_format_list(names)}"]
     if geodns.database is not None:
         locations = [f"{site.name} => {_format_list(site.location or ())}" for site in geodns.sites]
-        # No limit, or clients get no gateway when the three nearest are down.
+        # Lift auto_dc_limit, or clients would get no gateway when the three nearest are down.
         nearest += [
             f'geoip2_db => "{geodns.database}"',
             "auto_dc_limit => 0",
@@ -211,7 +211,7 @@ def _option_errors(geodns: NearestGateway) -> Iterator[tuple[str, str]]:
 
 
 def _is_listen_address(text: str) -> bool:
-    with suppress(ValueError):  # as a whole first: the end of an IPv6 address looks like a port
+    with suppress(ValueError):  # try the whole string first: the end of an IPv6 address looks like a port
         return bool(ip_address(text))
     with suppress(Unsafe, ValueError):
         return bool(ip_address(split_host_port(text)[0]))

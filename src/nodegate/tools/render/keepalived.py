@@ -103,7 +103,8 @@ exit 0
 
 def _script(vrrp: Vrrp) -> str:
     host, port = split_host_port(local_host_port(vrrp.health))
-    if vrrp.health.startswith("[::]:") and ip_address(vrrp.own).version == 4:  # IPv6 may be disabled there
+    # Poll over IPv4 if the host's own address is IPv4, because IPv6 may be disabled there.
+    if vrrp.health.startswith("[::]:") and ip_address(vrrp.own).version == 4:
         host = "127.0.0.1"
     return SCRIPT.format(
         host=host,

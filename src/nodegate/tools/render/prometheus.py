@@ -47,7 +47,7 @@ CRITICAL = "critical"
 
 
 class PromRule(NamedTuple):
-    """`hold` is how long `expr` must hold; `summary` and `advice` may use Prometheus's templates."""
+    """An alerting rule. `expr` must be true for the duration `hold`; `summary` and `advice` may use templates."""
 
     alert: str
     expr: str

@@ -22,7 +22,7 @@ FIRST_UNPRIVILEGED_PORT = 1024
 """Ports below this one need a capability."""
 
 OPEN_FILES = 524_288
-"""systemd's default hard limit. HAProxy needs one for each node in each lane, and takes no more than it needs."""
+"""systemd's default hard limit on open files. HAProxy needs one per node and lane, and takes only what it needs."""
 
 _ALLOW_JIT = """\
 # The distribution's HAProxy compiles regular expressions to machine code, also when nodegate has it check a configuration.
@@ -33,7 +33,7 @@ JIT_DROP_INS = tuple(
     Rendered(path=path, install=f"/etc/systemd/system/{path}", text=_ALLOW_JIT)
     for path in ("nodegate.service.d/jit.conf", "nodegate-haproxy.service.d/jit.conf")
 )
-"""Drop-ins, because a changed unit would restart HAProxy. These take effect at its next start."""
+"""Drop-ins that allow JIT compilation from the next start. Changing the units themselves would restart HAProxy."""
 
 _USER = re.compile(r"[a-z_][a-z0-9_-]{0,30}")
 _PATH = re.compile(r"/[A-Za-z0-9._/+@-]*")
@@ -44,8 +44,8 @@ class Host:
     """One machine. `program` is nodegate's executable, `config` its nodegate.toml, and `state` a directory below
     /var/lib that systemd creates for `user`. `maxconn` is HAProxy's connection limit; `low_ports` is set if it listens
     below 1024. `own_haproxy` is False for an HAProxy that the operator chose, which may JIT-compile regular
-    expressions. `jit` is for the distribution's, which does. `repair` is the command that the journal names if
-    `program` can no longer be loaded."""
+    expressions. `jit` is True if nodegate selects the distribution's HAProxy, which does so. `repair` is the command
+    that the journal names if `program` can no longer be loaded."""
 
     program: str
     config: str = "/etc/nodegate/nodegate.toml"
@@ -96,7 +96,9 @@ def render_systemd(host: Host) -> tuple[Rendered, ...]:
 
 
 def _open_files_drop_in(host: Host) -> Rendered:
-    """Raises the unit's limit without a restart of HAProxy. Its name sorts first, so that the operator's drop-ins override it."""
+    """The drop-in that raises HAProxy's limit on open files. Changing the unit itself would restart HAProxy.
+
+    Its name sorts first, so that the operator's drop-ins override it."""
     text = f"""\
 # nodegate: open files for the health checks of any number of nodes, beside the connections.
 [Service]
@@ -107,7 +109,9 @@ LimitNOFILE={max(OPEN_FILES, 4 * host.maxconn)}
 
 
 def _repair_drop_in(host: Host, unit: str) -> Rendered:
-    """It runs after a failure, so it never delays a start, and needs no restart to take effect."""
+    """The drop-in that logs the repair command if nodegate cannot be loaded.
+
+    It runs only after a failure, so it never delays a start, and it needs no restart to take effect."""
     message = f"nodegate cannot be loaded, as after an upgrade of Python. To repair it, run: {host.repair}"
     text = f"""\
 # nodegate: names the command that repairs the installation after an upgrade of Python.
@@ -131,7 +135,8 @@ def _argument(text: str) -> str:
 
 
 def _nodegate(host: Host) -> str:
-    # An HAProxy with a capability would be hidden too, but the daemon reads its memory, threads and cgroup.
+    # ProtectProc would also hide an HAProxy that has a capability, but the daemon must read its memory, threads and
+    # cgroup in /proc.
     sandbox = _sandbox(host, hides_processes=not host.low_ports)
     return f"""\
 # nodegate: probes nodes and configures HAProxy. Stopping it leaves HAProxy serving.
