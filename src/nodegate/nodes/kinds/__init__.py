@@ -3,8 +3,10 @@
 They are loaded from the entry point group `nodegate.protocols` (the name is the kind), so plug-ins can add kinds, and
 from kind files (`nodegate.common.kind_files`).
 
-Each built-in kind has a folder of its name, with its policy in `KIND.toml` and its adapter in `__init__.py`. For Bitcoin and
-CometBFT, that TOML file is a kind file, so they need no Python. Everything else here is shared by several kinds."""
+Each built-in kind has a folder of its name, with its policy in `KIND.toml` and its adapter in `__init__.py`. For
+Bitcoin and CometBFT, that TOML file is a kind file, so they need no Python. Everything else here is shared by several
+kinds.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +24,13 @@ from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Tra
 from nodegate.common.ports import Adapter, Conventions
 
 if TYPE_CHECKING:
-    # Kind files need pydantic and all settings. The relay uses this package without them, which saves it 8 MB.
+    # Kind files need pydantic and all settings. The relay imports this package without them, which saves it 8 MB.
     from nodegate.common.documents import Document
     from nodegate.nodes.kinds.files.adapter import FileKind
 
 PACKAGE = "nodegate"
 
 _REQUIRED_ATTRIBUTES = ("kind", "traffic", "criteria", "faults", "ask", "read")
-"""Required attributes of an adapter."""
 
 _TYPES: Mapping[str, type] = {"traffic": Traffic, "criteria": Criteria, "conventions": Conventions}
 """Required types of an adapter's attributes; `conventions` is optional."""
@@ -41,9 +42,10 @@ def adapters() -> Mapping[str, Adapter]:
     return adapters_with(active_kind_files())
 
 
-@lru_cache(maxsize=2)  # the active files, and those that a reload tries
+@lru_cache(maxsize=2)  # for the active kind files, and those that a reload is validating
 def adapters_with(files: KindFiles) -> Mapping[str, Adapter]:
-    """The adapters, given the operator's kind `files`. Those and plug-ins replace a built-in kind file of their name."""
+    """The adapters by kind, given the operator's kind `files`. An operator's file or a plug-in replaces the built-in
+    kind file of the same name."""
     found: dict[str, Adapter] = {kind: _built_in_kind(kind) for kind in built_in_kind_files()}
     for kind, document in files.documents.items():
         try:
@@ -162,14 +164,14 @@ class BrokenKind:
     traffic = Traffic()
     criteria = Criteria()
     conventions = Conventions(guarded=True)
-    """Safety checks may keep its nodes in service, so the strictest policy protects them."""
+    """Safety checks may keep a broken kind's nodes in service, so the strictest policy must protect them."""
 
     def __init__(self, kind: str, fault: str) -> None:
         self.kind = kind
         self.fault = fault
 
     def faults(self, node: Node) -> tuple[str, ...]:
-        """None: the options cannot be validated."""
+        """Report no errors, because a broken kind cannot validate options."""
         return ()
 
     def ask(self, node: Node, answers: tuple[Answer, ...]) -> tuple[Question, ...]:

@@ -26,7 +26,8 @@ TIMED_OUT = Answer(status=0, body=b"", duration=Seconds(0.0), timed_out=True)
 """Placeholder for a response that did not come in time. It proves nothing about the node."""
 
 MAX_REPEATS = 5
-"""Probes that repeat a call which has timed out. After them it waits for its regular turn, because it may be expensive."""
+"""The most probes that repeat a call after it has timed out. The call then waits for its regular interval, because it
+may be expensive."""
 
 
 def noting_timeouts(conversation: Conversation[Result]) -> Conversation[tuple[Result, bool]]:
@@ -76,7 +77,8 @@ class KindAdapter:
 
     _options: Mapping[str, OptionValidator] = {}
     _finished: tuple[Node, Answers, ProbeResult] | None = None
-    """The last complete replay. A probe ends with `ask`, `read` and `learned`, which would each parse its responses."""
+    """The inputs and the result of the last complete replay. A probe ends by calling `ask`, `read` and `learned`, which
+    would otherwise each parse the same responses."""
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         raise NotImplementedError
@@ -86,7 +88,7 @@ class KindAdapter:
         errors = []
         table = self._options
         for name, value in sorted(node.options.items()):
-            if name == FEATURES_OPTION:  # of every kind
+            if name == FEATURES_OPTION:  # all kinds have this option
                 if not isinstance(value, str) or not _FEATURES.fullmatch(value):
                     errors.append(f"{name}: must be names with commas between them, such as private,blobs")
             elif name not in table:

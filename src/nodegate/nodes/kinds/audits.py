@@ -1,4 +1,7 @@
-"""What can be checked about a third party's node, by kind: the schema of `data/audits.toml`."""
+"""The schema of `data/audits.toml`, which lists for each kind the calls to third parties' nodes that can be audited.
+
+An audit repeats a call on another node, the witness, and compares the items in the results, such as receipts or logs.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,8 @@ _ABBREVIATIONS = {
 
 
 class Lookup(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A call, or a GET request for `path`, and the path of the `field` that matters in its result."""
+    """A request that an audit makes: a JSON-RPC call, or a GET request for `path`. `field` is the path of the wanted
+    value in its result."""
 
     method: str = ""
     params: tuple[Any, ...] = ()
@@ -34,11 +38,15 @@ class Lookup(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Source(Lookup, frozen=True, kw_only=True):
-    """Another way to find an item. In `params`, `{PATH}` is the item's field, `{PATH:number}` the same as a number,
-    and `{params.N}` the client's argument.
+    """An alternative lookup for an audited item, such as finding a receipt's transaction in its block.
 
-    The result is the item, or its `field` lists the item or the item's `member`. With `shape`, each field of the item is
-    at that path of the result. `by_height`: the lookup is only used if the item's block is final."""
+    In `params`, `{PATH}` stands for a field of the item, `{PATH:number}` for the same as a number, and `{params.N}` for
+    an argument of the client's call.
+
+    Without `field`, the result is the item itself. Otherwise `field` is a list that must contain the item, or the value
+    of the item's field `member`. `shape` maps each field of the item to its path in a result of a different structure.
+    A lookup `by_height` is used only if the item's block is final.
+    """
 
     member: str = ""
     shape: dict[str, str] = {}
@@ -46,68 +54,79 @@ class Source(Lookup, frozen=True, kw_only=True):
 
 
 class Marker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The methods that create something with a random id in a node's memory, and delete it by that id."""
+    """The methods that create and delete a temporary object with a random id in a node's memory, such as a filter. Only
+    the node that has created the object can delete it, so it identifies that node."""
 
     create: str
     delete: str
 
 
 class StateProof(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Shows that a node has the state of `{block}`, the last argument of a client's call. One of the `accounts` lookups
-    finds an `{account}` that had funds then, and the `balance` lookup reads them at that block."""
+    """The lookups that test whether a node has the state of `{block}`, the last argument of a client's call. One of the
+    `accounts` lookups finds an `{account}` that had funds at that block, and `balance` reads its balance there."""
 
     accounts: tuple[Lookup, ...]
     balance: Lookup
 
 
 class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Of the rules with the same `fields`, only the first that matches a call applies."""
+    """How the results of some calls are audited. Among rules with the same `fields`, only the first that matches a call
+    applies."""
 
     calls: tuple[str, ...]
-    """Patterns for a REST path, or for a method and its arguments as compact JSON with sorted keys. The group `height` is
-    a block's number: once that is final, the results must be equal whatever their anchors. The group `anchor` is the
-    items' anchor, whatever the node says."""
+    """Regular expressions for the calls that the rule covers. They match a REST path, or a method and its arguments as
+    compact JSON with sorted keys.
+
+    A group named `height` captures a block number: once that block is final, the results must be equal even if their
+    anchors differ. A group named `anchor` captures a block hash, which replaces the anchor that the node has returned.
+    """
     items: str | None = None
     """The path of a list whose items are checked one by one. By default, the result is the only item."""
     is_set: bool = False
-    """The items' positions mean nothing."""
+    """True if the order of the items is meaningless, so that two results' items are paired by identity, not by
+    position."""
     subject: str = ""
-    """The field that says what an item is about. Outside a set, it repeats what the client has asked for."""
+    """The path of the field that identifies an item, such as a receipt's `transactionHash`. Unless the rule `is_set`,
+    this is the id that the client has requested."""
     anchor: tuple[str, ...] = ()
-    """The paths that determine an item, such as its block's hash. Without any, the arguments or the subject do."""
+    """The paths of the fields that identify one immutable version of an item, such as its block's hash. If there are
+    none, the call's arguments or the `subject` alone determine the item's content."""
     height: str = ""
-    """The path of the number of an item's block."""
+    """The path of the field that has an item's block number."""
     fields: str = ""
-    """Names the list of the fields that are compared, at any depth."""
+    """The key, in `KindAudits.fields`, of the set of fields to compare. They are compared at any depth."""
     absent: dict[str, tuple[str, ...]] = {}
-    """By path, the values with which a node says that it lacks the item."""
+    """The values that mean "not found", by their path in the item."""
     reads_state: bool = False
     may_be_shifted: bool = False
-    """The result is a page of blocks. See `Differences.more_pages`."""
+    """True if the result is a page of blocks, which a pruned IOTA node may return with other blocks' contents. See
+    `Differences.more_pages`."""
     may_be_pending: bool = False
-    """An item that names no block may be known to one node only."""
+    """True if an item without a block may be pending, and so known to only one node."""
     may_be_unknown: bool = False
-    """So may any item, because the client can ask for an orphaned or pending block."""
+    """True if any item may be known to only one node, because the client can request an orphaned or pending block."""
     outlives_blocks: bool = False
-    """A node may keep an item after it has pruned the item's block."""
+    """True if a node may keep an item after it has pruned the item's block."""
     sources: tuple[Source, ...] = ()
-    """They are tried in turn for an item that the witness has not returned."""
+    """The alternative lookups that are tried, in order, for an item that the witness has not returned."""
 
     def match(self, call: str) -> re.Match[str] | None:
         return next(filter(None, (_compiled(pattern).fullmatch(call) for pattern in self.calls)), None)
 
 
 class Submission(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A `method` that executes a transaction. It is never repeated: its result counts as one of the `lookup`, in which
-    `{digest}` is computed from the request, in base58."""
+    """How a `method` that executes a transaction is audited. The call must not be repeated, so its result is audited as
+    if `lookup` had returned it. In the lookup, `{digest}` is the base58 digest of the transaction in the request."""
 
     method: str
     names: tuple[str, ...]
-    """Those of its first argument, which is the transaction in base64."""
+    """The names that the method's first argument, the transaction in base64, may have in a call with named
+    arguments."""
     digest_prefix: str
     lookup: Lookup
     unsettled: frozenset[str] = frozenset()
-    """The fields of the result that its node cannot know yet."""
+    """The fields of the result that are not audited, because the node cannot know them yet when it executes the
+    transaction."""
 
     def digest_of(self, transaction: bytes) -> bytes:
         return blake2b(self.digest_prefix.encode() + transaction, digest_size=32).digest()
@@ -115,19 +134,20 @@ class Submission(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 class KindAudits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     codec: str = ""
-    """For an API without JSON, the module that translates its messages, as `rebased_grpc.audited` does."""
+    """For an API that does not use JSON, the module that decodes its messages, such as `rebased_grpc.audited`."""
     rules: tuple[Rule, ...] = ()
     fields: dict[str, frozenset[str]] = {}
     block: Lookup | None = None
-    """Finds a block's hash, which shows whether two nodes are on the same chain."""
+    """The lookup of a block's hash, which shows whether two nodes are on the same chain."""
     state: StateProof | None = None
     submission: Submission | None = None
     is_case_sensitive: bool = False
-    """Results may have names that differ only in case. Otherwise these are read as one, as clients in Go read them."""
+    """True if results may have field names that differ only in case. Otherwise such names count as the same field, as
+    they do for clients written in Go."""
     identity: Lookup | None = None
-    """Finds the node's id in its peer-to-peer network."""
+    """The lookup of a node's id in its peer-to-peer network."""
     marker: Marker | None = None
-    """Recognises a node whose public API has no such id."""
+    """The methods that identify a node if its public API does not reveal its peer-to-peer id."""
 
 
 @cache

@@ -1,6 +1,9 @@
-"""Canary calls: cheap calls with which the daemon tests a node. Their arguments are fixed, so no client can influence them.
+"""Canary calls: cheap calls with which the daemon tests a node. Their arguments are fixed, so no client can influence
+them.
 
-`data/canaries.toml` lists some. For any other cheap read, also of a kind file, the policy describes the simplest call."""
+`data/canaries.toml` lists some of them. For any other cheap read, including those of kind files, the simplest valid
+call is derived from the policy.
+"""
 
 from __future__ import annotations
 
@@ -23,16 +26,16 @@ from nodegate.nodes.kinds.beacon import SLOTS_PER_EPOCH
 from nodegate.nodes.kinds.jsonrpc import HEADERS
 
 BATCH = "batch"
-"""The method under which batches are counted."""
+"""The pseudo-method under which the statistics count batches."""
 
 INDEXED_DEPTH = 32
 """Logs and receipts are requested this many blocks below the node's head: healthy nodes index new blocks late."""
 
 GENERAL_CANARIES = 4
-"""How many stand in for a batch, or for a method that has no canary."""
+"""The number of general canaries that are sent in place of a batch, or of a method that has no canary of its own."""
 
 MAX_TIMEOUT = Seconds(10.0)
-"""No canary call takes a working node this long, whatever its method permits."""
+"""The cap on a canary's timeout. A working node never needs this long, even if the policy allows the method more."""
 
 _PLACEHOLDER = re.compile(r"\{([a-z0-9_]+)\}")
 _CONSTANTS = {
@@ -44,7 +47,7 @@ _CONSTANTS = {
 }
 
 Call = str | list[Any] | dict[str, Any]
-"""A path, or parameters."""
+"""A REST path, or the parameters of a call."""
 
 
 class _Listed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -54,7 +57,8 @@ class _Listed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Canary:
-    """A working node responds to `request` within `timeout`. Unless it `must_succeed`, an error is a response too."""
+    """A test request to which a working node responds within `timeout`. An error response passes too, unless
+    `must_succeed` is set."""
 
     method: str
     request: Question
@@ -65,22 +69,24 @@ class Canary:
 def methods_to_test(
     node: Node, policy: Policy, *, failing: Collection[str], hanging: Collection[str]
 ) -> list[str]:
-    """The methods whose canaries show whether a node really returns errors for `failing`, or nothing for `hanging`."""
+    """Choose the methods whose canaries can confirm that a node returns errors for the `failing` methods, or times out
+    on the `hanging` ones."""
     succeeding = list(_listed(node.kind).succeeding)
     cheap = [name for name, method in policy.methods.items() if is_cheap_read(method)]
     testable = list(dict.fromkeys((*succeeding, *cheap)))
     wanted = {*hanging, *(name for name in failing if name in succeeding)}
     if BATCH in hanging or not set(failing) <= set(succeeding):
         wanted.update(succeeding[:GENERAL_CANARIES])
-    # Any call of a batch may have hung. But a provider charges for each test.
+    # Any call in a batch may have caused the timeout, so all cheap reads are tested, unless a provider charges for
+    # each.
     if BATCH in hanging and node.paid_plan is None:
         wanted.update(cheap)
     return [name for name in testable if name in wanted]
 
 
 def canary(node: Node, policy: Policy, method: str, height: int, tip: int) -> Canary:
-    """`height` is the node's head, so that lag fails no call. `tip` is the network's head, which on a beacon chain is the
-    current slot."""
+    """Build the canary for `method`. `height` is the node's own head, which is used so that a lagging node does not
+    fail the call. `tip` is the network's head, which on a beacon chain is the current slot."""
     listed = _listed(node.kind)
     rules = policy.methods.get(method, policy.unlisted)
     call = listed.succeeding.get(method, listed.answered.get(method))
@@ -124,7 +130,7 @@ def _filled(call: Call, height: int, tip: int) -> Call:
 
 
 def _rpc_request(policy: Policy, method: str, params: Call) -> Question:
-    # A variant has a name only in the policy.
+    # A variant's name exists only in the policy. The node must be called with the name of the base method.
     name = next((name for name, rules in policy.methods.items() if rules.variant == method), method)
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": name, "params": params})
     return Question(headers=HEADERS, body=body.encode(), partial=True)

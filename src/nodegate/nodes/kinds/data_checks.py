@@ -23,7 +23,8 @@ from nodegate.nodes.kinds.adapter import Conversation, Result
 Finding = TypeVar("Finding")
 Reports = Mapping[str, BlockReport]
 NodeTest = tuple[Node, Callable[[], Awaitable[tuple[Finding, bool]]]]
-"""A node, and the function that tests it. That returns its new finding, and whether this changes the routing."""
+"""A node, and the function that tests it. The function returns the node's new finding, and whether that changes the
+routing."""
 
 
 class Link(Protocol):
@@ -34,38 +35,44 @@ class Link(Protocol):
     async def ask(
         self, node_id: str, conversation: Callable[[Node], Conversation[Result]], *, can_wait: bool = False
     ) -> Result | None:
-        """The result of a conversation; None after a failure. Those that `can_wait` take turns, in all pools."""
+        """Run a conversation with a node and return its result; None after a failure. Conversations that `can_wait` are
+        paced through one queue for all pools."""
 
     async def ask_all(
         self,
         members: Sequence[Candidate],
         conversation: Callable[[Candidate, Node], Conversation[Result | None]],
     ) -> dict[str, Result]:
-        """The result of a conversation with each of the nodes that has one, by id."""
+        """Run a conversation with each of the `members`. Return the results by node id, without the nodes that gave
+        none."""
 
 
 class StoredEntry(BaseModel):
-    """What `consensus.json` says about one node. It holds only while the node keeps its URL."""
+    """One node's finding as stored in `consensus.json`. It is valid only while the node keeps its URL."""
 
     node: str
     url_digest: str
 
 
 class DataChecks(Generic[Finding]):
-    """One pool's checks beyond block hashes. A kind overrides the methods that it needs, and names its subclass in its
-    adapter's `data_checks`. A reload makes a shallow copy, so replace an attribute's value instead of changing it."""
+    """A kind's checks of one pool's data, beyond the comparison of block hashes.
+
+    A kind overrides the methods that it needs, and names its subclass in its adapter's `data_checks`. A reload makes a
+    shallow copy of this object, so replace an attribute's value instead of mutating it.
+    """
 
     stored: ClassVar[tuple[str, type[StoredEntry]] | None] = None
     """The key in `consensus.json` for the findings that outlast a restart, and the type of their entries."""
 
     findings: Mapping[str, Finding] = {}
-    """What the tests have found, by node id."""
+    """The results of the tests of single nodes, by node id."""
 
     def is_spot_check_due(self, pool: CheckedPool, now: Instant) -> bool:
         return True
 
     def heights(self, pool: CheckedPool, low: int) -> Iterable[int]:
-        """Further heights whose blocks a round must read, if all its nodes have reached `low`."""
+        """The additional heights whose blocks a round must read. `low` is the height that all its nodes have
+        reached."""
         return ()
 
     async def read_blocks(self, pool: CheckedPool, planned: Round, *, is_sampled: bool) -> Reports:
@@ -80,7 +87,8 @@ class DataChecks(Generic[Finding]):
         """Called after `compare`, once the pool's state includes its `results`."""
 
     def due_tests(self, pool: CheckedPool, running: Collection[str]) -> Iterable[NodeTest[Finding]]:
-        """The tests of single nodes to start now, between rounds. The `running` nodes are being tested."""
+        """The tests of single nodes to start now, between rounds. `running` has the ids of the nodes that are being
+        tested already."""
         return ()
 
     def report(self, pool: CheckedPool, consensus: Consensus) -> Consensus:
@@ -96,16 +104,17 @@ class DataChecks(Generic[Finding]):
         self.findings = {}
 
     def save(self, finding: Finding) -> Mapping[str, object] | None:
-        """The kind's own fields of the stored entry; None if the finding need not outlast a restart."""
+        """The kind's own fields for storing `finding` in `consensus.json`; None if it need not survive a restart."""
         return None
 
     def restore(self, entry: Any) -> Finding:
-        """The finding of a stored entry."""
+        """Rebuild a finding from its entry in `consensus.json`."""
         raise NotImplementedError
 
 
 def checks_of(kind: str) -> type[DataChecks[Any]]:
-    """The adapter gives only the name of its checks, so that other processes than the daemon need not import them."""
+    """Import and return a kind's `DataChecks` class. The adapter only names the class, so that no process but the
+    daemon has to import it."""
     name = getattr(adapter_of(kind), "data_checks", None)
     return DataChecks if name is None else resolve_name(name)
 
@@ -125,7 +134,8 @@ class CheckedPool:
     is_probed: bool = False
     is_idle: bool = False
     idle_providers: Mapping[str, Node] = field(default_factory=dict)
-    """As declared, by id. In `nodes` they have the standby quota."""
+    """The pool's idle backup providers with their declared quotas, by id. In `nodes`, they have the reduced standby
+    quota."""
 
     def has(self, node: Node) -> bool:
         """False if the node has left the pool or has a new address."""
@@ -158,7 +168,7 @@ class CheckedPool:
         self.state = self.state.after(planned, self.nodes, reports, results)
         if checks_data:
             self.checks.learn(self, results)
-        # A node whose address changed during the round has no results.
+        # Discard the results of nodes whose address changed during the round.
         current = {(node.id, node.url) for node in self.nodes}
         changed = [each.node.id for each in planned.members if (each.node.id, each.node.url) not in current]
         self.state = self.state.without(changed)

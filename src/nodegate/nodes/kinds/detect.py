@@ -1,4 +1,5 @@
-"""Kind detection for a typed address: which URLs and kinds to probe, and how to interpret the results."""
+"""Kind detection for an address that a user has entered: which URLs and kinds to probe, and how to interpret the
+results."""
 
 from __future__ import annotations
 
@@ -36,8 +37,8 @@ def candidates(
     options: Options = lambda kind: {},
 ) -> tuple[Node, ...]:
     """The nodes that `typed` may mean, the likeliest (the literal address) first. Without a scheme both are tried,
-    without a port also each kind's default port, and without a path also the kind's API paths. Of the `kinds` (None: all
-    installed ones), those that reject their options are skipped. Raises ValueError for an invalid address, or if no
+    without a port also each kind's default port, and without a path also the kind's API paths. Of the `kinds` (None:
+    all installed ones), those that reject their options are skipped. Raises ValueError for an invalid address, or if no
     kind is left."""
     if suggestion := suggest_url(typed.strip()):
         raise ValueError(
@@ -147,7 +148,7 @@ def description(node: Node, reading: Reading) -> str:
 
 
 def _split_address(typed: str) -> tuple[Sequence[str], str, str]:
-    """Schemes, `HOST` or `HOST:PORT`, and path."""
+    """Split an entered address into the schemes to try, `HOST` or `HOST:PORT`, and the path."""
     scheme, _, rest = typed.strip().rpartition("://")
     host_port, slash, path = rest.partition("/")
     if host_port.count(":") > 1 and not host_port.startswith("["):

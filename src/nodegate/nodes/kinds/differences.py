@@ -1,4 +1,5 @@
-"""Decides whether two nodes' results agree, given how correct nodes differ. `data/differences.toml` lists that."""
+"""Decides whether two nodes' results agree, allowing for the known differences between correct nodes, which
+`data/differences.toml` lists."""
 
 from __future__ import annotations
 
@@ -33,7 +34,10 @@ ESSENTIAL = frozenset(
 
 
 class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """In `cosmetic` and `varying`, `LIST.NAME` is a field of the items of that list, and `NAME` a field anywhere."""
+    """The ways in which correct nodes' results may differ.
+
+    In `cosmetic` and `varying`, `LIST.NAME` means a field of the items of that list, and `NAME` a field at any depth.
+    """
 
     cosmetic: frozenset[str] = frozenset()
     """Fields in which a difference does not matter to clients."""
@@ -44,26 +48,31 @@ class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     unordered: frozenset[str] = frozenset()
     """Lists in no particular order."""
     keyed: dict[str, str] = {}
-    """Lists of which a node may have more items than another, each with the field that identifies an item."""
+    """Lists in which one correct node may have more items than another. Each list's name maps to the field that
+    identifies its items."""
     never_pruned: frozenset[str] = frozenset()
-    """Lists that are really empty if a node says so. Others may be empty because of pruning."""
+    """Lists that pruning never empties, so that an empty one can be trusted. Other lists may be empty because of
+    pruning."""
     empty_if_zero: dict[str, str] = {}
-    """Lists that are really empty if this other field of their record is zero."""
+    """Maps a list's name to another field of its record. If that field is zero, the list is really empty, not
+    pruned."""
     placeholders: dict[str, str] = {}
-    """By field, a pattern for the strings that stand for missing data."""
+    """Maps a field's name to a pattern for the strings that nodes return there in place of missing data."""
     verbatim: frozenset[str] = frozenset()
-    """Fields in which a contract chooses the names. A quorum read tolerates no known difference inside them."""
+    """Fields whose nested field names are chosen by a contract. A quorum read ignores none of the known differences
+    inside them."""
     pruned_state: str | None = None
-    """A pattern for the results that may stand for pruned state."""
+    """A pattern for the results that a node may return, without an error, for state that it has pruned."""
     more_pages: str | None = None
-    """The field of a page of blocks that is true if more follow. Only then are the blocks' contents surely their own."""
+    """The field of a page of blocks that is true if more pages follow. On the last page, a pruned IOTA node may pair
+    blocks with other blocks' contents."""
 
     def is_unordered(self, name: str) -> bool:
         return name in self.unordered or name in self.keyed
 
 
 class _Entry(Differences, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """It applies to all chains and methods of its kind, unless it lists some."""
+    """One entry of `data/differences.toml`. It applies to all chains and methods of its kind, unless it lists some."""
 
     what: str
     sources: tuple[str, ...]
@@ -91,16 +100,16 @@ def _entries() -> Mapping[str, tuple[_Entry, ...]]:
 
 
 class Level(IntEnum):
-    """Each level tolerates what the previous one does, and more."""
+    """The tolerance of a comparison. Each level ignores what the previous one does, and more."""
 
     EXACT = auto()
     """Ignores formatting, null and cosmetic fields, and the order of unordered lists."""
     EQUIVALENT = auto()
-    """Also the case of hex digits, and an inessential field that only one copy of a record has."""
+    """Also ignores the case of hex digits, and an inessential field that only one copy of a record has."""
     CONSISTENT = auto()
-    """Also varying fields, any field that only one result has, and other notations of a value."""
+    """Also ignores varying fields, any field that only one result has, and different notations of the same value."""
     PLAUSIBLE = auto()
-    """Also what pruning may explain: empty lists, placeholders, null, and missing items of keyed lists."""
+    """Also ignores what pruning may explain: empty lists, placeholders, null, and missing items of keyed lists."""
 
 
 _EXACT, _EQUIVALENT, _CONSISTENT, _PLAUSIBLE = Level  # faster to look up than an enum's attributes
@@ -113,12 +122,14 @@ class CheckStatus(IntEnum):
     PARTLY_CONFIRMED = 1
     """The results agree, but the second lacks some of the compared fields."""
     UNVERIFIABLE = 2
-    """The second node neither confirms nor disproves the result, although it should be able to confirm an honest one."""
+    """The second node neither confirms nor disproves the result, although it should be able to confirm an honest
+    one."""
     CONTRADICTED = 3
 
 
 class Finding(NamedTuple):
-    """The status of one comparison. If the results differ, it has the place, and the two values there."""
+    """The outcome of one comparison. If the results differ, `path` locates the difference, and `values` are the two
+    values there."""
 
     status: CheckStatus
     path: str = ""
@@ -130,15 +141,19 @@ _EQUAL = Finding(CheckStatus.CONFIRMED)
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """Compares JSON values, and tolerates as many of the known `differences` of correct nodes as its `level` permits.
+    """Compares JSON values, and tolerates as many of the known `differences` between correct nodes as its `level`
+    permits.
 
-    Two results are compared with `compare`. Nodes that vote must have equal normal forms, so there a field that only
-    one node returns always counts. Both methods raise RecursionError."""
+    `compare` checks two results against each other. Votes group results by their `normal_form` instead, so in a vote a
+    field that only one node returns always counts as a difference. Both methods raise RecursionError for too deeply
+    nested values.
+    """
 
     level: Level
     differences: Differences
     fields: Set[str] | None = None
-    """The only fields that count: in a normal form at any depth, and otherwise in records. By default, all do."""
+    """The only fields to compare; None means all. `normal_form` applies this filter at any depth, `compare` only to
+    records."""
 
     def normal_form(self, value: Any, name: str = "") -> Any:
         """Return a copy of a value without what this level ignores. `name` is the field that holds the value."""
@@ -153,7 +168,7 @@ class Comparison:
                 if each is None or key in ignored or (self.fields is not None and key not in self.fields):
                     continue
                 if self.level is _EXACT and isinstance(each, str):
-                    form[key] = each  # the most common case, which saves a call
+                    form[key] = each  # the most common case, inlined to save a call
                 elif (part := self.normal_form(each, key)) is not None:
                     form[key] = part
                 elif each == [] and self.list_in(value, key) is not None:
@@ -173,12 +188,12 @@ class Comparison:
             return value
         if self.level is _EQUIVALENT:
             return value.lower() if value.startswith(("0x", "0X")) and "::" not in value else value
-        # The notation stays, because audits quote the values.
+        # At the level PLAUSIBLE, a value keeps its notation, because audits quote it.
         placeholder = self.differences.placeholders.get(name)
         return None if placeholder and re.fullmatch(placeholder, value) else value
 
     def ignored(self, parent: str) -> Set[str]:
-        """The fields of an object in the field `parent` in which correct nodes may differ at this level."""
+        """The fields to ignore at this level in an object that is nested in the field `parent`."""
         known = self.differences
         by_parent = _by_parent(known.cosmetic, known.varying if self.level >= _CONSISTENT else ())
         return by_parent.get(parent, by_parent[""])
@@ -208,7 +223,8 @@ class Comparison:
                 return Finding(CheckStatus.CONTRADICTED, path, (first, second))
             parts = zip(count(), first, counterparts)
         elif isinstance(first, dict | list) or isinstance(second, dict | list):
-            # A different JSON type proves no lie, because versions of node software may represent one value differently.
+            # A different JSON type proves no lie, because versions of node software may represent one value
+            # differently.
             return Finding(CheckStatus.UNVERIFIABLE, path, (first, second))
         else:
             form = normal if self.level is _PLAUSIBLE else self.normal_form
@@ -244,10 +260,12 @@ class Comparison:
         return names - self.ignored(parent)
 
     def _counterparts(self, first: list[Any], second: list[Any], name: str) -> list[Any] | None:
-        """Return the items of the second list in the order of the first. Return None if their numbers must not differ,
-        but do.
+        """Return the items of the second list in the order of the first. Return None if the lists must have the same
+        length, but do not.
 
-        If an item of an unordered list has no match, the result ends at that position, with a leftover item."""
+        If an item of an unordered list has no match, the result ends at that position, with an unmatched item of the
+        second list.
+        """
         if self.level is _PLAUSIBLE and (key := self.differences.keyed.get(name)):
             by_key = {key_of(each, key): each for each in second}
             return [by_key.get(key_of(each, key)) for each in first]
@@ -268,11 +286,12 @@ class Comparison:
 
 
 normal = Comparison(Level.CONSISTENT, Differences()).normal_form
-"""Returns a value in one notation, for a node of any kind."""
+"""Converts a value to a canonical notation, without regard to any kind's known differences."""
 
 
 def _in_one_notation(value: Any) -> Any:
-    """Node software differs in case, in padding, and in how it writes numbers."""
+    """Convert a scalar to a canonical notation. Node software differs in case, in padding, and in how it writes
+    numbers."""
     if isinstance(value, str) and "::" in value:  # a Move type, which is case-sensitive
         return _ADDRESS_PADDING.sub("", value)
     if isinstance(value, str) and _DECIMAL.fullmatch(value):
@@ -288,7 +307,7 @@ def _in_one_notation(value: Any) -> Any:
 
 @cache
 def _by_parent(*tables: Iterable[str]) -> dict[str, Set[str]]:
-    """Group entries such as `LIST.NAME` by their list. The key "" stands for any other."""
+    """Group entries such as `LIST.NAME` into field names by list. The key "" has the fields that apply anywhere."""
     entries = [entry.rpartition(".") for table in tables for entry in table]
     parents = {"", *(parent for parent, _, _ in entries)}
     return {each: {name for parent, _, name in entries if parent in {"", each}} for each in parents}

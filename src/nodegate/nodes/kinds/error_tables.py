@@ -23,23 +23,26 @@ COMMON = "common"
 """The table that applies to all JSON-RPC kinds."""
 
 DEFAULT = "evm"
-"""The table of `evm`, and of other kinds whose policy has none: it was compiled in for all kinds before."""
+"""The table of the kind `evm`, which also applies to other JSON-RPC kinds whose policy has none."""
 
 
 def with_shipped_errors(base: Document, own: Document | None) -> Document:
-    """Complete the error table of a kind's JSON-RPC policy `base`. `own` is the operator's document."""
+    """Add the shipped entries to the error table of a kind's JSON-RPC policy `base`. `own` is the operator's policy
+    file, if any."""
     layers = [each.data for each in (base, own) if each is not None]
     entries = base.data.get(ERRORS, _table(DEFAULT))
     if not any(each.get("form") == "jsonrpc" for each in layers) or not isinstance(entries, list):
         return base
     lines = base.lines
-    if own is not None and ERRORS in own.data:  # the operator's entries come first, so the indexes are theirs
+    # The operator's entries come first in the merged list, so the base's line numbers would point to the wrong entries.
+    if own is not None and ERRORS in own.data:
         lines = {key: line for key, line in lines.items() if key[:1] != (ERRORS,)}
     return replace(base, data={**base.data, ERRORS: [*entries, *_table(COMMON)]}, lines=lines)
 
 
 def merged_errors(base: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """The key `errors` of a merged policy, if both documents have it: unlike other lists, it extends the shipped one."""
+    """The key `errors` of a merged policy; empty unless both documents have it. Unlike other lists, the operator's list
+    extends the shipped one instead of replacing it."""
     shipped = base.get(ERRORS)
     added = own.get(ERRORS)
     unset = own.get("unset")
@@ -51,7 +54,8 @@ def merged_errors(base: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, 
 
 
 def sample_faults(policy: Policy, own: Document) -> list[Fault]:
-    """An error for each of the operator's entries whose sample does not get its class. Raises GuardUnavailable."""
+    """Return an error for each of the operator's entries whose sample response is not classified as that entry says.
+    Raises GuardUnavailable."""
     entries = policy.errors[: len(own.data.get(ERRORS, ()))]
     samples = [(index, entry, entry.sample) for index, entry in enumerate(entries) if entry.sample]
     if not samples:
@@ -70,7 +74,8 @@ def sample_faults(policy: Policy, own: Document) -> list[Fault]:
 
 @cache
 def coded_errors() -> tuple[CodedError, ...]:
-    """The common entries that tell by a code whether a provider is throttling."""
+    """The entries of the common table that match by error code, each with whether it means that a provider is
+    throttling."""
     entries = map(ErrorRule.model_validate, _table(COMMON))
     return tuple(
         CodedError(codes=entry.code, messages=entry.message, is_throttling=entry.class_ in ACCOUNT_LIMITS)

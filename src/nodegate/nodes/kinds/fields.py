@@ -12,7 +12,7 @@ from typing import Any, NoReturn
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer
 
-# Heights, counts and times of all kinds fit: Java's and Go's signed 64 bits.
+# The maximum of Java's and Go's signed 64-bit integers. The heights, counts and times of all kinds fit.
 MAX_INTEGER = 2**63 - 1
 # Maximum characters of a string field; the longest legitimate one is a coordinator address of 81 trytes.
 MAX_STRING_LENGTH = 256
@@ -22,7 +22,8 @@ QUOTE_LENGTH = 120
 
 MAX_QUANTITY = 2**64 - 1
 _WORD = re.compile(r"0x[0-9a-fA-F]{1,64}")
-"""Heights, times, counts and chain ids have 64 bits at most."""
+"""Matches a hexadecimal number of up to 256 bits, such as a balance. Heights, times, counts and chain ids have at most
+64."""
 
 _HEXADECIMAL = re.compile(r"0[xX]0*([0-9a-fA-F]{1,16})")
 _HASH = re.compile(r"[0-9A-Za-z]{8,128}")
@@ -166,7 +167,7 @@ def _parse_integer(value: Any) -> int | None:
 
 def quote(raw: bytes | str, length: int = QUOTE_LENGTH) -> str:
     """Sanitise a node's output for a one-line message: printable, quoted, truncated to `length` characters."""
-    # Four bytes a character at most; cutting first keeps this cheap for a body of a megabyte.
+    # Truncate first, which keeps this cheap for a large body. A character has at most four bytes.
     if isinstance(raw, bytes):
         shown = raw[: 4 * length + 4].decode("utf-8", "replace")
     else:
@@ -222,7 +223,7 @@ def describe_value(value: Any) -> str:
 
 
 def _number(value: float) -> str:
-    # The decimal form of a huge integer can be refused by Python and helps nobody.
+    # Python may refuse to format a huge integer, and its digits would not help the reader.
     if isinstance(value, int) and abs(value) > MAX_INTEGER:
         return "beyond 64 bits"
     return str(value)

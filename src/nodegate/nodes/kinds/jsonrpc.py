@@ -33,7 +33,7 @@ class Reply:
     result: Any = None
     error: str | None = None
     raw_error: Any = field(default=None, compare=False)
-    """The error as the node has returned it."""
+    """The error object exactly as the node returned it."""
 
     def value(self) -> Any:
         """The result. Raises Malformed with the node's error message."""

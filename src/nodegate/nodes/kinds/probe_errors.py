@@ -1,4 +1,5 @@
-"""Classifies the responses to probes. They use the shipped error table, because a probe may run without a gateway."""
+"""Classifies the errors in responses to probes. The shipped error table is used, because a probe may run without a
+gateway."""
 
 from __future__ import annotations
 
@@ -33,6 +34,6 @@ def _guard(kind: str, files: KindFiles) -> Guard:
 
     try:
         policy = shipped_policy(kind, files)
-    except BadDocument:  # the daemon reports it
+    except BadDocument:  # the daemon reports the invalid policy
         policy = closed_policy(kind).policy
     return Guard(kind, program_parts(policy))

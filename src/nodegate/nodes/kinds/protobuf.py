@@ -37,8 +37,8 @@ def repeated(message: bytes, number: int) -> tuple[int | bytes, ...]:
 
 
 def child(message: bytes, *path: int) -> bytes:
-    """The message at a path of field numbers; empty if it is absent. Like protobuf's libraries, this merges the parts of a
-    field that occurs several times. Raises Malformed."""
+    """The message at a path of field numbers; empty if it is absent. Like protobuf's libraries, this merges the parts
+    of a field that occurs several times. Raises Malformed."""
     for each in path:
         message = b"".join(children(message, each))
     return message
@@ -50,7 +50,8 @@ def children(message: bytes, number: int) -> list[bytes]:
 
 
 def wrapped(message: bytes, *path: int) -> bytes:
-    """The bytes in the first field of the message at `path`, as in a digest; empty if they are absent. Raises Malformed."""
+    """The bytes in field 1 of the wrapper message at `path`, such as a digest; empty if they are absent. Raises
+    Malformed."""
     value = fields(child(message, *path)).get(1)
     return value if isinstance(value, bytes) else b""
 
@@ -72,7 +73,7 @@ def framed(message: bytes) -> bytes:
 
 
 def _read(message: bytes) -> Iterator[tuple[int, int | bytes, int]]:
-    """Yield each field's number, value and end."""
+    """Yield each field's number, value and end offset."""
     offset = 0
     while offset < len(message):
         key, offset = _read_varint(message, offset)

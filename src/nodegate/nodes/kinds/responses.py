@@ -1,4 +1,4 @@
-"""Reads `data/responses.toml`."""
+"""Loads each kind's permitted response statuses, content types and headers from `data/responses.toml`."""
 
 from __future__ import annotations
 

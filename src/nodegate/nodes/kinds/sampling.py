@@ -1,8 +1,9 @@
 """Finds how far back a node keeps data that it does not report, by asking for that data at some heights.
 
 The first sample is of the oldest block, which is all that an archive node needs. If the node lacks it, further samples
-bisect the depth at which its data ends. A search takes a few samples in each probe, and its state is a learned option.
-So it is repeated when those expire."""
+bisect the depth at which its data ends. A search takes a few samples in each probe. Its state is a learned option, so
+it starts again when the learned options expire.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +21,18 @@ from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, whole_nu
 SAMPLES_PER_PROBE: Final = 4
 MAX_SAMPLES: Final = 64
 MAX_PAID_SAMPLES: Final = 24
-"""For a provider that counts calls."""
+"""The most samples of one search on a provider that meters calls."""
 
 MIN_DEPTH: Final = 16
-"""No sample is nearer to the head, where a node may still be writing the data. No search is more exact either."""
+"""The minimum distance of a sample from the head, in blocks, because a node may still be writing newer data. It also
+limits a search's precision."""
 
 _EARLY_STEPS: Final = 16
-"""The samples with which a search looks for data in the older part of the chain."""
+"""The number of samples with which a search looks for a non-empty block in the older part of the chain."""
 
 _GOLDEN_RATIO: Final = 0.618034
-"""Its multiples spread evenly over an interval, and fall into step with no pattern of empty blocks."""
+"""The step between samples after a miss. Its multiples spread evenly over an interval, and do not align with any
+periodic pattern of empty blocks."""
 
 
 class Finding(Enum):
@@ -47,25 +50,26 @@ Sample = Callable[[int], Conversation[Finding]]
 
 @dataclass(slots=True)
 class _Progress:
-    """`kept` and `lost` are those of a `Reach`, with 0 for none."""
+    """The state of one search, which started at the height `began_at`. `kept` is the greatest depth at which the node
+    had the data, and `lost` the least at which it lacked it; 0 means none yet."""
 
     began_at: int
     kept: int = 0
     lost: int = 0
     samples: int = 0
     misses: int = 0
-    """Samples in a row that have shown nothing."""
+    """The number of consecutive inconclusive samples."""
     is_final: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Search:
-    """The search for one type of data.
+    """The search for how far back a node keeps one type of data.
 
-    - `first_option`, `kept_option`: the node options that replace it, with the first block that has the data, or with
-      the number of newest blocks that have it.
-    - `precision`: it ends once it knows the depth to one part in so many.
-    - `max_misses`: it gives up after so many samples in a row have shown nothing."""
+    `first_option` and `kept_option` name the node options that make the search unnecessary. They declare the first
+    block that has the data, and the number of newest blocks that have it. The search ends once it knows the depth to
+    within 1/`precision`, and gives up after `max_misses` consecutive inconclusive samples.
+    """
 
     first_option: str
     kept_option: str
@@ -81,7 +85,8 @@ class Search:
         return f"search_{self.first_option}"
 
     def reach(self, options: Mapping[str, Scalar], head: int) -> Reach | None:
-        """What a node's options, learned ones included, say about its data; None before the first sample."""
+        """How far back a node has the data, according to its declared and learned options; None before the first
+        sample."""
         if declared := self._declared(options, head):
             return declared
         if self._progress_option not in options:
@@ -124,7 +129,8 @@ class Search:
         return Reach.since(max(starts), head) if starts else None
 
     def _progress(self, options: Mapping[str, Scalar], head: int) -> _Progress:
-        """The node of a young chain may not have begun to prune. So its search starts again when its height doubles."""
+        """The stored state of the search, or a new one. A search restarts when the chain's height has doubled, because
+        a node on a young chain may not have begun to prune."""
         if isinstance(stored := options.get(self._progress_option), str):
             progress = _Progress(*json.loads(stored))
             if head < 2 * progress.began_at:
@@ -138,20 +144,23 @@ class Search:
 
 
 def _oldest_depth(progress: _Progress, span: int) -> int:
-    """The depth of the oldest of `span` blocks, or a lesser one after misses: a chain's first blocks are often empty.
+    """The depth of the next sample while the node has lacked nothing: at first that of the oldest of `span` blocks.
+    After each miss it moves towards the head, because a chain's first blocks are often empty.
 
-    The early steps grow until they have passed about half of the chain. They hardly depend on the head, so that all
-    nodes are asked for the same blocks. Each later step halves the depth."""
+    The early steps grow, up to a quarter or half of the chain. They hardly depend on the head, so that all nodes are
+    asked for the same blocks. Each later step halves the depth.
+    """
     early = min(progress.misses, _EARLY_STEPS)
     quarter = (1 << span.bit_length()) // 4
-    jitter = zlib.crc32(bytes(early)) % (1 + min(quarter // 8, 100))  # against patterns of empty blocks
+    # The jitter avoids periodic patterns of empty blocks.
+    jitter = zlib.crc32(bytes(early)) % (1 + min(quarter // 8, 100))
     depth = span - jitter - quarter * early**3 // _EARLY_STEPS**3
     return depth >> (progress.misses - early)
 
 
 def _depth_between(progress: _Progress) -> int:
-    """The geometric mean of the two bounds, because windows range from minutes to years. After each miss it is another
-    depth between them."""
+    """The depth of the next bisection step. It is the geometric mean of the bounds, because retention windows range
+    from minutes to years. After each miss, it is another depth between them."""
     low = max(progress.kept, MIN_DEPTH)
     fraction = (0.5 + progress.misses * _GOLDEN_RATIO) % 1
     return int(low * (progress.lost / low) ** fraction)

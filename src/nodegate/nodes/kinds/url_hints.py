@@ -12,7 +12,7 @@ from nodegate.common.model import Failure, FailureKind, Node
 from nodegate.nodes.kinds import conventions_of
 
 PLAIN_HTTP_HINT = "does the node speak plain HTTP?"
-"""Ends the failure of a TLS handshake whose peer did not respond with TLS."""
+"""The end of the failure message for a TLS handshake whose peer did not respond with TLS."""
 
 ENGINE_PORT = 8551
 _ENGINE_REFUSAL = "missing token"
@@ -36,14 +36,15 @@ def likely_mistake(failures: Sequence[tuple[Node, Failure]]) -> str | None:
         return f"this port does not speak TLS; try {url._replace(scheme='http').geturl()}"
     if failure.kind is FailureKind.CLOSED and url.scheme == "http":
         return f"{failure.text}; if this port speaks TLS, try {url._replace(scheme='https').geturl()}"
-    # A plain server may wait for the end of what it takes for a request line.
+    # A plain HTTP server may take the TLS handshake for a request line, and wait for its end.
     if failure.kind is FailureKind.TIMEOUT and url.scheme == "https" and url.port not in {None, 443}:
         return f"{failure.text}; if this port does not speak TLS, try {url._replace(scheme='http').geturl()}"
     return None
 
 
 def setup_advice(node: Node, failure: Failure) -> str:
-    """The failure's text for somebody who adds the node. Monitoring reports a stopped node without this advice."""
+    """The failure's message, with advice for somebody who is adding the node. Monitoring shows the message without this
+    advice."""
     if failure.kind is not FailureKind.REFUSED:
         return failure.text
     text = f"{failure.text}: check that the node runs, and that this is its API port"
@@ -53,7 +54,8 @@ def setup_advice(node: Node, failure: Failure) -> str:
 
 
 def _common_status(failures: Sequence[tuple[Node, Failure]]) -> str | None:
-    """Explain an error status that every kind's probe received. Otherwise one of them may have a more specific error."""
+    """Explain an error status that the probes of all kinds have received. Return None if their failures differ, because
+    one of them may then be more specific."""
     refused = [(node, each.text, found[1]) for node, each in failures if (found := _STATUS.search(each.text))]
     statuses = {status for _, _, status in refused}
     if len(statuses) != 1 or any(each.kind is FailureKind.MALFORMED for _, each in failures):

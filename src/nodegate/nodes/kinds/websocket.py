@@ -20,10 +20,10 @@ ENDPOINT = "websocket_endpoint"
 """Learned option: the verified `IP:PORT`, or "" if there is no separate one. Not allowed in a node's record."""
 
 _FINAL_SLASH = "websocket_final_slash"
-"""Learned option: the endpoint has responded at a path with a final slash."""
+"""Learned option: set if the WebSocket endpoint has responded at a path with a trailing slash."""
 
 _TIMEOUTS = "websocket_timeouts"
-"""Learned option: in how many probes the search for the endpoint has timed out."""
+"""Learned option: the number of probes in which the search for the endpoint has timed out."""
 
 
 def _handshake_url(value: Scalar) -> str:
@@ -50,7 +50,8 @@ OPTIONS: Mapping[str, OptionValidator] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WebSocketCheck:
-    """An endpoint is the node's if its reply to `call` satisfies `accepts`. The ports are the kind's usual ones."""
+    """The test of a WebSocket endpoint: it belongs to the node if its reply to `call` satisfies `accepts`. The ports
+    are the kind's defaults."""
 
     call: Call
     accepts: Callable[[Reply], bool]
@@ -71,7 +72,8 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
             return {}
         return {ENDPOINT: found}
     host, port = url_host_port(node.url)
-    # Others have offered only their one port, and a key is meant only for its URL.
+    # Guess a port only for an own node without a key. Other operators have offered only the port in their URL, and a
+    # key must not be sent elsewhere.
     is_own = node.effective_ownership is Ownership.OWN
     if (
         port != check.http_port
@@ -92,14 +94,15 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
 
 
 def _separate_endpoint(own: str, usual: str, check: WebSocketCheck) -> Conversation[str]:
-    """The endpoint at the `usual` URL, unless the node's `own` one accepts WebSockets."""
+    """The `IP:PORT` of the WebSocket endpoint at the `usual` URL. Empty if there is none, or if the node's `own` URL
+    accepts WebSockets too."""
     if (yield from _endpoint(own, check)):
         return ""
     return (yield from _endpoint(usual, check))
 
 
 def with_endpoint(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
-    """The reading with the endpoint that these options have, if any."""
+    """Return `reading` with the WebSocket endpoint from the learned options `known`, if they have one."""
     if not (endpoint := known.get(ENDPOINT)):
         return reading
     return replace(reading, websocket=str(endpoint), websocket_final_slash=_FINAL_SLASH in known)

@@ -5,8 +5,9 @@ may be blocked. A node whose execution client is offline, or has not verified th
 counts as unhealthy.
 
 Options: `max_unfinalized` (default 10) is how many epochs finality may lag behind the head. A node on a minority fork
-keeps up with the clock like any other, but finalizes nothing. `first_block` replaces `history.py`, and
-`first_blob` or `kept_blobs` replaces `blobs.py`."""
+keeps up with the clock like any other, but finalizes nothing. `first_block` declares the node's oldest block, and
+`first_blob` or `kept_blobs` its blob retention, so that `history.py` and `blobs.py` need not search for them.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ SYNCING: Final = "/eth/v1/node/syncing"
 VERSION: Final = "/eth/v1/node/version"
 PEERS: Final = "/eth/v1/node/peer_count"
 CONTRACT: Final = "/eth/v1/config/deposit_contract"
-"""The source of the chain id; the full configuration is large."""
+"""The route from which the chain id is read. The full chain configuration has it too, but is large."""
 FINALITY: Final = checks.FINALITY
 OPTIONAL_PATHS: Final = (VERSION, PEERS, CONTRACT, FINALITY)
 
@@ -36,7 +37,8 @@ SLOTS_PER_EPOCH: Final = 32
 MAX_UNFINALIZED_EPOCHS: Final = 10
 
 _SOFTWARE = re.compile(r"([^/]+)/v?([0-9][^/ ]*)")
-"""`Lighthouse/v8.0.1-e42406d/x86_64-linux`, `Prysm/v6.0.4 (linux amd64)`."""
+"""Matches the name and version in strings such as `Lighthouse/v8.0.1-e42406d/x86_64-linux` and `Prysm/v6.0.4 (linux
+amd64)`."""
 
 
 class Beacon(KindAdapter):
@@ -69,7 +71,7 @@ class Beacon(KindAdapter):
         if response.status != 200:
             raise Malformed(f"{SYNCING}: status {response.status}")
         state = part(parse_object(response.body), "data")
-        # Finality is part of the head's state.
+        # Finality changes only with the head, so its response can be reused while the head stays the same.
         keys = {VERSION: "version", FINALITY: str(optional_quantity(state.get("head_slot")))}
         responses = yield tuple(
             _request(path, further=True, reuse_key=keys.get(path, "")) for path in OPTIONAL_PATHS

@@ -1,6 +1,7 @@
 """Distinguishes a block without blobs from a node that lacks them, and finds how far back a node keeps blobs.
 
-Some nodes return an empty list in both cases. Only the block shows the difference: it has a commitment for each blob."""
+Some nodes return an empty list in both cases. Only the block shows the difference: it has a commitment for each blob.
+"""
 
 from __future__ import annotations
 
@@ -14,16 +15,19 @@ from nodegate.nodes.kinds.beacon.history import TRANSIENT_STATUSES
 from nodegate.nodes.kinds.sampling import Finding, Search
 
 SEARCH: Final = Search(first_option="first_blob", kept_option="kept_blobs", precision=8, max_misses=24)
-"""It is rough, because a sample downloads a block and a blob."""
+"""The search for a node's oldest blobs. Its precision is low, because each sample downloads a block and a blob."""
 
 RETAINED_SLOTS: Final = 4096 * 32
-"""Ethereum's nodes should all have the blobs of so many slots, so a lack within them does not follow from pruning."""
+"""The number of recent slots for which all Ethereum nodes should keep blobs. Pruning does not explain missing blobs
+within this window."""
 
 BLOCK_PATHS: Final = ("/eth/v1/beacon/blinded_blocks/", "/eth/v2/beacon/blocks/")
-"""The routes with a block's commitments. The first has the smaller response, but not every node serves it."""
+"""The routes that return a block's blob commitments. The first has the smaller response, but not every node serves
+it."""
 
 _BLOB_PATHS: Final = ("/eth/v1/beacon/blob_sidecars/{}?indices=0", "/eth/v1/beacon/blobs/{}")
-"""The first returns a single blob, but newer nodes may serve only the second."""
+"""The routes that return a block's blobs. The first can return just one blob, but newer nodes may serve only the
+second."""
 
 _SPEC: Final = "/eth/v1/config/spec"
 
@@ -35,7 +39,7 @@ _LIST: Final = re.compile(rb'"data"\s*:\s*\[\s*(\S)')
 
 
 def commitments_in(block: bytes) -> list[bytes]:
-    """The commitments in a block's JSON; none before the fork Deneb."""
+    """The blob commitments in a block's JSON; empty before the Deneb fork."""
     listed = _COMMITMENTS.search(block)
     digits = re.findall(rb'"0x([0-9a-fA-F]{96})"', listed[1]) if listed else []
     return [bytes.fromhex(each.decode()) for each in digits]
@@ -48,7 +52,8 @@ def is_empty_list(body: bytes) -> bool:
 
 
 def probe_blobs(node: Node, head: int, first_block: int) -> Conversation[dict[str, Scalar]]:
-    """Continue the search on a node that has all blocks from `first_block` on. Return the learned options."""
+    """Continue the search for the oldest blobs of a node that has all blocks from `first_block` on. Return the learned
+    options."""
     if not SEARCH.is_due(node.options, head):
         return {}
     first_slot = node.options.get(_FIRST_SLOT)

@@ -14,7 +14,8 @@ from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 FINALITY: Final = "/eth/v1/beacon/states/head/finality_checkpoints"
 
 MAX_SKIPPED_DEPTH: Final = 32
-"""Status 404 means an empty slot only this close to the head: after a checkpoint sync a node lacks older blocks."""
+"""The distance from the head, in slots, within which status 404 means an empty slot. Older blocks may be missing
+because of a checkpoint sync."""
 
 
 def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:

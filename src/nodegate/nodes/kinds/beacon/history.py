@@ -1,8 +1,10 @@
-"""History detection for beacon nodes: the slot from which a node has all blocks. After a checkpoint sync it lacks earlier ones.
+"""History detection for beacon nodes: the slot from which a node has all blocks. After a checkpoint sync it lacks
+earlier ones.
 
-No route reports this, and a missing block looks like an empty slot. So a binary search finds a candidate, which is the oldest
-block if the node lacks its parent; otherwise the search continues below it. Every probe checks the result again, because nodes
-backfill, prune, and resync. A search that does not fit into one probe continues in the next."""
+No route reports this, and a missing block looks like an empty slot. So a binary search finds a candidate, which is the
+oldest block if the node lacks its parent; otherwise the search continues below it. Every probe checks the result again,
+because nodes backfill, prune, and resync. A search that does not fit into one probe continues in the next.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +21,14 @@ from nodegate.nodes.kinds.fields import optional_hash, parse_object, part, quant
 HEADERS: Final = "/eth/v1/beacon/headers/"
 
 FIRST_BLOCK: Final = "first_block"
-"""The node option that replaces the detection."""
+"""The node option that declares the oldest block, so that no search is needed."""
 
 RECENT_SLOTS: Final = 64
-"""Every node has these: a checkpoint is finalized, and so at least two epochs old."""
+"""The number of newest slots that every node has. A checkpoint sync starts from a finalized block, which is at least
+two epochs old."""
 
 TRANSIENT_STATUSES: Final = frozenset({0, 429, 502, 503, 504})
-"""They say nothing about the block. 0 stands for no response."""
+"""The statuses of temporary failures, which do not show whether a node has a block. 0 means no response."""
 
 
 class _Header(NamedTuple):
@@ -39,8 +42,11 @@ class _Interrupted(Exception):
 
 @dataclass(slots=True, kw_only=True)
 class _Search:
-    """The fields are learned options. The node has the block of `oldest_slot`, and has returned none for `missing_slot`
-    below it; both are 0 at first. Its history is known to be complete from `first_slot` on."""
+    """The state of the search for a node's oldest block, stored between probes as learned options.
+
+    `oldest_slot` is the oldest slot for which the node has returned a block, and `missing_slot` a lower one for which
+    it has not; both start at 0. The node's history is known to be complete from `first_slot` on.
+    """
 
     first_slot: int
     oldest_slot: int = 0
@@ -56,8 +62,8 @@ class _Search:
 
 
 def probe_history(node: Node, head: int) -> Conversation[tuple[int | None, Mapping[str, Scalar]]]:
-    """Returns the slot from which a node at slot `head` has all blocks, and the options that it has newly learned. The slot
-    is 0 for a complete history, too high while the search lasts, and None if the node serves no headers."""
+    """Returns the slot from which a node at slot `head` has all blocks, and the options that it has newly learned. The
+    slot is 0 for a complete history, too high while the search lasts, and None if the node serves no headers."""
     if type(declared := node.options.get(FIRST_BLOCK)) is int:
         return declared, {}
     recent = head - RECENT_SLOTS
@@ -118,7 +124,8 @@ def _continue(search: _Search) -> Conversation[bool]:
 
 
 def _header_at(slot: int) -> Conversation[_Header | None]:
-    """Some clients return an earlier block for a slot without one. That counts as none."""
+    """The header of the block in `slot`, or None. Some clients return an earlier block for an empty slot, which also
+    gives None."""
     header = yield from _header(str(slot))
     if header is not None and header.slot == slot:
         return header

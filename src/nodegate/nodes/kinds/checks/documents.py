@@ -10,7 +10,7 @@ from nodegate.nodes.kinds.fields import parse
 
 
 def dig(value: Any, *names: str) -> Any:
-    """The value below these field names; None if there is none."""
+    """The value at this path of field names; None if there is none."""
     for name in names:
         if not isinstance(value, dict):
             return None

@@ -4,8 +4,9 @@ Each probe is one batch, with single calls as a fallback. The chain id and the l
 client needs them. Anything else is unknown if it is blocked, missing or malformed.
 
 Options: `peers` (default true) calls net_peerCount, disable it where the result is meaningless; `batch` (default true)
-tries a batch first, disable it for nodes that refuse batches; and those of `history.py` and `websocket`.
-IOTA's wasp is probed for its health instead of its peers."""
+tries a batch first, disable it for nodes that refuse batches. `history.py` and `websocket.py` define further options.
+IOTA's wasp is probed for its health instead of its peers.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +64,8 @@ CACHED_RESULTS = "known"
 """Learned option that caches slow-changing results for nodes with metered calls. Not allowed in a node's record."""
 
 _BRIEF = "brief"
-"""The option of `Conventions.brief_probe`: only the required calls are sent. Not allowed there either."""
+"""The internal option that makes a probe send only the required calls (`Conventions.brief_probe`). Not allowed in a
+node's record."""
 
 WASP_API = "/v1/chain/evm"
 """The JSON-RPC path of IOTA's wasp, after any proxy prefix. wasp always returns false for `eth_syncing` and 0 for
@@ -86,7 +88,7 @@ class Evm(KindAdapter):
         method_key="method",
     )
     # Peers and block age have no default because chains differ too much (wasp and anvil have no peers, some chains
-    # make blocks only when there is something to put in).
+    # produce blocks only when there are transactions).
     criteria = Criteria(
         unit="block",
         max_lag=8,
@@ -144,7 +146,7 @@ class Evm(KindAdapter):
             # Providers may not allow a batch larger than the regular probe's.
             learned |= yield from evm_history.probe_history(options, height, batches=batched and not metered)
         learned |= yield from websocket.probe_websocket(node, _websocket_check(chain))
-        if batched and _BRIEF not in options:  # a brief probe learns nothing
+        if batched and _BRIEF not in options:  # a brief probe sends no calls that only learn options
             learned |= yield from probe_headers(node, block)
         if _BRIEF not in options:
             informed = replace(node, options={**learned, **options}) if learned else node
@@ -179,7 +181,8 @@ class Evm(KindAdapter):
 
 
 def _probe_transaction_endpoint() -> Conversation[Reading]:
-    """A sequencer or private relay is alive if it names its chain, or responds that it does not serve that method."""
+    """Probe an endpoint that only accepts transactions, such as a sequencer or private relay. It is alive if it returns
+    its chain id, or responds that it does not support that method."""
     (response,) = yield (single(_CHAIN_ID),)
     reply = parse_single(_CHAIN_ID, response)
     if evm_history.is_unsupported(reply):
@@ -188,7 +191,8 @@ def _probe_transaction_endpoint() -> Conversation[Reading]:
 
 
 def _regular_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool, dict[str, Scalar]]]:
-    """The replies by method, whether they came in one batch, and the learned options."""
+    """Send the calls of every probe. Return the replies by method, whether they came in one batch, and the learned
+    options."""
     metered = node.paid_plan is not None
     learned = dict[str, Scalar]()
     if metered and CACHED_RESULTS in node.options:
@@ -210,8 +214,11 @@ def _regular_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool, dic
 
 
 def _send_with_header(node: Node) -> Conversation[dict[str, Reply]]:
-    """The replies by method, with the header in the block's place; empty if a required result is missing. The count
-    of transactions shows that the node has the block's body too."""
+    """Send the regular calls, with a request for the latest header instead of the whole block. Return the replies by
+    method, or nothing if a required result is missing.
+
+    The block's transaction count is requested too, to show that the node has the block's body.
+    """
     header = header_call(node, "latest")
     calls = (*(call for call in _calls(node) if call is not _BLOCK), _TRANSACTION_COUNT, header)
     (response,) = yield (batch(calls),)
@@ -229,7 +236,7 @@ def _send_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool]]:
     replies = dict(_NO_REPLIES)
     if _supports_batches(node):
         (response,) = yield (batch(calls),)
-        # However a node refuses a batch, entirely or in part, a required result is then missing.
+        # A node may reject a batch entirely or in part. Either way, a required result is missing.
         batched = {reply.method: reply for reply in parse_batch(calls, response) or ()}
         if all(method in batched and batched[method].result is not None for method in _REQUIRED_METHODS):
             return replies | batched, True
@@ -325,7 +332,7 @@ def _parse_embedded_json(text: str) -> Any:
 
 
 def _websocket_check(chain: int) -> websocket.WebSocketCheck:
-    """The ports are the defaults of geth, Reth and Besu."""
+    """Build the test of an EVM node's WebSocket endpoint. The ports are the defaults of geth, Reth and Besu."""
     return websocket.WebSocketCheck(
         call=_CHAIN_ID,
         accepts=lambda reply: optional_quantity(reply.result) == chain,

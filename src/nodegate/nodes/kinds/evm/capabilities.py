@@ -16,7 +16,8 @@ from nodegate.nodes.kinds.jsonrpc import Call, Reply
 
 
 def balances(node: Node, *, account: str | None, recent: int) -> Conversation[Balances | None]:
-    """Read the balance of `account`, or of the latest block's fee recipient. None after a temporary failure."""
+    """Read an account's balance at block 1, at the block `recent` and at the head; None after a temporary failure.
+    `account` defaults to the latest block's fee recipient."""
     if account is None:
         (block,) = yield from _send(node, header_call(node, "latest"))
         if (sample := sample_of(block.result)) is None:
@@ -35,8 +36,11 @@ def balances(node: Node, *, account: str | None, recent: int) -> Conversation[Ba
 def logs(
     node: Node, *, target: LogWitness | int, head: int, trust_blooms: bool
 ) -> Conversation[LogWitness | LogAbsence]:
-    """Look for logs in a block that is known to have some, or in and just after the block at a height. With
-    `trust_blooms`, a block with transactions and a bloom other than zero is taken to have logs."""
+    """Test whether a node returns old logs. `target` is a block that is known to have logs, or a height; then that
+    block and the next few are searched.
+
+    With `trust_blooms`, a block with transactions and a non-zero bloom is assumed to have logs.
+    """
     witness = None
     if isinstance(target, LogWitness):
         witness = target
@@ -47,7 +51,8 @@ def logs(
         block, reply = yield from _send(node, block_call(hex(height)), _logs_call(height, height, None))
     if (found := _witness(reply.result, height)) is not None:
         return found
-    if witness is not None:  # its logs are nearly always there, and the block is much larger
+    # A block that is known to have logs is fetched only now, because it is large and its logs are nearly always found.
+    if witness is not None:
         (block,) = yield from _send(node, block_call(hex(height)))
     if not is_conclusive(block) or not is_conclusive(reply):
         return LogAbsence.FAILED
@@ -78,14 +83,16 @@ def _logs_call(first: int, last: int, address: str | None) -> Call:
 
 
 def _send(node: Node, *calls: Call) -> Conversation[tuple[Reply, ...]]:
-    """Like `send`. If a provider does not offer one of the methods, all calls fail as they would there."""
+    """Send the calls with `send`. If the node's provider does not offer one of the methods, send nothing and return a
+    "not offered" error for each call."""
     if not all(is_offered(node, call) for call in calls):
         return tuple(Reply(method=call.method, error="error -32601 not offered") for call in calls)
     return (yield from send(node, calls))
 
 
 def _witness(result: Any, first: int) -> LogWitness | None:
-    """The block of the first log in a response for the blocks from `first` on."""
+    """The block and address of the first log in an `eth_getLogs` result; None unless that log is valid and in the
+    window of blocks that starts at `first`."""
     if not isinstance(result, list) or not result:
         return None
     log = result[0]

@@ -41,7 +41,8 @@ _NOTATION: Final = Comparison(Level.EQUIVALENT, Differences())
 def blocks(
     node: Node, heights: Sequence[int], *, with_transactions: bool = True
 ) -> Conversation[BlockReport]:
-    """Request the blocks at `heights`, and the tagged ones. Only a spot check needs them `with_transactions`."""
+    """Request the blocks at `heights`, and the latest, safe and finalized ones. Headers suffice unless
+    `with_transactions` is set, which only a spot check needs."""
     calls = [block_call(name) if with_transactions else header_call(node, name) for name in map(hex, heights)]
     calls += (header_call(node, tag) for tag in ("latest", "safe", "finalized"))
     replies = yield from send(node, calls)
@@ -75,7 +76,7 @@ def sample_of(block: Any) -> BlockSample | None:
         return None
     miner = str(block.get("miner"))
     transactions = block.get("transactions")
-    # The middle one, since system transactions, on which clients differ, come first or last.
+    # Sample the middle transaction, because system transactions, on which clients differ, come first or last.
     middle = None
     if isinstance(transactions, list) and transactions:
         middle = transactions[(len(transactions) - 1) // 2]
@@ -89,12 +90,14 @@ def sample_of(block: Any) -> BlockSample | None:
 
 def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Check, Evidence]]:
     """Request the data of a spot check, except what the node is known not to have."""
-    # A provider gets its calls one by one, so its head would often have moved, and the repeat costs quota.
+    # The round's head is not reused for a metered provider. Its calls may be sent one by one, so its head would often
+    # have moved, and reading the balances again costs quota.
     head = spot.heads.get(node.id) if node.paid_plan is None else None
     state_calls = _state_calls(node, spot.state) if head else ()
     receipt_calls = _receipt_calls(node, reading, spot.activity)
     if spot.is_recheck and state_calls:
-        # On a fast chain, the round's head is outdated by now, and the repeat would delay an ejection.
+        # Read the head again. On a fast chain the round's head is outdated by now, and having to repeat the balance
+        # calls would delay an ejection.
         latest, *replies = yield from send(node, [header_call(node, "latest"), *state_calls, *receipt_calls])
         head = _block_in(latest)
     else:
@@ -109,7 +112,8 @@ def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Che
         for check in found.keys() & indexed.keys():
             found[check] = replace(found[check], indexed=indexed[check].items)
     if spot.is_recheck:
-        # A recheck can eject the node, and the calls name only heights. After a reorg, they were about other blocks.
+        # A recheck can eject the node, so verify that no reorg has replaced the blocks, which the calls name only by
+        # height.
         (reply,) = yield from send(node, [header_call(node, hex(spot.newest.height))])
         if _block_in(reply) != spot.newest:
             return {}
@@ -121,9 +125,11 @@ def balance_call(account: str, block: str) -> Call:
 
 
 def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
-    """The balance at the block and at the head, and then the head."""
+    """The calls for the account's balance at the sample's block and at the head, followed by one for the head itself.
+    Empty if the node's provider does not offer them."""
     at_block = balance_call(sample.account, hex(sample.block.height))
-    head = header_call(node, "latest")  # with its hash, since nodes can have different heads of one height
+    # The head's hash is needed too, because nodes can have different heads at the same height.
+    head = header_call(node, "latest")
     calls = (at_block, balance_call(sample.account, "latest"), head)
     if all(is_offered(node, call) for call in calls):
         return calls
@@ -133,8 +139,11 @@ def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
 def _balances(
     node: Node, sample: BlockSample, head: BlockRef | None, replies: Sequence[Reply]
 ) -> Conversation[Evidence | None]:
-    """A balance at the head counts only between two reads of the same head. The round's `head` is the first of them,
-    unless the `replies` to `_state_calls` are missing, or show that the node has moved on."""
+    """Return the evidence of a node's balances, given its `replies` to `_state_calls`.
+
+    A balance at the head counts only if the head was the same before and after it was read. `head` is the head from
+    earlier in the round. If the replies are missing or show a newer head, all calls are sent again.
+    """
     if replies and _block_in(replies[-1]) in {head, None}:
         return _state(head, *replies)
     if not (calls := _state_calls(node, sample)):
@@ -158,13 +167,15 @@ def _has_receipts(reading: Reading, sample: BlockSample) -> bool:
 def _activity(
     node: Node, reading: Reading, sample: BlockSample, receipts: Sequence[Reply]
 ) -> Conversation[dict[Check, Evidence]]:
-    """Request a block's logs. `receipts` has the reply for the sample's transaction, if that was requested."""
+    """Request a block's logs, and return the evidence of the logs and the receipt. `receipts` has the reply for the
+    sample's transaction, if that was requested."""
     found = {}
     receipt = None
     if receipts and receipts[0].error is None:
         receipt = receipts[0].result
         found[Check.RECEIPT] = _receipt(receipt, differences_of("evm", reading.chain or ""))
-    # A range, not the block's hash: only a range uses the node's log index. It is sent alone, as it may be truncated.
+    # Query by range, not by block hash, because only a range uses the node's log index. The call is not batched,
+    # because its response may be truncated.
     number = hex(sample.block.height)
     logs = Call(method="eth_getLogs", params=({"fromBlock": number, "toBlock": number},))
     if _has_receipts(reading, sample) and is_offered(node, logs):
@@ -181,13 +192,15 @@ def is_offered(node: Node, call: Call) -> bool:
 
 
 def send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
-    """Send the calls as a batch if the node takes it, otherwise singly: in turn, if a provider counts them."""
+    """Send the calls as a batch if the node accepts one, otherwise singly. Single calls run in parallel, except to a
+    metered provider."""
     if not calls:
         return ()
     max_batch = None if node.provider is None else node.provider.max_batch
     if len(calls) > 1 and is_on(node, "batch", default=True) and len(calls) <= (max_batch or len(calls)):
         (response,) = yield (batch(calls),)
-        # Only a truncated batch is repeated: a node that refuses batches has the option from its probes.
+        # The calls are repeated singly only if the response was truncated. For a node that rejects batches, the probes
+        # have turned off the option `batch` already.
         if not response.partial:
             return parse_batch(calls, response) or tuple(
                 Reply(method=each.method, error="failed") for each in calls
@@ -215,7 +228,8 @@ def _balance_digest(result: Any) -> str:
 
 
 def _receipt(result: Any, known: Differences) -> Evidence:
-    """Compares the fields that the block's receipts root covers; clients differ in the others."""
+    """Summarise a receipt for comparison. Only fields that the block's receipts root covers are used, because clients
+    differ in the others."""
     if not isinstance(result, dict):
         return Evidence(digest="", summary="no receipt", plausibility=Plausibility.MISSING, items=frozenset())
     status, gas = (optional_quantity(result.get(name)) for name in ("status", "cumulativeGasUsed"))
@@ -260,7 +274,7 @@ def _logs(result: Any, sample: BlockSample, receipt: Any, *, truncated: bool) ->
 
 
 def _entries(logs: Any) -> list[tuple[str, ...]]:
-    """Sorted, because clients differ in the order."""
+    """The contents of the logs, sorted, because clients return them in different orders."""
     return sorted(map(log_content, logs)) if isinstance(logs, list) else []
 
 

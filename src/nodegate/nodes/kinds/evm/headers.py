@@ -1,6 +1,8 @@
-"""Reads a volunteer's headers in place of its blocks, which are ten times as large on Ethereum.
+"""Reads block headers instead of whole blocks from third parties' nodes, to save their traffic. On Ethereum a block is
+ten times as large.
 
-`eth_getHeaderByNumber` is not part of the standard, so it is used only after it has agreed with the node's blocks."""
+`eth_getHeaderByNumber` is not a standard method, so it is used only after its results have matched the node's blocks.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +16,11 @@ from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.jsonrpc import Call, batch, parse_batch
 
 HAS_HEADERS: Final = "known_headers"
-"""Learned option; never part of a node's record."""
+"""Learned option: whether the node serves `eth_getHeaderByNumber` correctly. Never part of a node's record."""
 
 MIN_TRANSACTIONS: Final = 16
-"""A block with fewer is hardly larger than its header."""
+"""The number of transactions from which reading headers pays off. A block with fewer is hardly larger than its
+header."""
 
 _USED_FIELDS: Final = ("number", "hash", "parentHash", "timestamp", "miner", "logsBloom")
 
@@ -32,7 +35,8 @@ def header_call(node: Node, name: str) -> Call:
 
 
 def probe_headers(node: Node, latest: Mapping[str, Any]) -> Conversation[dict[str, Scalar]]:
-    """Learn whether a node that takes batches has headers, if its `latest` block shows that they would save traffic."""
+    """Test whether a node serves `eth_getHeaderByNumber`, and return the learned option. The node must accept batches.
+    The test runs only for a third party whose `latest` block is large enough for headers to save traffic."""
     transactions = latest.get("transactions")
     is_large = isinstance(transactions, list) and len(transactions) >= MIN_TRANSACTIONS
     if not is_large or HAS_HEADERS in node.options or not node.is_third_party or node.paid_plan is not None:

@@ -1,7 +1,8 @@
 """History detection for EVM nodes: archive state, oldest blocks, receipts and logs, and trace support.
 
 Recent clients report this in `eth_capabilities`. Others are probed for their earliest block, a balance in old blocks,
-and the trace of a nonexistent transaction. This runs once an hour, and is skipped for what the node's options declare."""
+and the trace of a nonexistent transaction. This runs once an hour, and is skipped for what the node's options declare.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +32,9 @@ OPTIONS: Final[Mapping[str, OptionValidator]] = {
     FIRST_BLOCK: whole_number,
     FIRST_RECEIPT: whole_number,
 }
-"""`archive`: the node has the state of every block; `debug` and `trace`: it supports the trace methods with that prefix;
-`first_block`: its oldest block, apart from genesis; `first_receipt`: its oldest block with receipts and logs."""
+"""`archive`: the node has the state of every block; `debug` and `trace`: it supports the trace methods with that
+prefix; `first_block`: its oldest block, apart from genesis; `first_receipt`: its oldest block with receipts and
+logs."""
 
 PROBE_DEPTHS: Final = (200, 1_000, 11_000, 110_000)
 """Depths in blocks at which state is probed: slightly more than geth (128), Besu (512), reth (10,064) and Erigon
@@ -40,28 +42,30 @@ PROBE_DEPTHS: Final = (200, 1_000, 11_000, 110_000)
 
 _PRUNED_DEPTH = "lost_state"
 UNSETTLED = "unsettled"
-"""Learned options, in blocks from the head; never part of a node's record."""
+"""Learned options, never part of a node's record: the depth in blocks at which state is known to be pruned, and the
+number of blocks that are not finalized yet."""
 
 _FAILURES = "history_failures"
-"""Learned option: in how many probes in a row the calls for where the node's blocks begin have failed. Absent until
-its history has been probed."""
+"""Learned option: the number of consecutive probes in which the calls for the node's oldest block have failed. Absent
+until its history has been probed."""
 
 MAX_RETRIES = 4
 
 _TIMEOUTS = "history_timeouts"
-"""Learned option: in how many probes in a row any of the calls has timed out."""
+"""Learned option: the number of consecutive probes in which a history call has timed out."""
 
 MAX_TIMEOUTS = 30
-"""Probes after which such calls wait for their next turn. That is an hour away, so these outlast a congested line."""
+"""The number of consecutive probes with timeouts after which the history calls wait for their next hourly run. It is
+high enough to outlast network congestion."""
 
 FIRST_INDEXED = "first_indexed"
 KEPT_INDEXED = "kept_indexed"
-"""The oldest block in the node's indexes of transactions and logs, and the number of newest blocks in them. If these
-options are neither declared nor learned here, `transaction_index.py` takes samples."""
+"""The options for the oldest block in the node's transaction and log indexes, and for the number of newest blocks in
+them. If they are neither declared nor learned here, `transaction_index.py` finds them by sampling."""
 
 _RESOURCES: Final = {FIRST_BLOCK: ("blocks",), FIRST_RECEIPT: ("receipts",), FIRST_INDEXED: ("tx", "logs")}
-"""The parts of `eth_capabilities` behind each option. `tx` and `logs` describe only indexes: geth has all receipts beyond
-them, and searches those for logs."""
+"""The resources in `eth_capabilities` from which each option is derived. `tx` and `logs` describe only indexes: geth
+keeps older receipts too, and searches those for logs."""
 
 _RETENTION_OPTIONS: Final = {
     FIRST_BLOCK: "kept_blocks",
@@ -85,7 +89,7 @@ _TRANSIENT_ERRORS: Final = ACCOUNT_LIMITS | {
     ErrorClass.RANGE_LIMIT,
     ErrorClass.RESULT_LIMIT,
 }
-"""They reveal nothing about a node's history."""
+"""The classes of errors that reveal nothing about a node's history."""
 
 
 def is_known(options: Mapping[str, Scalar]) -> bool:
@@ -98,7 +102,7 @@ def is_known(options: Mapping[str, Scalar]) -> bool:
 
 
 def has_failed(options: Mapping[str, Scalar]) -> bool:
-    """Return True if the latest calls for where the node's blocks begin have failed, or any has timed out."""
+    """Return True if the last calls for the node's oldest block have failed, or if any history call has timed out."""
     return bool(options.get(_FAILURES) or options.get(_TIMEOUTS))
 
 
@@ -106,8 +110,8 @@ def probe_history(
     options: Mapping[str, Scalar], height: int, *, batches: bool
 ) -> Conversation[dict[str, Scalar]]:
     """Probe a node at `height` and return the conclusive results as options. All calls are optional. With `batches`
-    they are sent as one batch, and singly only if the node refuses that. After a timeout they are sent singly too, so that
-    one slow call cannot hide the others' results."""
+    they are sent as one batch, and singly only if the node refuses that. After a timeout they are sent singly too, so
+    that one slow call cannot hide the others' results."""
     timeouts = count(options, _TIMEOUTS) or 0
     found, has_timed_out = yield from noting_timeouts(
         _probe(options, height, batches=batches and not timeouts)
@@ -125,15 +129,15 @@ def _probe(options: Mapping[str, Scalar], height: int, *, batches: bool) -> Conv
     if failed := _failed_starts(replies):
         replies |= yield from _send(failed, batches=False)
     false_zeros, has_timed_out = yield from noting_timeouts(_false_zeros(height, replies, batches=batches))
-    if has_timed_out:  # the zeros may be true or false, so the node's state stays unknown
+    if has_timed_out:  # the zero balances could not be verified, so the node's state stays unknown
         del replies[_LATEST_STATE]
     failures = int(options.get(_FAILURES, 0)) + 1 if _failed_starts(replies) else 0
     return _learned(options, height, replies, false_zeros) | {_FAILURES: failures}
 
 
 def _failed_starts(replies: Mapping[Call, Reply]) -> list[Call]:
-    """The calls for where the node's blocks begin that may succeed later. Until then a new node counts as complete, and its
-    "not found" for an old transaction would reach clients."""
+    """The calls for the node's oldest block that have failed temporarily, and are worth a retry. Until they succeed, a
+    new node is assumed to have all blocks, so its "not found" for an old transaction would reach clients."""
     sent = (call for call in (_CAPABILITIES, _EARLIEST) if call in replies)
     return [call for call in sent if not is_conclusive(replies[call]) or _is_internal_error(replies[call])]
 
@@ -150,9 +154,11 @@ def _send(calls: Sequence[Call], *, batches: bool) -> Conversation[dict[Call, Re
 
 
 def _false_zeros(height: int, replies: Mapping[Call, Reply], *, batches: bool) -> Conversation[set[int]]:
-    """The probed blocks whose state the node has pruned, although it returns a balance of zero for them.
+    """Return the probed blocks for which the node returns a zero balance because it has pruned their state.
 
-    The probed account may really have been empty then. The account that has received a block's fees was not."""
+    The probed account may really have been empty at such a block. So the block's fee recipient, which cannot have been,
+    is checked too.
+    """
     if not _balance(replies.get(_LATEST_STATE)):
         return set()
     old = {block: _balance(replies.get(call)) for block, call in _old_states(height).items()}
@@ -258,7 +264,8 @@ def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
 
 
 def first(options: Mapping[str, Scalar], option: str, height: int) -> int | None:
-    """The oldest block of a node at `height`, or the oldest with receipts or in its indexes; None if unknown."""
+    """The node's oldest block for `option` (blocks, receipts or indexes) when its head is at `height`; None if
+    unknown."""
     oldest = count(options, option)
     kept = count(options, _RETENTION_OPTIONS[option])
     if oldest is None:

@@ -12,8 +12,11 @@ TRANSACTION_LOOKUPS: Final = (
     "eth_getTransactionReceipt",
     "eth_getRawTransactionByHash",
 )
-"""A pruned node returns their results whole or not at all. The compiled policy cannot list them, because a new key would
-change its version, and gateways of 0.8.0 forward clients only between equal versions."""
+"""The methods that find a transaction by its hash. A pruned node returns their results whole or not at all.
+
+They are not listed in the compiled policy, because a new key would change the policy's version, and gateways of release
+0.8.0 forward clients only between equal versions.
+"""
 
 _MISS: Final = re.compile(rb'"result"\s*:\s*(?:null|"0x")')
 _HEIGHT: Final = re.compile(rb'"blockNumber"\s*:\s*"(0x[0-9a-fA-F]{1,15})"')

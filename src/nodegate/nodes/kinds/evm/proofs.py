@@ -1,7 +1,9 @@
 """Checks EVM data, as JSON-RPC returns it, against the hashes that commit to it. Malformed input never raises.
 
-A match covers only the hashed fields: not `from`, a receipt's `gasUsed` or a log's `logIndex`, for example. Nor does it show
-that the block is canonical. Many chains hash differently, so a mismatch is proof only if another copy of that block passes."""
+A match covers only the hashed fields: not `from`, a receipt's `gasUsed` or a log's `logIndex`, for example. Nor does it
+show that the block is canonical. Many chains hash differently, so a mismatch is proof only if another copy of that
+block passes.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,8 @@ def header_matches(block: Mapping[str, Any]) -> bool:
 
 
 def transactions_match(block: Mapping[str, Any]) -> bool:
-    """Whether the transactions have their own hashes and the header's root. A list of only their hashes cannot pass."""
+    """Whether each transaction matches its hash, and all match the header's `transactionsRoot`. False for a block that
+    lists only hashes."""
     try:
         encoded = [_transaction(each) for each in _items(block["transactions"])]
         hashes = [_bytes(each["hash"]) for each in block["transactions"]]
@@ -41,7 +44,7 @@ def transactions_match(block: Mapping[str, Any]) -> bool:
 
 
 def withdrawals_match(block: Mapping[str, Any]) -> bool:
-    """Whether the withdrawals have the header's root. A block without that root must have none."""
+    """Whether the withdrawals match the header's `withdrawalsRoot`. A block without that root must have none."""
     try:
         if block.get("withdrawalsRoot") is None:
             return not block.get("withdrawals")
@@ -60,8 +63,9 @@ def receipts_match(block: Mapping[str, Any], receipts: object) -> bool:
 
 
 def are_standard(items: object) -> bool:
-    """Whether this is a list of transactions or receipts without a chain's own types and system transactions. Those are
-    encoded differently or left out of the roots, even where the chain's other blocks pass."""
+    """Whether this list of transactions or receipts has only standard types, and no system transactions. Chain-specific
+    types and system transactions are encoded differently or left out of the roots, even on chains whose other blocks
+    can be verified."""
     try:
         # A system transaction has no signature, and uses no gas.
         return all(
@@ -169,7 +173,7 @@ HASHED_FIELDS: Final = frozenset(HEADER_FIELDS).union(
     ("hash", "type", "v", "r", "s", "yParity", "transactions", "withdrawals"),
     ("root", "status", "cumulativeGasUsed", "logs", "address", "topics", "data"),
 )
-"""Of blocks, transactions, receipts and logs."""
+"""The fields of blocks, transactions, receipts and logs that the hashes and roots cover."""
 _DATA_FIELDS: Final = (
     "address", "blockAccessListHash", "data", "extraData", "input", "logsBloom", "miner", "mixHash",
     "parentBeaconBlockRoot", "parentHash", "receiptsRoot", "requestsHash", "root", "sha3Uncles", "stateRoot",
@@ -183,7 +187,7 @@ _ENCODERS: Final[Mapping[str, _Encoder]] = {
     "authorizationList": _records("chainId", "address", "nonce", "yParity", "r", "s"),
     "logs": _records("address", "topics", "data"),
 }
-"""All other fields are quantities."""
+"""The RLP encoder for each field name. Fields that are not listed are encoded as quantities."""
 
 _HEADER_ENCODERS: Final = {**_ENCODERS, "nonce": _data}
 
@@ -228,7 +232,8 @@ def _root(values: Sequence[bytes]) -> bytes:
 
 
 def _trie_node(entries: Sequence[tuple[str, bytes]], depth: int) -> bytes:
-    """The node above sorted entries whose keys share `depth` nibbles. No key is a prefix of another."""
+    """Encode the trie node for sorted entries whose keys share their first `depth` nibbles. No key may be a prefix of
+    another."""
     first, value = entries[0]
     if len(entries) == 1:
         return _list([_path(first[depth:], is_leaf=True), _string(value)])

@@ -1,7 +1,8 @@
 """Finds how far back an EVM node can look up transactions by hash, unless `eth_capabilities` reports it.
 
-By default, geth and its forks keep all blocks and receipts, but index only the transactions of the last 2,350,000 blocks.
-They return null for an older hash."""
+By default, geth and its forks keep all blocks and receipts, but index only the transactions of the last 2,350,000
+blocks. They return null for an older hash.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +26,17 @@ SEARCH: Final = Search(
 )
 
 FURTHER_BLOCKS: Final = 3
-"""After an empty block, a sample tries so many of the next ones in a batch, unless the node is a provider's."""
+"""The number of following blocks that a sample requests in one batch if its block is empty. Providers get no such
+batch."""
 
 _LOOKUP: Final = Call(method="eth_getTransactionByHash")
 
 
 def probe_index(node: Node, height: int, latest: Mapping[str, Any]) -> Conversation[dict[str, Scalar]]:
-    """Continue the search on a node whose options include all learned ones, and return what it adds to them.
-    `latest` is the node's newest block or header."""
+    """Continue the search for the start of a node's transaction index, and return the newly learned options.
+
+    `node.options` must include all options learned so far. `latest` is the node's newest block or header.
+    """
     has_transactions = "transactions" in latest or "transactionsRoot" in latest
     if height <= history.PROBE_DEPTHS[0] or not has_transactions or not is_offered(node, _LOOKUP):
         return {}
@@ -42,7 +46,8 @@ def probe_index(node: Node, height: int, latest: Mapping[str, Any]) -> Conversat
 
 
 def _sample(further: int, height: int) -> Conversation[Finding]:
-    """Look up a block's first transaction. Some chains append system transactions that no node has indexed."""
+    """Test whether the node finds a block's first transaction by its hash. The first is used because some chains append
+    system transactions that no node indexes."""
     block = yield from _send(block_call(hex(height)))
     if not history.is_conclusive(block):
         return Finding.FAILED
@@ -54,7 +59,7 @@ def _sample(further: int, height: int) -> Conversation[Finding]:
     if transaction is None:
         return Finding.NOTHING
     reply = yield from _send(replace(_LOOKUP, params=(transaction,)))
-    if reply.error is not None:  # also while geth builds its index
+    if reply.error is not None:  # geth also returns an error while it builds its index
         return Finding.FAILED
     return Finding.LACKS if reply.result is None else Finding.HAS
 

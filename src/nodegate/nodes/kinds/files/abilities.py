@@ -1,4 +1,4 @@
-"""What the pools of a kind file get from the gateway, and which key each missing ability needs. Pure."""
+"""Lists the gateway's features that a kind file enables, and the key that each unavailable feature needs. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from nodegate.nodes.kinds.files.schema import ProbeTable
 
 @dataclass(frozen=True, slots=True)
 class Ability:
-    """`needs` is the first thing that is missing; empty if the ability is there."""
+    """A feature of the gateway, such as failover. `needs` is its first unmet requirement; empty if the feature is
+    available."""
 
     name: str
     needs: str

@@ -23,16 +23,16 @@ from nodegate.nodes.kinds.jsonrpc import Call
 _HEIGHT = Wanted("height")
 _HASH = Wanted("hash")
 _FORK_DETECTION_KEYS = ("finalized", "hash_at")
-"""The reads that probes leave out."""
+"""The keys of `[probe]` that only fork detection reads. Regular probes skip them."""
 
 _SOFTWARE = re.compile(r"/?(?P<app>.*?)[/: -]?v?(?P<version>\d+\.\d[\w.+-]*)")
-"""`/Satoshi:27.0.0/`, `v0.38.12`."""
+"""Matches the name and version in strings such as `/Satoshi:27.0.0/` and `v0.38.12`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InspectedValue:
-    """What a key of `[probe]` has read from a node: a `value`, or a `fault` with the key's line. `warning` is about
-    a value that suggests a mistake."""
+    """The result of one read of `[probe]` on a node: a `value`, or a `fault` that points to the key's line in the file.
+    `warning` is set if the value suggests a mistake in the file."""
 
     key: str
     value: Any = None
@@ -42,7 +42,8 @@ class InspectedValue:
 
 
 class FileKind(KindAdapter):
-    """Raises BadDocument for an invalid `document`, except for errors in its policy, which `load_policy` finds."""
+    """The adapter for a kind file. Raises BadDocument for an invalid `document`, except for errors in its policy, which
+    `load_policy` finds."""
 
     def __init__(self, kind: str, document: Document) -> None:
         file = parse_kind_file(kind, document)
@@ -64,7 +65,8 @@ class FileKind(KindAdapter):
         self._options = keeps.OPTIONS
         if is_jsonrpc:
             self._options = {**keeps.OPTIONS, **websocket.OPTIONS}
-            # An error counts too, because a separate port may serve only subscriptions.
+            # Any reply proves the endpoint, even an error, because a separate WebSocket port may serve only
+            # subscriptions.
             self._websocket_check = websocket.WebSocketCheck(
                 call=Call(method=file.probe.height.call or "ping"),
                 accepts=lambda _: True,
@@ -82,11 +84,13 @@ class FileKind(KindAdapter):
         )
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Request the head alone, so that other software gets only one request, then everything else."""
+        """Request the head first, then everything else. A server that is not of this kind thus gets only one
+        request."""
         reader = Reader(self.probe)
         head = yield from reader.read([_HEIGHT, _HASH] if self.probe.hash else [_HEIGHT])
         self._require(head)
-        # The version decides nothing, and a node with the same head is still on the same chain.
+        # Earlier responses can be reused: the version does not affect health, and a node whose head is unchanged is
+        # still on the same chain.
         reader.reuse_keys = {"version": "version", "chain": head.get(_HASH, Outcome()).value or ""}
         outcomes = yield from reader.read(
             [Wanted(key) for key in self.probe.reads if key not in _FORK_DETECTION_KEYS]
@@ -108,7 +112,8 @@ class FileKind(KindAdapter):
                 raise self._error(each.key, outcome)
 
     def _error(self, key: str, outcome: Outcome) -> Malformed:
-        """Only a path error points to the file, and without its folder: node owners may see the message."""
+        """Build the error for a failed read. A wrong path is reported with the kind file's name and line, but without
+        its folder, because node owners may see the message."""
         if not outcome.is_path_error:
             return Malformed(outcome.error)
         fault = self.document.fault(("probe", key), outcome.error)
@@ -137,8 +142,8 @@ class BlockReadingFileKind(FileKind):
     """The adapter of a kind file with `hash_at`: a `nodegate.common.ports.BlockReader`."""
 
     def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
-        """Request the node's head and finalized height, then the hashes at those and at `heights`. Raises Malformed
-        if a wrong path keeps it from reading any hash or the finalized height."""
+        """Request the node's head and finalized height, then the hashes at those and at `heights`. Raises Malformed if
+        a wrong path in the file prevents reading the finalized height, or all hashes."""
         reader = Reader(self.probe)
         found = yield from reader.read(
             [Wanted(key) for key in ("height", "finalized") if key in self.probe.reads]
@@ -171,7 +176,8 @@ def file_kind(kind: str, document: Document) -> FileKind:
 
 
 def _inspect_hash_at(reader: Reader, height: int, head_hash: Outcome) -> Conversation[Outcome]:
-    """The hash at `height`, which must be `head_hash` if that is known; else at the height before it."""
+    """Try the read `hash_at` at the head's `height`, and check it against `head_hash` if that is known. If it fails
+    there, try the previous height."""
     at_head = Wanted("hash_at", height)
     below = Wanted("hash_at", max(0, height - 1))
     outcomes = yield from reader.read([at_head, below])
@@ -187,14 +193,15 @@ def _inspect_hash_at(reader: Reader, height: int, head_hash: Outcome) -> Convers
 
 
 def _reading(values: Mapping[str, Any]) -> Reading:
-    """`values` are by key of `[probe]`, and None for an optional read that has failed."""
+    """Build a reading from the `values` of the reads, by key of `[probe]`. A failed optional read has the value
+    None."""
     app = None
     version = values.get("version")
     if software := _SOFTWARE.match(version or ""):
         app = software["app"] or None
         version = software["version"]
     pruned = None
-    if "earliest" in values:  # a node that does not report it has pruned nothing
+    if "earliest" in values:  # a node that returns no earliest block is assumed to have pruned nothing
         pruned = max(0, (values["earliest"] or 0) - 1)
     return Reading(
         height=values["height"],

@@ -1,4 +1,5 @@
-"""Finds what a node keeps, with the reads in a kind file's table `[probe.keeps]`."""
+"""Finds how far back a node has blocks, state and transactions, using the reads in a kind file's table
+`[probe.keeps]`."""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ SEARCHES: Final[Mapping[str, Search]] = {
         first_option="first_indexed", kept_option="kept_indexed", precision=64, max_misses=40
     ),
 }
-"""By key of `[probe.keeps]`."""
+"""The search for each key of `[probe.keeps]`."""
 
 OPTIONS: Final[Mapping[str, OptionValidator]] = {
     name: validator for search in SEARCHES.values() for name, validator in search.options.items()
@@ -31,10 +32,10 @@ OPTIONS: Final[Mapping[str, OptionValidator]] = {
 
 
 def probe_keeps(probe: ProbeTable, node: Node, reading: Reading) -> Conversation[dict[str, Scalar]]:
-    """Continue the searches, and return the learned options."""
+    """Continue the searches for the node's oldest blocks, state and transactions. Return the learned options."""
     learned: dict[str, Scalar] = {}
     for key, read in probe.keeps.reads.items():
-        # A node can keep state without its block, but no transaction.
+        # A node may have a block's state without the block, but not its transactions.
         oldest = reading.first_block if key == "transactions" else None
         sample = partial(_sample, read, probe.jsonrpc)
         learned |= yield from SEARCHES[key].advance(
@@ -44,7 +45,7 @@ def probe_keeps(probe: ProbeTable, node: Node, reading: Reading) -> Conversation
 
 
 def with_keeps(reading: Reading, probe: ProbeTable, options: Mapping[str, Scalar]) -> Reading:
-    """Add what the searches have found, or what the node's options declare instead."""
+    """Return `reading` with how far back the node has data, as the searches have found or its options declare."""
     head = reading.height or 0
     reaches = {
         key: search.reach(options, head) or Reach(is_final=False)
@@ -52,7 +53,7 @@ def with_keeps(reading: Reading, probe: ProbeTable, options: Mapping[str, Scalar
         if key in probe.keeps.reads or options.keys() & search.options.keys()
     }
     if (blocks := reaches.get("blocks")) and blocks.is_known:
-        # Calls for earlier blocks are refused, so this is the lower bound.
+        # Calls for blocks before `first_block` are rejected, so use the oldest block that the node may have.
         first = 1 if blocks.lost is None else max(1, head - blocks.lost + 1)
         reading = replace(reading, first_block=first, pruned=first - 1)
     return replace(reading, state=reaches.get("state"), transactions=reaches.get("transactions"))

@@ -27,7 +27,8 @@ class Wanted(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The `value` of a read, or None and the `error`. `is_path_error`: the node has returned a result without it."""
+    """The `value` of a read, or None and the `error`. `is_path_error` means that the node returned a result, but it has
+    no valid value at the read's path."""
 
     value: Any = None
     error: str = ""
@@ -36,7 +37,8 @@ class Outcome:
 
 
 class Reader:
-    """The reads of one conversation. `reuse_keys` has the `Question.reuse_key` of some reads, by their keys."""
+    """Performs the reads of one conversation. `reuse_keys` maps keys of `[probe]` to the `Question.reuse_key` of their
+    requests."""
 
     def __init__(self, probe: ProbeTable) -> None:
         self._version = probe.jsonrpc

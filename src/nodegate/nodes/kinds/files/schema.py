@@ -15,7 +15,7 @@ from nodegate.common.placeholders import HEIGHT_PLACEHOLDERS, HEX_HEIGHT, NULL, 
 from nodegate.common.settings.checks import PathPrefix, Section
 
 _REST_VERBS = ("get", "head", "post", "put", "patch", "delete", "options")
-"""Each route lists its own."""
+"""The HTTP methods that a REST kind's policy allows in general. Each route narrows them with its own list."""
 
 _KIND_NAME = re.compile(r"[a-z][a-z0-9_-]{0,31}")
 
@@ -79,8 +79,8 @@ class Read(Step):
 
 
 class KeepsRead(Step):
-    """How a node is asked for the data of one block. It has the data if the last step has a value, which must be
-    `equals` if that is set. It lacks the data if a response contains one of the strings `pruned`."""
+    """A read that tests whether a node has one block's data. It has the data if the last step returns a value, which
+    must be `equals` if that is set. It lacks the data if a response contains one of the strings in `pruned`."""
 
     then: Step | None = None
     equals: str | int | None = None
@@ -133,7 +133,7 @@ class ProbeTable(Section):
 
 
 class HealthTable(Section):
-    """Fields of `Criteria`."""
+    """The table `[health]` of a kind file, whose keys are fields of `Criteria`."""
 
     max_lag: int = Field(1, ge=0)
     lag_seconds: float = Field(2.0, gt=0)
@@ -145,7 +145,7 @@ class HealthTable(Section):
 
 
 class ResponsesTable(Section):
-    """Fields of `Responses`."""
+    """The table `[responses]` of a kind file, whose keys are fields of `Responses`."""
 
     statuses: tuple[Annotated[int, Field(ge=200, le=299)], ...] | None = Field(None, min_length=1)
     content_types: tuple[ContentType, ...] | None = Field(None, min_length=1)
@@ -243,7 +243,8 @@ def _chain_rules(probe: ProbeTable) -> dict[str, Any]:
 
 
 def _monotonic_rules(probe: ProbeTable) -> dict[str, Any]:
-    """Empty unless the height is the result of one call without arguments, which is all that HAProxy can send."""
+    """Derive the policy's `[monotonic]` table from the probe. It is empty unless one call without arguments returns the
+    height, because HAProxy can send no other."""
     read = probe.height
     if read.call is None or read.params or read.then is not None:
         return {}
@@ -254,5 +255,6 @@ def _monotonic_rules(probe: ProbeTable) -> dict[str, Any]:
 
 
 def _scanned_fields(path: str) -> str:
-    """A path as the guard needs it, which scans a response for one field name after the other."""
+    """Convert a path to the guard's form, without list indexes: the guard scans a response for each field name in
+    turn."""
     return ".".join(name for name in path.split(".") if not name.isdecimal()) or "result"

@@ -21,11 +21,12 @@ from nodegate.nodes.kinds.fields import (
 
 MAX_LISTED_FIELDS = 12
 MAX_EPOCH_SECONDS = 10**11
-"""A larger timestamp is in milliseconds or a smaller unit."""
+"""The largest timestamp that is read as seconds. A larger one is in milliseconds or a smaller unit."""
 
 
 class ValueType(NamedTuple):
-    """`parse` returns None for a JSON value that is not what is `expected`."""
+    """The type of a read's value. `expected` describes it for error messages, and `parse` returns None for a value of
+    another type."""
 
     expected: str
     parse: Callable[[Any], Any]
@@ -47,7 +48,8 @@ def _text(value: Any) -> str | None:
 
 
 def _flag(value: Any) -> bool | None:
-    """Many chains report their progress as an object while they sync, and false otherwise."""
+    """Parse a sync status. An object counts as true, because many chains report their progress as one while they
+    sync."""
     if isinstance(value, dict):
         return True
     if isinstance(value, bool):
@@ -73,7 +75,7 @@ _NUMBER = ValueType("a number", _number)
 _HASH = ValueType("a hash of 8 to 128 letters and digits", optional_hash)
 
 ARGUMENT = ValueType(TEXT.expected, lambda value: None if _text(value) is None else value)
-"""The value of a first step, which keeps its JSON type in the second request."""
+"""The type of a first step's value, which keeps its JSON type when it is inserted into the second request."""
 
 VALUE_TYPES: Mapping[str, ValueType] = {
     "height": _NUMBER,
@@ -88,7 +90,7 @@ VALUE_TYPES: Mapping[str, ValueType] = {
     "finalized": _NUMBER,
     "hash_at": _HASH,
 }
-"""By key of `[probe]`."""
+"""The type of the value for each key of `[probe]`."""
 
 
 def value_at(result: Any, path: str, value_type: ValueType) -> Any:

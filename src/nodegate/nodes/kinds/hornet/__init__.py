@@ -53,7 +53,7 @@ ROUTES: Final = "/api/routes"
 """Lists HORNET 2's APIs: `core/v2`, and the routes of its INX plug-ins."""
 
 ABSENT_STATUSES: Final = frozenset({401, 403, 404})
-"""Statuses in response to the other generation's request."""
+"""The statuses with which a node responds to a request for the other generation's API."""
 
 POW: Final = "pow"
 """HORNET's name for remote proof of work in `features`; the case varies."""
@@ -90,7 +90,8 @@ class Hornet(KindAdapter):
     }
 
     def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
-        """HORNET 2 returns a milestone without its id, which only the next milestone or the node's info has."""
+        """Request the ids of the milestones at `heights`. HORNET 2 returns a milestone without its id, so the id is
+        read from the next milestone or from the node's info."""
         if node.options.get("generation") == 1:
             responses = yield tuple(get(f"/api/v1/milestones/{height}") for height in heights)
             milestones = (dig(document_of(response), "data") for response in responses)

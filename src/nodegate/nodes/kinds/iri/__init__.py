@@ -46,8 +46,8 @@ from nodegate.nodes.kinds.responses import responses_of
 
 ATTACH = "attachToTangle"
 INTERRUPT = "interruptAttachingToTangle"
-# IRI's default remote limit, without INTERRUPT. They are sent without parameters, so they fail after the limit check
-# and before they have any effect.
+# The commands that IRI blocks for remote clients by default, except INTERRUPT. Probes send them without parameters, so
+# that they fail after the access check but before they have any effect.
 RESTRICTED_COMMANDS = ("getNeighbors", "addNeighbors", "removeNeighbors", ATTACH)
 REMOTE_POW = "RemotePOW"
 BLOCKED_STATUSES = frozenset({401, 403})
@@ -55,8 +55,9 @@ BLOCKED_STATUSES = frozenset({401, 403})
 INCONCLUSIVE_STATUSES = frozenset({0, 429, 502, 503, 504})
 
 
-# In this state IRI considers itself unsynchronised although getNodeInfo looks fine: getTransactionsToApprove,
-# getInclusionStates and getBalances fail with "The subtangle has not been updated yet".
+# The note for a node whose solid milestone is still that of its snapshot. IRI then considers itself unsynchronised,
+# although getNodeInfo looks fine: getTransactionsToApprove, getInclusionStates and getBalances fail with "The subtangle
+# has not been updated yet".
 _AT_SNAPSHOT = "has processed no milestone since its snapshot: it refuses getTransactionsToApprove and all that needs one"
 
 
@@ -66,16 +67,16 @@ def _is_header(value: Scalar) -> bool:
 
 class Iri(KindAdapter):
     kind = "iri"
-    # The policy does not mark getNeighbors as idempotent, because it denies it.
+    # getNeighbors is declared idempotent here, because the policy denies it and so does not mark it.
     traffic = Traffic(
         responses=responses_of("iri"),
         affinity=True,
         method_key="command",
         idempotent=frozenset({"getNeighbors"}),
     )
-    # max_lag: IRI counts as synchronised up to one milestone behind, as it did for node_check. min_peers: without a
-    # neighbour a node receives nothing new; node_check's registrations required one. max_latency: between
-    # node_check's 1 s and 3 s for getNodeInfo.
+    # max_lag: IRI counts as synchronised up to one milestone behind, as in the script node_check.sh. min_peers: a node
+    # without a neighbour receives nothing new. max_latency: between node_check.sh's limits of 1 s and 3 s for
+    # getNodeInfo.
     criteria = Criteria(unit="milestone", max_lag=1, min_peers=1, max_latency=Seconds(2.0))
 
     conventions = Conventions(
@@ -83,7 +84,7 @@ class Iri(KindAdapter):
         headers={"X-IOTA-API-Version": "1"},
         policy=("nodegate.nodes.kinds", "iri.toml"),
         guarded=True,
-        # Not with every probe, because it would cost each node three more requests.
+        # Exposed commands are checked only on request, as at registration, because that takes several more requests.
         examination={"check_exposed": True},
         proof_of_work={"pow": True},
         label="IOTA (IRI)",
@@ -97,7 +98,8 @@ class Iri(KindAdapter):
     }
 
     def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
-        """IRI names only its latest solid milestone, so nodes are compared while they are level."""
+        """Report the node's latest solid milestone. IRI names no other, so only nodes at the same height can be
+        compared."""
         (response,) = yield (command(node, "getNodeInfo"),)
         info = document_of(response)
         latest = dig(info, "latestSolidSubtangleMilestoneIndex"), dig(info, "latestSolidSubtangleMilestone")

@@ -97,7 +97,8 @@ class Rebased(KindAdapter):
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Request the latest checkpoint, under another method name if necessary, then the rest. Of the rest, only a
-        chain identifier that is not yet known is required. Stable values are learned, so most probes are one request."""
+        chain identifier that is not yet known is required. Stable values are learned, so most probes are one
+        request."""
         options = node.options
         newest = replace(_NEWEST, method=str(options.get(_KNOWN_METHOD, _NEWEST.method)))
         (response,) = yield (single(newest),)
@@ -111,7 +112,8 @@ class Rebased(KindAdapter):
                 (response,) = yield (single(newest),)
                 reply = parse_single(newest, response)
         checkpoint = _newest(reply.value())
-        height = _number(checkpoint, "sequenceNumber")  # executed; the node reports no known tip
+        # This is the latest executed checkpoint. The node does not report the network's tip.
+        height = _number(checkpoint, "sequenceNumber")
         wanted = {
             _CHAIN: _KNOWN_CHAIN not in options or height % CHAIN_CHECK_PROBES == 0,
             _DISCOVER: is_on(node, "version", default=False) and document is None,
@@ -152,9 +154,11 @@ class Rebased(KindAdapter):
 
 
 def _occasional_version(options: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scalar]]:
-    """Return the learned options about the version, and request it if that is due at the checkpoint's `time`.
+    """Request the node's version if that is due at the checkpoint's `time`, and return the learned options for it.
 
-    The first probe skips it, so that a new node serves sooner. A failed request waits for the next interval too."""
+    The first probe skips the request, so that a new node serves sooner. A failed request is not repeated before the
+    next interval.
+    """
     learned = {name: options[name] for name in (_KNOWN_VERSION, _VERSION_AT) if name in options}
     is_recent = _VERSION_AT in learned and 0 <= time - int(learned[_VERSION_AT]) < VERSION_CHECK_SECONDS
     if is_recent or _KNOWN_CHAIN not in options:

@@ -1,4 +1,4 @@
-"""The optional calls with which the probe finds what an IOTA Rebased node has."""
+"""The optional calls with which probes find out which data and features an IOTA Rebased node has."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ def ask(call: Call) -> Conversation[Outcome]:
 
 
 def system_state() -> Conversation[Any]:
-    """The summary of the system state, or None. The first method is deprecated, but old nodes lack the second."""
+    """Request the summary of the system state; None on failure. The deprecated method is tried first, because old nodes
+    lack its successor."""
     state = yield from ask(Call(method="iotax_getLatestIotaSystemState"))
     if state.error is not ErrorClass.UNSUPPORTED:
         return state.result

@@ -16,13 +16,14 @@ from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
 from nodegate.nodes.kinds.probe_errors import classify
 
 MAX_PAGE: Final = 50
-"""A node's limit for a page, and for the items of one call."""
+"""The most items that a node returns in one page, or accepts in one call."""
 
 WINDOW_CHECKPOINTS: Final = 32
-"""Checkpoints that are searched for users' transactions at once."""
+"""The number of checkpoints that one request searches for users' transactions."""
 
 INDEX_MARGIN: Final = 200
-"""A node executes several checkpoints at once, so its indexes may have or lack any that are this near their first entry."""
+"""The uncertainty, in checkpoints, of where a node's indexes begin. A node executes several checkpoints at once, so any
+that are this close to the first indexed one may or may not be indexed."""
 
 ZERO_ADDRESS: Final = f"0x{0:064x}"
 """The sender of system transactions. Nobody has its key, so what it receives never changes again."""
@@ -44,13 +45,13 @@ class ObjectVersion:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Listing:
-    """The first page of an owner's `objects` or coins, by id. It `is_complete` if no page follows."""
+    """The first page of an owner's objects or coins, by id. `is_complete` is True if no further page follows."""
 
     objects: Mapping[str, ObjectVersion]
     is_complete: bool
 
     def has(self, wanted: ObjectVersion) -> bool:
-        """True if it lists this version or a later one."""
+        """True if the page lists the `wanted` object at that version or a later one."""
         return wanted.id in self.objects and self.objects[wanted.id].version >= wanted.version
 
     def omits(self, object_id: str) -> bool:
@@ -58,7 +59,8 @@ class Listing:
 
 
 class Age(NamedTuple):
-    """What a node knows of a transaction: its `checkpoint`, that it `is_gone` from the node's history, or nothing."""
+    """When a transaction was executed, according to one node: its `checkpoint`, or `is_gone` if the node no longer has
+    it. Neither is set if the response was inconclusive."""
 
     checkpoint: int | None = None
     is_gone: bool = False
@@ -80,13 +82,13 @@ def _result(asked: Call, response: Answer) -> Any:
 
 
 def items(value: Any, *names: str) -> list[Any]:
-    """The list below these field names; empty if there is none."""
+    """The list at this path of field names; empty if there is none."""
     found = dig(value, *names)
     return found if isinstance(found, list) else []
 
 
 def address_of(value: Any) -> str | None:
-    """An address or an object's id in its full length."""
+    """An address or object id, padded to its full length; None if `value` is neither."""
     if not isinstance(value, str) or _ADDRESS.fullmatch(value) is None:
         return None
     return f"0x{int(value, 16):064x}"
@@ -131,7 +133,7 @@ def effects_until(height: int) -> Conversation[list[tuple[int, Any]]]:
     """The checkpoint and effects of some transactions in the window that ends at `height`, newest first."""
     (page,) = yield from results(call("iota_getCheckpoints", str(height + 1), WINDOW_CHECKPOINTS, True))
     listed = [items(each, "transactions") for each in items(page, "data")]
-    # A checkpoint's first transaction sets the clock, and one of those is enough.
+    # Each checkpoint's first transaction updates the clock. It is skipped in all but the newest checkpoint.
     chosen = (optional_hash(each) for index, digests in enumerate(listed) for each in digests[bool(index) :])
     if not (wanted := list(dict.fromkeys(filter(None, chosen)))[:MAX_PAGE]):
         return []

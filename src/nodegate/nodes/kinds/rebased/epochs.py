@@ -1,7 +1,9 @@
-"""When an IOTA Rebased node's epoch is due to end.
+"""Finds when an IOTA Rebased node's epoch is due to end.
 
-The validators begin to close an epoch with the first checkpoint that is dated at or after its start plus its duration. Both
-are in the system state, which describes every validator, and is therefore requested only in a new epoch."""
+The validators begin to close an epoch at the first checkpoint whose time reaches the epoch's start plus its duration.
+Both values are in the system state. That is large, because it describes every validator, so it is requested only once
+per epoch.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +23,14 @@ LEARNED: Final = (_ASKED_EPOCH, _ASKED_AT, _DUE)
 """Learned options; never part of a node's record. `_DUE` is 0 until the node has reported it."""
 
 _MAX_SECONDS: Final = 2**40
-"""Later times are no dates, and do not fit the guard's clock."""
+"""The cap on an epoch's end time. A later time is not a real date, and would overflow the guard's clock."""
 
 
 def probe(
     known: Mapping[str, Scalar], epoch: int, time: int, *, interval: int
 ) -> Conversation[dict[str, Scalar]]:
-    """The learned options after a probe of a node whose newest checkpoint is in `epoch`, and was made at `time`. A request
-    without a usable response is repeated after `interval` seconds."""
+    """Request the epoch's end time unless it is known, and return the learned options. `epoch` and `time` are those of
+    the node's newest checkpoint. A failed request is repeated after `interval` seconds."""
     if known.get(_ASKED_EPOCH) == epoch and (known[_DUE] or 0 <= time - int(known[_ASKED_AT]) < interval):
         return {name: known[name] for name in LEARNED}
     state = yield from system_state()

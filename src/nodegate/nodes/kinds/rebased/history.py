@@ -1,8 +1,12 @@
-"""What an IOTA Rebased node has: its oldest checkpoint, object versions and index entry, and whether it is an indexer.
+"""History detection for IOTA Rebased nodes: the oldest checkpoint, object versions and index entry, and whether the
+node is an indexer.
 
-Its JSON-RPC reports none of these, so they are found by bisection. A search continues over several probes, and its bounds are
-learned options. Nodes prune all the time, so the bounds are checked again regularly. All calls are optional.
-A check consists of tasks. Those for which a probe has no time left are done by the next one."""
+The JSON-RPC API reports none of these, so they are found by bisection. A search continues over several probes, and
+stores its bounds as learned options. Nodes prune all the time, so the bounds are checked again regularly. All calls are
+optional.
+
+A check consists of tasks. If a probe runs out of time, the next one does the remaining tasks.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +28,17 @@ INDEXER_FEATURE: Final = "indexer"
 
 RECHECK_SECONDS: Final = 30
 PROVIDER_RECHECK_SECONDS: Final = 3600
-"""By the chain's clock."""
+"""Seconds between two checks of a node's history, measured by checkpoint timestamps."""
 
 MAX_STEPS: Final = 5
-"""Of each search in one probe, whose calls are limited in number and share one timeout."""
+"""The most bisection steps of each search in one probe. A probe's calls are limited in number, and share one
+timeout."""
 
 _USUAL_PROGRESS: Final = 1024
-"""Checkpoints that a node prunes between two checks, at most."""
+"""The most checkpoints that a node usually prunes between two checks."""
 
 _WINDOW_TOLERANCE: Final = 4
-"""Checkpoints by which a node that keeps a fixed number of them may differ from that number."""
+"""The number of checkpoints by which a node with a fixed retention window may deviate from that window."""
 
 _CHECKED_AT = "known_at"
 _CHECKED_HEAD = "known_head"
@@ -65,11 +70,11 @@ _LACKING: Final = frozenset({ErrorClass.NOT_FOUND, ErrorClass.PRUNED})
 
 Options = dict[str, Scalar]
 Test = Callable[[int], Conversation[bool | None]]
-"""Whether the node has the data of a checkpoint; None if its response does not tell."""
+"""Tests whether the node has the data of a checkpoint; the result is None if its response is inconclusive."""
 
 
 class _Task(StrEnum):
-    """The parts of a check, in their usual order."""
+    """The parts of a check of a node's history, in their usual order."""
 
     INDEXES = auto()
     STATE_INDEX = auto()
@@ -82,15 +87,15 @@ _SEARCHES: Final = {_Task.CHECKPOINTS: _CHECKPOINTS, _Task.OBJECTS: _OBJECTS}
 
 
 class Bounds(NamedTuple):
-    """The node lacks the data of the checkpoint `lacking`, and has that of `present`. Pruning leaves checkpoint 0, so
-    that one stands for "none"."""
+    """The bounds of a bisection: the node lacks the data of the checkpoint `lacking`, and has that of `present`.
+    Checkpoint 0 is never pruned, so `lacking` = 0 means that nothing is missing."""
 
     lacking: int = 0
     present: int = 1
 
     @property
     def first(self) -> int:
-        """The checkpoint from which on the node is known to have everything."""
+        """The first checkpoint of the range in which the node is known to have all data."""
         return self.present if self.lacking else 0
 
     @property
@@ -104,8 +109,8 @@ class Bounds(NamedTuple):
 def probe(
     known: Mapping[str, Scalar], head: int, time: int, *, interval: int, history: bool
 ) -> Conversation[Options]:
-    """The learned options after a probe of a node whose newest checkpoint is `head`, made at `time`. Without `history`,
-    only its features and its indexes of current state are probed."""
+    """Run the history tasks that are due, and return the learned options. `head` and `time` are those of the node's
+    newest checkpoint. Without `history`, only its features and its indexes of current state are probed."""
     found: Options = {name: known[name] for name in LEARNED if name in known}
     is_due = not 0 <= time - int(found.get(_CHECKED_AT, -interval)) < interval
     if is_due:
@@ -122,7 +127,8 @@ def probe(
         if has_timed_out:
             found[_TIMEOUTS] = timeouts = int(found.get(_TIMEOUTS, 0)) + 1
             if timeouts <= MAX_REPEATS:
-                tasks.append(task)  # last, so that a call that always hangs holds up no other
+                # Retry the task last, so that a call that always hangs does not block the others.
+                tasks.append(task)
             break
     if tasks or _POSTPONED in found:
         found[_POSTPONED] = " ".join(tasks)
@@ -160,13 +166,15 @@ def _perform(
 
 
 def with_history(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
-    """The reading with what these options say. While a search goes on, the node may have more."""
+    """Return `reading` with the history and features from the learned options `known`. While a search is unfinished,
+    the node may have more history than this reports."""
     checkpoints = _bounds(known, _CHECKPOINTS)
     objects = _bounds(known, _OBJECTS)
     has_timed_out = bool(known.get(_TIMEOUTS))
     offers = {
         HISTORY_FEATURE: None if checkpoints is None else not checkpoints.first,
-        # A node without indexes says so to a client, whereas another node's list might be short without notice.
+        # After a timeout, assume that the node has indexes. If it has none, clients get an error from it, whereas
+        # another node might silently return an incomplete list.
         INDEXES_FEATURE: known.get(_HAS_INDEXES, has_timed_out or None),
         INDEXER_FEATURE: known.get(_IS_INDEXER),
     }
@@ -203,7 +211,8 @@ def _is_searching(known: Mapping[str, Scalar], names: tuple[str, str]) -> bool:
 def _search(
     has: Test, names: tuple[str, str], options: Options, head: int, growth: int
 ) -> Conversation[Options]:
-    """The options `names` with narrower bounds, or with the same if the node's responses are inconclusive."""
+    """Advance one bisection, whose bounds are stored in the two options `names`, and return those options. The bounds
+    stay the same if the node's responses are inconclusive."""
     bounds = known = _bounds(options, names)
     if not _is_searching(options, names) and head > 0:
         bounds = (yield from _checked(has, known or Bounds(), head, growth)) or known
@@ -218,7 +227,8 @@ def _search(
 
 
 def _checked(has: Test, bounds: Bounds, head: int, growth: int) -> Conversation[Bounds | None]:
-    """Bounds that hold now: the node may have pruned more, or have been given more history."""
+    """Verify earlier bounds and return current ones; None if the response is inconclusive. The node may have pruned
+    more since, or have been given more history."""
     present = min(bounds.present, head)
     if (is_present := (yield from has(present))) is None:
         return None
@@ -233,8 +243,8 @@ def _checked(has: Test, bounds: Bounds, head: int, growth: int) -> Conversation[
 
 
 def _after_pruning(has: Test, bounds: Bounds, growth: int) -> Conversation[Bounds]:
-    """Narrower bounds, from at most two guesses: the node has pruned as much as the chain's `growth` since the last
-    check, or else only a little."""
+    """Narrow the bounds after the node has pruned more, with at most two guesses: that it has pruned as many
+    checkpoints as the chain has grown by since the last check (`growth`), or only a few."""
     expected = bounds.lacking + growth
     guesses = (expected + _WINDOW_TOLERANCE, expected - _WINDOW_TOLERANCE, bounds.lacking + _USUAL_PROGRESS)
     for _ in range(2):
@@ -250,7 +260,8 @@ def _has_checkpoint(number: int) -> Conversation[bool | None]:
 
 
 def _has_objects(number: int) -> Conversation[bool | None]:
-    """A transaction's balance changes need the versions of its inputs. Each checkpoint begins with one for the clock."""
+    """Test whether the node has the object versions of a checkpoint, by requesting the balance changes of its first
+    transaction. Those need the versions of the inputs. Every checkpoint has at least the clock's transaction."""
     checkpoint = yield from _checkpoint(number)
     if (digest := _first(dig(checkpoint.result, "transactions"))) is None:
         return _is_found(checkpoint) and None
@@ -261,8 +272,11 @@ def _has_objects(number: int) -> Conversation[bool | None]:
 
 
 def _indexes(*, history: bool) -> Conversation[Options]:
-    """A node that was restored from a snapshot has indexed nothing before that. If it has pruned its first entry's
-    transaction, the index is only known to reach back as far as its checkpoints."""
+    """Find whether the node has indexes, and the checkpoint at which they begin. Return the learned options.
+
+    A node that was restored from a snapshot has indexed nothing older. If it has pruned the first indexed transaction,
+    the start is unknown (-1): the indexes reach back at least as far as its checkpoints.
+    """
     page = yield from ask(_FIRST_TRANSACTION)
     if page.result is None:
         return {_HAS_INDEXES: False} if page.error is ErrorClass.UNSUPPORTED else {}
@@ -277,8 +291,11 @@ def _indexes(*, history: bool) -> Conversation[Options]:
 
 
 def _state_index(known: Options, time: int) -> Conversation[Options]:
-    """Whether the indexes of current state are complete. Only executed transactions are indexed, and a restored node
-    never executes the genesis transaction. So a node whose index begins there needs no test."""
+    """Find whether the node's indexes of current state are complete, and return the learned options.
+
+    A node whose transaction index begins at genesis needs no test: only executed transactions are indexed, and a node
+    restored from a snapshot never executes the genesis transaction.
+    """
     if known.get(_HAS_INDEXES) is False:
         return {state_index.IS_COMPLETE: False}
     if known.get(_FIRST_INDEXED) == 0:

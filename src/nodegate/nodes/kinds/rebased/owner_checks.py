@@ -1,6 +1,8 @@
 """The requests that test an IOTA Rebased node's owner index; see `data_checks.owner_indexes`.
 
-In all of them, `first` is the digest of the oldest transaction in the tested node's indexes."""
+A witness is another node, which supplies the objects that the tested node should list. The argument `first` is always
+the digest of the oldest transaction in the tested node's indexes.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +20,13 @@ from nodegate.nodes.kinds.rebased.check_reads import Age, call, items, listing_o
 MAX_OWNERS: Final = 3
 OBJECTS_PER_OWNER: Final = 8
 MAX_DATED: Final = 12
-"""Transactions whose checkpoint one test looks up."""
+"""The most transactions whose checkpoints one test looks up."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OldObject:
-    """An object that a tested node should list for its `owner`. `is_proof`: it does so only if its owner index is complete."""
+    """An object that the tested node should list for its `owner`. `is_proof` is True if only a complete owner index can
+    list it."""
 
     id: str
     version: int
@@ -32,19 +35,20 @@ class OldObject:
 
 
 def old_owners(reading: Reading, first: str, skipped: int) -> Conversation[list[str]]:
-    """Ask a witness with this `reading` for addresses that were in use before `first`, or as long ago as it knows. The
-    search leaves out the `skipped` windows of checkpoints in which earlier tests have found nothing."""
+    """Ask a witness for addresses that were in use before the transaction `first`, or failing that, early in its own
+    history. `reading` is the witness's. The search skips `skipped` windows of checkpoints, in which earlier tests have
+    found nothing."""
     (start,) = yield from reads.ages(first)
     lowest = reading.first_block or 0
     offset = skipped * reads.WINDOW_CHECKPOINTS
     if start.checkpoint is not None and start.checkpoint > lowest:
         latest = start.checkpoint - 1 - offset % (start.checkpoint - lowest)
-    else:  # well above what it may have pruned since its probe
+    else:  # stay well above the checkpoints that the witness may have pruned since its last probe
         latest = max(lowest, (lowest + (reading.height or 0)) // 2 - offset)
     owners = yield from _owners_until(max(lowest, latest - reads.INDEX_MARGIN))
     if not owners:
         owners = yield from _owners_until(latest)
-    if not owners:  # the index of events reaches across a quiet time
+    if not owners:  # no users' transactions in these windows; the event index can reach further back
         cursor = {"txDigest": first, "eventSeq": "0"}
         (page,) = yield from results(call("iotax_queryEvents", {"All": []}, cursor, reads.MAX_PAGE, True))
         owners = [sender for each in items(page, "data") if (sender := reads.address_of(dig(each, "sender")))]
@@ -52,17 +56,19 @@ def old_owners(reading: Reading, first: str, skipped: int) -> Conversation[list[
 
 
 def _owners_until(height: int) -> Conversation[list[str]]:
-    """The owners of what a window of checkpoints has written. Recipients come first: they more often leave it alone."""
+    """The owners of the objects that were written in the window of checkpoints that ends at `height`. Owners of new
+    objects come first, because they are more likely to have left them unchanged."""
     effects = [each for _, each in (yield from reads.effects_until(height))]
     entries = (entry for part in ("created", "mutated") for each in effects for entry in items(each, part))
     return [each.owner for each in map(object_of, entries) if each is not None and each.owner]
 
 
 def old_objects(reading: Reading, first: str, owners: Sequence[str]) -> Conversation[set[OldObject]]:
-    """Ask a witness with this `reading` for objects of the `owners` and of the zero address, without those that it knows to
-    have changed since `first`."""
+    """Ask a witness for objects of the `owners` and of the zero address. Objects that have changed since the
+    transaction `first` are left out. `reading` is the witness's."""
     owners = [*owners, reads.ZERO_ADDRESS]
-    # The rebate makes the witness read the objects themselves. Its own index may have outdated entries.
+    # Requesting the storage rebate makes the witness read the objects themselves, not just its index, which may be
+    # outdated.
     query = {"options": {"showPreviousTransaction": True, "showOwner": True, "showStorageRebate": True}}
     pages = yield from results(
         *(call("iotax_getOwnedObjects", each, query, None, OBJECTS_PER_OWNER) for each in owners)
@@ -83,7 +89,8 @@ def old_objects(reading: Reading, first: str, owners: Sequence[str]) -> Conversa
         written_by = (reading.first_block or 0) if age.is_gone else age.checkpoint
         if written_by is None or (age.checkpoint and age.checkpoint >= (start.checkpoint or 0)):
             continue
-        # A node fills an empty index with the objects of the genesis, so even a restored one lists these.
+        # A node initialises an empty index with the genesis objects, so even one that was restored from a snapshot
+        # lists them.
         is_proof = age.checkpoint != 0 and written_by + reads.INDEX_MARGIN < (start.checkpoint or 0)
         objects.add(OldObject(id=found.id, version=found.version, owner=owner, is_proof=is_proof))
     return objects

@@ -19,7 +19,7 @@ CLOCK: Final = f"0x{6:064x}"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Write:
-    """An `object` as a transaction in this `checkpoint` has left it."""
+    """The version of an `object` that a transaction in `checkpoint` has written."""
 
     object: reads.ObjectVersion
     checkpoint: int
@@ -27,7 +27,8 @@ class Write:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StateSample:
-    """Writes up to the checkpoint `height`: of the chain's `clock`, and of a `coin` that has paid for gas."""
+    """The reference for a spot check: recent writes, up to the checkpoint `height`, of the chain's `clock` object and
+    of a `coin` that has paid for gas."""
 
     height: int
     clock: Write | None = None
@@ -40,9 +41,12 @@ class StateSample:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StateReport:
-    """A node's current `objects` of a sample by id, and what the coin's owner has: its `coins`, all that it has `owned`,
-    and its `balance`, which is None unless the coins were the same before and after. The node's indexes begin at the
-    checkpoint `indexed_by` or earlier; that is read only if they lack the sample's coin."""
+    """One node's responses to a spot check.
+
+    `objects` has its current versions of the sampled objects, by id. `coins`, `owned` and `balance` are what it reports
+    for the owner of the sampled coin; `balance` is None if the coins changed during the reads. `indexed_by` is a
+    checkpoint at or before which the node's indexes begin. It is read only if they lack the sampled coin.
+    """
 
     objects: Mapping[str, reads.ObjectVersion] = field(default_factory=dict)
     coins: reads.Listing | None = None
@@ -93,11 +97,11 @@ def report(reading: Reading, wanted: StateSample) -> Conversation[StateReport]:
     )
     if found.balance is not None and found.coin_total not in {None, found.balance}:
         (after,) = yield from results(get_coins)
-        if after != before:  # a transaction between the reads explains it
+        if after != before:  # a transaction between the reads explains the mismatch
             found = replace(found, balance=None)
     if all(each is None or each.has(coin) for each in (found.coins, found.owned)):
         return found
-    # The node may have been restored since the probes last looked where its indexes begin.
+    # The node may have been restored from a snapshot since its last probe, so check again where its indexes begin.
     if (first := (yield from reads.first_indexed())) is None:
         return found
     (age,) = yield from reads.ages(first)

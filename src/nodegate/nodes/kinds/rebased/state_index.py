@@ -1,9 +1,10 @@
 """Tests whether an IOTA Rebased node's indexes of owners, coins and dynamic fields are complete.
 
-A node fills all three as it executes transactions, so after a restore from a snapshot they lack every object that has not
-changed since. The test looks up such an object: a staking pool's exchange rate for epoch 1. That dynamic field is written
-when epoch 0 ends, so it is in every snapshot, and it never changes. The rate for epoch 0 would not do, because new indexes
-start with the genesis objects."""
+A node fills all three as it executes transactions, so after a restore from a snapshot they lack every object that has
+not changed since. The test looks up such an object: a staking pool's exchange rate for epoch 1. That dynamic field is
+written when epoch 0 ends, so it is in every snapshot, and it never changes. The rate for epoch 0 would not do, because
+new indexes start with the genesis objects.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +20,9 @@ from nodegate.nodes.kinds.jsonrpc import Call
 from nodegate.nodes.kinds.rebased.calls import ask, system_state
 
 RELEARN_SECONDS: Final = 3600
-"""How often the field is chosen again while a node fails the test, by the chain's clock: the node may have moved to
-another network. The system state, which names the field, describes every validator and is too large for each test."""
+"""Seconds, by checkpoint timestamps, after which the test's dynamic field is chosen again for a node that fails the
+test. The node may have moved to another network. Choosing needs the system state, which is too large to request for
+each test."""
 
 IS_COMPLETE: Final = "known_state_index"
 _TABLE = "known_rates_table"
@@ -33,7 +35,8 @@ _OBJECT_ID: Final = re.compile(r"0x[0-9a-f]{64}")
 
 
 def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scalar]]:
-    """The learned options after a test at the chain's `time`. Failed calls leave them as they were."""
+    """Run the test and return the learned options, which stay unchanged if a call fails. `time` is that of the node's
+    newest checkpoint."""
     found = {name: known[name] for name in LEARNED if name in known}
     is_recent = 0 <= time - int(found.get(_CHOSEN_AT, 0)) < RELEARN_SECONDS
     is_chosen = _TABLE in found and (is_recent or found.get(IS_COMPLETE))
@@ -52,7 +55,8 @@ def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scal
 
 
 def _oldest_rate(state: Any) -> tuple[int, str] | None:
-    """The epoch and the table of the oldest exchange rate after genesis. None during epoch 0, when there is none yet."""
+    """The epoch and the table of the oldest exchange rate after genesis. None during epoch 0, when there is none
+    yet."""
     validators = dig(state, "activeValidators")
     if not isinstance(validators, list) or not optional_quantity(dig(state, "epoch")):
         return None

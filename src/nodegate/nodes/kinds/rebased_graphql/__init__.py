@@ -1,4 +1,5 @@
-"""Kind `rebased-graphql`: IOTA Rebased's GraphQL service, backed by an indexer. Errors fail the probe, even with data."""
+"""Kind `rebased-graphql`: IOTA Rebased's GraphQL service, backed by an indexer. Errors fail the probe, even with
+data."""
 
 from __future__ import annotations
 
@@ -18,7 +19,8 @@ from nodegate.nodes.kinds.rebased import CHAIN_NAMES, PEERS
 from nodegate.nodes.kinds.responses import responses_of
 
 _QUERY: Final = "{chainIdentifier checkpoint{sequenceNumber timestamp epoch{epochId}} checkpoints(first:1){nodes{sequenceNumber}}}"
-"""Not `availableRange`, which is the short window of consistent reads, however much the indexer keeps."""
+"""The probe's query. It asks for the oldest checkpoint instead of `availableRange`, which is only the short window of
+consistent reads, however much history the indexer keeps."""
 
 
 class RebasedGraphql(KindAdapter):

@@ -20,7 +20,9 @@ _TOKEN = re.compile(
 def is_subscription(document: str) -> bool:
     """True if the document has a subscription, and no other type of operation.
 
-    False for any with a block string. Parsers disagree about where that ends, so it could hide another operation."""
+    False for any document with a block string. Parsers disagree about where one ends, so it could hide another
+    operation.
+    """
     if _BLOCK_QUOTE in document:
         return False
     keywords = set(_definition_starts(document))
@@ -28,7 +30,8 @@ def is_subscription(document: str) -> bool:
 
 
 def _definition_starts(document: str) -> Iterator[str]:
-    """Yield the first token of each top-level definition. A definition ends with the brace that closes its selections."""
+    """Yield the first token of each top-level definition. A definition ends with the brace that closes its
+    selections."""
     depth = 0
     is_start = True
     for token in _TOKEN.findall(document):

@@ -1,5 +1,6 @@
-"""EVM's data checks. A round's spot check compares logs, a receipt and a balance (`samples`, `spot_checks`). Between
-rounds, `capabilities` probes each node's `log_retention` and its use of the `block_parameter`."""
+"""The data checks of EVM nodes. A round's spot check compares logs, a receipt and a balance (`samples`, `spot_checks`).
+Between rounds, `capabilities` probes how far back each node has logs (`log_retention`), and whether it honours the
+block parameter (`block_parameter`)."""
 
 from __future__ import annotations
 
@@ -22,7 +23,7 @@ block time."""
 
 
 class EvmChecks(CapabilityProbes):
-    """Adds the spot check to the probes."""
+    """All data checks of an EVM pool: the spot check in each round, and the inherited capability probes."""
 
     spot: SpotCheck | None = None
     """The blocks that the latest spot check has used."""
@@ -31,7 +32,7 @@ class EvmChecks(CapabilityProbes):
     """The latest blocks for which a spot check found the same logs or receipt on all nodes, newest first. A node that
     later lacks this data has lost it, and is not merely slow to index."""
     _votes: Mapping[str, Mapping[Check, Evidence]] = {}
-    """The responses of this round's voting nodes, by node id; empty if they are too few to `learn` from."""
+    """The responses of this round's voting nodes, by node id. Empty if they are too few for `learn` to rely on."""
 
     def is_spot_check_due(self, pool: CheckedPool, now: Instant) -> bool:
         interval = min(pool.view.step or 0.0, MAX_SPOT_INTERVAL)

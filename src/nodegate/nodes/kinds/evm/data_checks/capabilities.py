@@ -92,7 +92,8 @@ every node of the pool, and there may be thousands."""
 
 
 class Limitation(StoredEntry):
-    """A node that lacks old logs or ignores the block parameter, which must not get such reads after a restart."""
+    """The stored finding for a node that lacks old logs or ignores the block parameter. It keeps such reads away from
+    the node after the daemon restarts."""
 
     logs: LogLimit | None
     block_parameter: BlockParameter | None
@@ -157,7 +158,8 @@ class CapabilityProbes(DataChecks[NodeCapabilities]):
         parameter = old.parameter.after(await pool.link.ask(node.id, read_balances, can_wait=True))
         logs = self._resume_search(pool, member)
         steps = 0
-        # Standby does not cut a search short, whose result is needed at a failover. A longer pause pays for it.
+        # Use the provider's declared quota, not its standby quota, so that the search finishes before a failover needs
+        # its result. A longer pause afterwards makes up for the calls.
         is_metered = metered_interval(pool.idle_providers.get(node.id, node)) is not None
         while (
             steps < (MAX_METERED_STEPS if is_metered else MAX_STEPS) and (target := logs.target) is not None

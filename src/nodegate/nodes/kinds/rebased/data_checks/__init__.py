@@ -1,4 +1,5 @@
-"""IOTA Rebased's data checks: a spot check of `object_state` in each round, and tests of `owner_indexes` between."""
+"""The data checks of IOTA Rebased nodes: a spot check in each round (`object_state`), and tests between rounds
+(`owner_indexes`)."""
 
 from __future__ import annotations
 
@@ -27,7 +28,8 @@ objects are sampled afterwards, because old ones cannot reveal that another node
 
 
 class RebasedChecks(OwnerIndexTests):
-    """Adds the spot check to the tests."""
+    """All data checks of an IOTA Rebased pool: the spot check in each round, and the inherited tests of owner
+    indexes."""
 
     _sample: StateSample | None = None
     """The recently written objects against which the nodes are checked."""
@@ -38,7 +40,7 @@ class RebasedChecks(OwnerIndexTests):
         self._sample = None
 
     async def compare(self, pool: CheckedPool, planned: Round, reports: Reports) -> list[Result]:
-        """Take a new sample if one is due, and compare the round's nodes by it."""
+        """Take a new sample of recently written objects if one is due, and check the round's nodes against it."""
         responding = [each for each in planned.members if each.node.id in reports]
         if len(responding) <= 1:
             return []

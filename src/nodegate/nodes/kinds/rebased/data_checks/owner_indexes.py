@@ -69,7 +69,8 @@ _UNTESTED = OwnerIndex()
 
 
 class PartialIndex(StoredEntry):
-    """A node whose owner index lacks old objects. After a restart, no other node may be up to show that again."""
+    """The stored finding for a node whose owner index lacks old objects. It is stored because, after a restart of the
+    daemon, no other node may be up for repeating the test."""
 
     first_indexed: int | None
 
@@ -125,7 +126,7 @@ class OwnerIndexTests(DataChecks[OwnerIndex]):
     async def _test(
         self, pool: CheckedPool, member: Candidate, chosen: Sequence[Candidate], min_delay: float
     ) -> tuple[OwnerIndex, bool]:
-        """Test a node with the objects that the `chosen` witnesses name, and schedule its next test."""
+        """Test a node's owner index with objects from the `chosen` reference nodes, and schedule its next test."""
         listed = await _listed_objects(pool, member.node.id, chosen, self._of(member).misses)
         old = self._of(member)
         has_proof = any(each.is_proof and is_listed for each, is_listed in listed.items())
@@ -163,7 +164,7 @@ class OwnerIndexTests(DataChecks[OwnerIndex]):
 async def _listed_objects(
     pool: CheckedPool, node_id: str, chosen: Sequence[Candidate], misses: int
 ) -> Mapping[OldObject, bool]:
-    """The old objects that the `chosen` witnesses name, each with whether the tested node lists it."""
+    """The old objects that the `chosen` reference nodes report, each with whether the tested node lists it."""
     link = pool.link
     if (first := await link.ask(node_id, lambda _: check_reads.first_indexed())) is None:
         return {}
