@@ -1,8 +1,9 @@
 """DNS resolution for probes: names are resolved regularly and after a failure, but the chosen address is sticky.
 
 An address that has responded is kept while its name resolves to it, so that probes, health state and HAProxy's server
-refer to the same machine. An address of the other family is taken for the same machine, and may replace it after one
-failure. A failed lookup keeps the last known addresses: a broken name server must not empty the pool."""
+refer to the same machine. An address of the other IP version is assumed to be the same machine, and may replace it
+after one failure. A failed lookup keeps the last known addresses: a broken name server must not empty the pool.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +17,10 @@ from nodegate.common.model import Failure, FailureKind
 
 # Seconds for which a lookup is cached: records that are meant to change usually have a TTL of 30 to 60.
 LOOKUP_TTL = 30.0
-# The same after a failure, which may mean that the node has moved.
+# Seconds for which a lookup is cached after a failure, which may mean that the node has moved.
 RETRY_TTL = 1.0
-# Seconds for which a probe waits for that lookup. A slow name server must leave it time for the known address.
+# Seconds for which a probe waits for a new lookup after a failure. A slow name server must leave it time to try the
+# known address.
 RETRY_WAIT = 0.25
 # Consecutive failures before another address of the same family is tried. By then the node is down (after three by
 # default), so the switch takes nothing out of service.
@@ -30,7 +32,8 @@ _NO_SUCH_NAME = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", -5)}
 
 @dataclass(slots=True)
 class _Name:
-    """The resolver state of one host name; `looked_up` is loop time. `has_failed`: an address has, since then."""
+    """The resolver state of one host name. `looked_up` is the loop time of the last lookup, and `has_failed` is True if
+    one of its addresses has failed since."""
 
     addresses: tuple[str, ...] = ()
     looked_up: float = float("-inf")
@@ -87,7 +90,8 @@ class Addresses:
         if choice is not None and choice.failures < MAX_FAILURES:
             choice.failures += choice.address == address
         elif host != address:
-            # No working address is in use: start with the next one, since this one may accept connections but not respond.
+            # No working address is in use: start with the next one, since this one may accept connections but not
+            # respond.
             self._choices[host, port] = _Choice(address, failures=MAX_FAILURES)
 
     def keep(self, hosts: set[str]) -> None:

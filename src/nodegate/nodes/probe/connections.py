@@ -1,7 +1,8 @@
-"""The connections that are kept between exchanges with nodes.
+"""The pool of keep-alive connections to nodes.
 
-A TLS handshake costs several times the bytes and round trips of a call. aiohttp's own pool limits neither the number nor
-the age of idle connections, and cannot be asked for a new one. So each connection has a session to itself."""
+A TLS handshake costs several times the bytes and round trips of a call. aiohttp's own pool limits neither the number
+nor the age of idle connections, and cannot be forced to open a new one. So each connection has its own session.
+"""
 
 from __future__ import annotations
 
@@ -24,25 +25,28 @@ if TYPE_CHECKING:
     from h2.connection import H2Connection
 
 MAX_AGE = 60.0
-"""Seconds until one of a node's connections is replaced, which shows whether it accepts new ones and has a valid certificate."""
+"""Seconds after which one of a node's connections is replaced, to verify that the node still accepts new ones and has a
+valid certificate."""
 
 IDLE_TIMEOUT = 45.0
 """Seconds for which an unused connection is kept: longer than the pause between an idle pool's comparisons."""
 
 MAX_IDLE = 2048
-"""Bounds the memory for TLS. A larger fleet is probed so rarely that handshakes cost its nodes little."""
+"""The most idle connections in a connection pool, which bounds the memory for TLS. A larger fleet is probed so rarely
+that handshakes cost its nodes little."""
 
 MAX_IDLE_PER_NODE = 8
 
 FILE_SHARE = 1 / 8
-"""The part of the limit of open files that one pool's idle connections may take."""
+"""The share of the process's limit of open files that the idle connections of one connection pool may use."""
 
 ACKNOWLEDGEMENT_DELAY = 0.25
-"""Seconds beyond a round trip within which a host acknowledges a request, however busy its node is."""
+"""Seconds, in addition to a round trip, within which a host's TCP stack acknowledges a request, however busy the node
+is."""
 
 
 def raise_file_limit() -> None:
-    """Raise this process's limit of open files to what full pools need, as far as it may."""
+    """Raise this process's soft limit of open files to what a full connection pool needs, up to the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = min(hard, int(MAX_IDLE / FILE_SHARE))
     if soft < wanted:
@@ -74,20 +78,24 @@ class Http2Client(NamedTuple):
 
 
 class Connection(aiohttp.TCPConnector):
-    """A connector with at most one socket, which its `session` opens on demand. `is_reused`: the socket is from an
-    earlier exchange. `on_ready` is called just before a request is sent. For HTTP/2, `http2` takes the session's place."""
+    """A connector with at most one socket, which its `session` opens on demand. For HTTP/2, `http2` is used instead of
+    the session.
+
+    `is_reused` is True if the socket is from an earlier exchange. `on_ready` is called just before a request is sent.
+    """
 
     def __init__(self) -> None:
         super().__init__(
             limit=0,
             keepalive_timeout=IDLE_TIMEOUT,
             happy_eyeballs_delay=None,
-            resolver=aiohttp.ThreadedResolver(),  # the cheapest; URLs have only addresses
+            resolver=aiohttp.ThreadedResolver(),  # the cheapest resolver; the URLs have only IP addresses
         )
         self.session = new_session(self)
         self.http2: Http2Client | None = None
         self.transport: asyncio.WriteTransport | None = None
-        self.renewed_at = 0.0  # when it was opened, or another one to its endpoint was replaced
+        # When it was opened, or when another connection to its endpoint was last replaced.
+        self.renewed_at = 0.0
         self.is_reused = False
         self.on_ready: Callable[[], None] = lambda: None
 
@@ -115,7 +123,8 @@ class Connection(aiohttp.TCPConnector):
         self.http2 = None
 
     def abort_if_unacknowledged(self) -> None:
-        """Give up a connection that a router has forgotten. The host of a slow or hung node still acknowledges requests."""
+        """Abort a reused connection whose request has no TCP acknowledgement, as when a router has dropped its state.
+        The host of a slow or hung node still acknowledges requests."""
         if self.is_reused and (transport := self.open_transport) is not None:
             with suppress(OSError):
                 socket = transport.get_extra_info("socket")
@@ -124,7 +133,8 @@ class Connection(aiohttp.TCPConnector):
 
 
 class _Idle(asyncio.Protocol):
-    """The protocol of an idle connection. aiohttp's would buffer whatever a node sends, and take it for the next response."""
+    """The protocol of an idle connection, which discards the connection if data arrives. aiohttp's protocol would
+    buffer that data, and treat it as the next response."""
 
     def __init__(self, transport: asyncio.WriteTransport, discard: Callable[[], None]) -> None:
         self._transport = transport
@@ -159,8 +169,8 @@ class Connections:
 
     @contextmanager
     def use(self, endpoint: Hashable) -> Iterator[Connection]:
-        """A connection for one exchange. An error closes the endpoint's idle ones too: they may be as dead, or hide
-        that the node accepts no new ones."""
+        """Lend a connection for one exchange. An error closes the endpoint's idle connections too, because they may
+        also be dead, or hide that the node accepts no new ones."""
         connection = self._take(endpoint)
         check = None
         if connection.is_reused and (round_trip := round_trip_of(connection.transport)) is not None:
@@ -181,12 +191,12 @@ class Connections:
 
     async def close(self) -> None:
         for connection in self._all:
-            connection.abort()  # an orderly end of TLS would wait for the node
+            connection.abort()  # a graceful TLS shutdown would wait for the node
         await asyncio.gather(*(connection.session.close() for connection in self._all))
 
     def _take(self, endpoint: Hashable) -> Connection:
         if idle := self._idle.get(endpoint):
-            connection = next(reversed(idle))  # the latest, so that surplus ones expire
+            connection = next(reversed(idle))  # the most recently used, so that surplus ones expire
             self._wake(endpoint, connection)
             now = perf_counter()
             if now - connection.renewed_at > self._max_age:
@@ -202,7 +212,8 @@ class Connections:
         return connection
 
     def _keep(self, endpoint: Hashable, connection: Connection) -> None:
-        """A full pool evicts nothing: nodes are probed in turn, so each connection would be gone before its next use."""
+        """Keep a connection for reuse, or close it if the pool is full. Older ones are not evicted: nodes are probed in
+        turn, so each connection would be evicted before its next use."""
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         is_full = self._idle_count >= min(MAX_IDLE, files * FILE_SHARE)
         transport = connection.open_transport

@@ -1,8 +1,9 @@
-"""Hands the exchanges of a large fleet to the probe process.
+"""Delegates the HTTP exchanges of a large fleet's probes to a separate process.
 
-A thousand exchanges per second take most of a core, and a reconciliation would count as latency of the nodes that respond
-meanwhile. The schedule, the choice of addresses and the adapters stay in the daemon, which sends the requests itself
-whenever the process does not run."""
+A thousand exchanges per second take most of a core. In the daemon, the time of a reconciliation would also count as
+latency of the nodes that respond meanwhile. Scheduling, address selection and the adapters stay in the daemon, which
+sends the requests itself whenever the probe process is not running.
+"""
 
 from __future__ import annotations
 
@@ -29,21 +30,23 @@ log = logging.getLogger("nodegate.probe")
 MODULE = "nodegate.nodes.probe.process"
 
 MAX_SILENCE = 15.0
-"""Seconds without a reply, beyond the probes' timeout, after which the process is ended: it hangs, or is not needed."""
+"""Seconds without a reply, in addition to the probe timeout, after which the probe process is killed as hung or
+unused."""
 
 RESTART_DELAY = 60.0
 """Seconds after a failure of the process before the next one is started."""
 
 
 class DelegatingExchanger(Exchanger):
-    """Uses the probe process while it `is_wanted`. A TLS context cannot be passed to it, so pools with `tls_ca` do not."""
+    """An exchanger that uses the probe process while `is_wanted` returns True. Pools with `tls_ca` never use it,
+    because a TLS context cannot be passed to another process."""
 
     def __init__(self, settings: ProbeSettings, *, is_wanted: Callable[[], bool]) -> None:
         super().__init__(max_bytes=settings.max_bytes)
         self._settings = settings
         self._is_wanted = is_wanted
         self._supervisor: asyncio.Task[None] | None = None
-        self._channel: Channel | None = None  # while the process takes orders
+        self._channel: Channel | None = None  # set while the probe process is ready
         self._numbers = count()
         self._waiting: dict[int, asyncio.Future[Reply]] = {}
 
@@ -87,7 +90,7 @@ class DelegatingExchanger(Exchanger):
             del self._waiting[number]
         if isinstance(reply.result, str):
             raise Unavailable(reply.result)
-        # The time that the messages have waited for either process is not the node's fault.
+        # Extend the deadline by the time that the messages spent between the processes, which is not the node's fault.
         deadline.at = max(deadline.at, loop.time() + reply.time_left)
         return reply.result
 
@@ -145,5 +148,5 @@ class DelegatingExchanger(Exchanger):
 
     def _resolve(self, reply: Reply) -> None:
         waiter = self._waiting.get(reply.number)
-        if waiter is not None and not waiter.done():  # its probe may have been cancelled
+        if waiter is not None and not waiter.done():  # the waiting probe may have been cancelled
             waiter.set_result(reply)

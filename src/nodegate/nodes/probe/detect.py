@@ -39,9 +39,10 @@ async def kind_of(urls: Sequence[str], clock: Clock) -> str | None:
 
 
 async def detect(nodes: Sequence[Node], settings: ProbeSettings, clock: Clock) -> tuple[Node, Observation]:
-    """Return the first of `nodes` (from `nodegate.nodes.kinds.detect.candidates`) that responds as its kind should, with
-    its observation. A plain HTTP service counts only if none is a node. If none matches, the node has no kind and the
-    failure explains why. `settings.timeout` covers all requests. Raises Unavailable if this machine cannot probe."""
+    """Return the first of `nodes` (from `nodegate.nodes.kinds.detect.candidates`) that responds as its kind should,
+    with its observation. A plain HTTP service counts only if none is a node. If none matches, the node has no kind and
+    the failure explains why. `settings.timeout` covers all requests. Raises Unavailable if this machine cannot
+    probe."""
     started = clock.now()
     deadline = Deadline.within(settings.timeout)
 

@@ -41,16 +41,16 @@ REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _GZIP_WINDOW_BITS = 16 + zlib.MAX_WBITS
 
 WEBSOCKET_TIME_SHARE = 0.75
-"""The part of a probe's remaining time that a WebSocket gets. It needs up to six round trips."""
+"""The share of a probe's remaining time that a WebSocket exchange may use. It needs up to six round trips."""
 
 STALL_CHECK_INTERVAL = 0.25
-"""Seconds between looks at whether the event loop was blocked during an exchange."""
+"""Seconds between checks of whether the event loop was blocked during an exchange."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Deadline:
-    """The end of a probe: `at` in loop time, which `_Timer` may postpone, and `seconds` the whole span, for messages.
-    `grace` is the time for handshakes that may still be added to it."""
+    """The deadline of a probe. `at` is its loop time, which `_Timer` may postpone. `seconds` is the original timeout,
+    for messages. `grace` is the number of seconds by which handshakes may still extend it."""
 
     at: float
     seconds: float
@@ -62,7 +62,7 @@ class Deadline:
         return cls(at=asyncio.get_running_loop().time() + seconds, seconds=seconds, grace=grace)
 
     def excuse(self, seconds: float) -> None:
-        """Postpone the deadline by the time of a handshake, while its grace lasts."""
+        """Postpone the deadline by the `seconds` of a handshake, up to the remaining `grace`."""
         granted = min(self.grace, max(0.0, seconds))
         self.grace -= granted
         self.at += granted
@@ -70,7 +70,8 @@ class Deadline:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExchangeResult:
-    """`address` is the last one tried, if any. Unless `connected`, the node never saw the request."""
+    """The outcome of one exchange. `address` is the last one tried, if any. If `connected` is False, the node never saw
+    the request."""
 
     outcome: Answer | Failure
     address: str | None
@@ -79,7 +80,8 @@ class ExchangeResult:
 
 @dataclass(slots=True)
 class _Stage:
-    """Progress for the timeout message. `connected_at` uses `perf_counter`: the loop's clock may be frozen."""
+    """The progress of an exchange, for its timeout message. `connected_at` uses `perf_counter`, because the loop's
+    clock may be frozen."""
 
     timeout_message: str = ""
     connected_at: float | None = None
@@ -91,7 +93,8 @@ class _Stage:
 
 
 class Exchanger:
-    """The HTTP client for probes. An async context manager, for one event loop. It keeps connections for `max_age` seconds."""
+    """The HTTP client for probes. An async context manager, for one event loop. It keeps connections for `max_age`
+    seconds."""
 
     def __init__(self, *, max_bytes: int, max_age: float = MAX_AGE) -> None:
         self._connections = Connections(max_age)
@@ -100,7 +103,7 @@ class Exchanger:
         self._websockets: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
-        # No limit here: the prober counts what is in flight.
+        # No connection limit is needed, because the prober limits the probes in flight.
         connector = aiohttp.TCPConnector(limit=0, force_close=True, happy_eyeballs_delay=None)
         self._websockets = new_session(connector, [_refuse_redirects()])
         return self
@@ -133,7 +136,7 @@ class Exchanger:
         candidates = await self._candidates(target, deadline)
         if isinstance(candidates, Failure):
             return ExchangeResult(outcome=candidates, address=None)
-        if len(candidates) > 1:  # a silent one must not use up the deadline
+        if len(candidates) > 1:  # race the addresses, so that an unresponsive one cannot use up the deadline
             with suppress(TimeoutError):
                 if reachable := await _until(deadline, first_reachable(candidates, target.port)):
                     candidates = (reachable,)
@@ -159,7 +162,7 @@ class Exchanger:
     async def send_to(
         self, address: str, target: Target, request: Question, deadline: Deadline
     ) -> ExchangeResult:
-        """As `send`, to one of the target's addresses."""
+        """Like `send`, but to one given address of the target."""
         peer = host_port(address, target.port)
         stage = _Stage()
         try:
@@ -185,11 +188,12 @@ class Exchanger:
             return await self._over_websocket(target, address, path, request)
         send = self._over_http2 if request.http2 else self._over_http1
         endpoint = (target.scheme, address, target.port, target.host, target.tls, request.http2)
-        while True:  # at most twice, because an error closes the endpoint's other connections
+        while True:  # runs at most twice, because an error closes the endpoint's other reusable connections
             try:
                 with self._connections.use(endpoint) as connection:
                     if not connection.is_reused:
-                        await asyncio.sleep(0)  # an aborted socket keeps its file until the next iteration
+                        # An aborted socket frees its file descriptor only in the next loop iteration.
+                        await asyncio.sleep(0)
                     connection.on_ready = stage.connect
                     return await send(connection, target, address, path, request, stage)
             except (aiohttp.ClientConnectionError, OSError, asyncio.IncompleteReadError, Malformed):
@@ -265,7 +269,7 @@ class Exchanger:
         request: Question,
         stage: _Stage,
     ) -> Answer | Failure:
-        from nodegate.nodes.probe import http2  # few gateways need it
+        from nodegate.nodes.probe import http2  # imported late, because few gateways need it
 
         response = await http2.exchange(target, address, path, request, self._max_bytes, connection)
         if len(response.body) > self._max_bytes:
@@ -314,7 +318,7 @@ def _decompress(body: bytes, max_bytes: int) -> bytes:
 
 
 async def _until(deadline: Deadline, work: Awaitable[Result]) -> Result:
-    """Raises TimeoutError."""
+    """Await `work`. Raises TimeoutError at the `deadline`."""
     async with asyncio.timeout(None) as timeout:
         timer = _Timer(timeout, deadline)
         try:
@@ -328,8 +332,8 @@ def _timed_out(what: str, deadline: Deadline) -> Failure:
 
 
 class _Timer:
-    """Times an exchange out. Time in which the event loop is blocked, as while a daemon starts on a busy machine, is not
-    the node's fault, and postpones the deadline."""
+    """Enforces an exchange's deadline. Time during which the event loop is blocked, as when the daemon starts on a busy
+    machine, postpones the deadline, because it is not the node's fault."""
 
     def __init__(self, timeout: asyncio.Timeout, deadline: Deadline) -> None:
         self._timeout = timeout
@@ -370,7 +374,7 @@ def _refuse_redirects() -> aiohttp.TraceConfig:
 
 @lru_cache(maxsize=16_384)
 def _url(scheme: str, address: str, path: str) -> URL:
-    """Parsed once: it costs as much as a tenth of a probe."""
+    """Build a URL. The result is cached, because parsing one takes a tenth of a probe's CPU time."""
     return URL(f"{scheme}://{address}{path}", encoded=True)
 
 
@@ -413,8 +417,9 @@ def failure_of(error: Exception, address: str) -> Failure:
 
 
 def _tls_arguments(target: Target) -> dict[str, Any]:
-    """The keyword arguments with which aiohttp verifies `target`, although it connects to an address."""
-    if target.scheme == "http":  # loading the system's CAs takes a tenth of a second
+    """The keyword arguments that make aiohttp verify the certificate of `target` by its host name, although it connects
+    to an IP address."""
+    if target.scheme == "http":  # avoids loading the system's CAs, which takes a tenth of a second
         return {}
     context = system_context() if target.tls is True else target.tls
     name = None if target.literal else target.host

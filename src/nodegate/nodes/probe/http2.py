@@ -34,13 +34,15 @@ class Response:
 
 
 def tls_context(verified: ssl.SSLContext | bool) -> ssl.SSLContext:
-    """A context that offers HTTP/2. A pool's own context is modified in place: all its nodes are of this kind."""
+    """A TLS context that offers HTTP/2. A pool's own context is modified in place, which is safe because all its nodes
+    need HTTP/2."""
     return _tls_context(verified, system_context() if verified is True else None)
 
 
 @lru_cache(maxsize=8)
 def _tls_context(verified: ssl.SSLContext | bool, _system: ssl.SSLContext | None) -> ssl.SSLContext:
-    """`_system` is only part of the cache key: a reload reads the system's CAs again."""
+    """Build the context for `tls_context`. `_system` is only part of the cache key, so that a reload of the system's
+    CAs gives a new context."""
     context = verified if isinstance(verified, ssl.SSLContext) else client_context(None)
     if verified is False:
         context.check_hostname = False
@@ -94,7 +96,7 @@ async def exchange(
             for event in client.receive_data(data):
                 _handle_event(response, client, event)
         if response.complete and connection.open_transport is not None:
-            writer.write(client.data_to_send())  # the node may wait for acknowledgements
+            writer.write(client.data_to_send())  # the node may be waiting for HTTP/2 acknowledgements
         else:
             connection.abort()
         return response

@@ -18,7 +18,7 @@ from nodegate.nodes.probe.target import Subject, Target
 async def inspect_node(
     adapter: FileKind, node: Node, target: Target, settings: ProbeSettings
 ) -> tuple[InspectedValue, ...]:
-    """What each key of the file's `[probe]` reads from the node. Raises Unavailable if this machine cannot probe."""
+    """Perform each read of the kind file's `[probe]` on the node. Raises Unavailable if this machine cannot probe."""
     async with Exchanger(max_bytes=settings.max_bytes) as exchanger:
         values, _ = await converse(
             adapter.inspect(), node, exchanger, target, Deadline.within(settings.timeout)

@@ -1,6 +1,8 @@
-"""What the daemon and its probe process send each other. The process begins with its version, then replies to orders.
+"""The messages between the daemon and its probe process. The process first sends its version, then replies to orders.
 
-Messages are pickled: only these two processes have the connection, and a node's headers need not be valid Unicode."""
+Messages are pickled, because a node's headers need not be valid Unicode. That is safe, since only these two processes
+have the connection.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,8 @@ _LENGTH_BYTES = 4
 
 
 class Order(NamedTuple):
-    """One exchange. Its probe has `time_left` of its `timeout`, both in seconds."""
+    """The daemon's request to perform one exchange. `timeout` is that of its probe, and `time_left` what remains of it,
+    both in seconds."""
 
     number: int
     address: str
@@ -27,7 +30,8 @@ class Order(NamedTuple):
 
 
 class Reply(NamedTuple):
-    """The `result` of an order, or the message of a local failure."""
+    """The probe process's reply to an order. `result` is an error message if the process itself has failed to perform
+    it."""
 
     number: int
     result: ExchangeResult | str
@@ -35,7 +39,8 @@ class Reply(NamedTuple):
 
 
 class Channel:
-    """One end of the connection. What is sent in one iteration of the event loop takes one system call."""
+    """One end of the connection between the daemon and the probe process. All messages of one event loop iteration are
+    sent in one system call."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -43,7 +48,7 @@ class Channel:
         self._unsent: list[object] = []
 
     def send(self, message: object) -> None:
-        """The caller bounds the messages in flight."""
+        """Queue a message. There is no backpressure, so the caller must limit the messages in flight."""
         if not self._unsent:
             asyncio.get_running_loop().call_soon(self._flush)
         self._unsent.append(message)

@@ -37,7 +37,7 @@ from nodegate.nodes.probe.target import Target
 
 # Stops an adapter that keeps yielding requests from holding its probe until the timeout.
 MAX_REQUESTS = 32
-# Fewer responses may all be to slow calls, and so do not show the round trip.
+# The number of responses needed to estimate a node's round trip. Fewer might all be to slow calls.
 MIN_TIMED_RESPONSES = 3
 
 Learn = Callable[[Mapping[str, Scalar]], None]
@@ -46,7 +46,8 @@ Learn = Callable[[Mapping[str, Scalar]], None]
 async def with_exact_history(
     first: Observation, node: Node, settings: ProbeSettings, clock: Clock
 ) -> Observation:
-    """The `first` observation of a node, with the history that further probes find in what is left of half the timeout."""
+    """Refine the history in a node's `first` observation with further probes, until half the timeout has passed since
+    the first one began."""
     reading = first.outcome
     options: dict[str, Scalar] = {}
     end = first.at - first.duration + settings.timeout / 2
@@ -79,8 +80,9 @@ async def probe_once(
     receives the options that the adapter learned for later probes. Raises Unavailable if this machine cannot probe.
     Handshakes that lead to a response may take `grace` further seconds.
 
-    A path with a final slash is tried as it was given. If the server responds there, but not as a node, the path is tried
-    without the slash."""
+    A path with a final slash is tried as it was given. If the server responds there, but not as a node, the path is
+    tried without the slash.
+    """
     if exchanger is None:
         async with Exchanger(max_bytes=settings.max_bytes) as own:
             return await probe_once(
@@ -95,7 +97,7 @@ async def probe_once(
                 grace=grace,
             )
     target = target or Target.of(node)
-    if has_final_slash(node.url):  # adapters take the path for a prefix
+    if has_final_slash(node.url):  # adapters treat the path as a prefix
         node = replace(node, url=without_final_slash(node.url))
     deadline = Deadline.within(settings.timeout, grace=grace)
     probe = partial(
@@ -122,7 +124,8 @@ async def probe_once(
 
 
 def _asks_with_final_slash(adapter: Adapter, node: Node, target: Target) -> bool:
-    """False for a REST API, whose routes lie below the path, so that the slash makes no difference."""
+    """Whether the probe requests the node's own path, and that has a trailing slash. False for a REST API, whose routes
+    lie below the path, so that the slash makes no difference."""
     return target.path.endswith("/") and any(not request.path for request in adapter.ask(node, ()))
 
 
@@ -234,7 +237,8 @@ def failed_observation(node: Node, clock: Clock, began: Instant, text: str) -> O
 
 
 def _is_too_late(responses: Sequence[Answer], deadline: Deadline) -> bool:
-    """Whether not even the fastest of these responses would still be in time. A request that is cut off costs its connection."""
+    """Whether another request would miss the deadline even if it were as fast as the fastest of these `responses`. Such
+    a request is not worth sending, because a timeout closes its connection."""
     durations = [each.duration for each in responses if each.status]
     if len(durations) < MIN_TIMED_RESPONSES:
         return False

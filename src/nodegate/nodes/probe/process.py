@@ -1,6 +1,8 @@
 """The probe process: `python -m nodegate.nodes.probe.process MAX_BYTES`, with a socket to the daemon as standard input.
 
-It only sends requests and reads their responses. It keeps only connections, and exits when the daemon closes the socket."""
+It only sends requests and reads their responses. It keeps only connections, and exits when the daemon closes the
+socket.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +20,11 @@ from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.messages import Channel, Order, Reply
 
 GC_THRESHOLD = 20_000
-"""With Python's default, the garbage collector scans the exchanges in flight over and over."""
+"""The garbage collector's threshold. With Python's default, it would scan the exchanges in flight over and over."""
 
 MAX_STARTS_PER_ITERATION = 4
-"""Of the event loop. Orders come in bursts, and exchanges that start together add to each other's latency."""
+"""The most exchanges to start in one iteration of the event loop. Orders come in bursts, and exchanges that start
+together add to each other's latency."""
 
 
 async def serve(connection: socket.socket, max_bytes: int) -> None:

@@ -1,4 +1,4 @@
-"""The responses that a node need not send again in each probe, such as its version. Pure."""
+"""A cache for responses that a node need not send again in each probe, such as its version. Pure."""
 
 from __future__ import annotations
 

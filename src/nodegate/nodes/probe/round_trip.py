@@ -12,7 +12,8 @@ from aiohttp.connector import Connection
 from nodegate.common.model import Seconds
 
 _MIN_RTT = struct.Struct("148xI")
-"""Linux's `tcp_info` up to `tcpi_min_rtt`, in microseconds. The smoothed value would include delayed acknowledgements."""
+"""The layout of Linux's `tcp_info` up to `tcpi_min_rtt`, which is in microseconds. The smoothed round trip is not used,
+because it includes delayed acknowledgements."""
 
 _UNMEASURED = 0xFFFF_FFFF
 
@@ -31,7 +32,8 @@ def round_trip_of(transport: asyncio.BaseTransport | None) -> Seconds | None:
 
 
 class MeasuredResponse(aiohttp.ClientResponse):
-    """A response with the round trip of its connection, which aiohttp may release before it returns the response."""
+    """A response that records its connection's round trip early, because aiohttp may release the connection before it
+    returns the response."""
 
     round_trip: Seconds | None = None
 

@@ -42,7 +42,8 @@ class Start:
 
 @dataclass(slots=True)
 class _Entry:
-    """One node. `base` is its time on the grid; `ticket` distinguishes its valid heap entry from stale ones."""
+    """The schedule of one node. `base` is its next regular time, without jitter. `ticket` distinguishes its valid heap
+    entry from stale ones."""
 
     phase: float
     base: float = 0.0
@@ -51,7 +52,7 @@ class _Entry:
     ticket: int = 0
     in_flight: bool = False
     counted_failing: bool = False  # whether the probe in flight counts against the share of failing nodes
-    first: bool = False  # whether it goes before nodes that are only due again
+    first: bool = False  # whether it has priority over regular probes, as a new or urgent one
     again: bool = False
     failing_since: float | None = None
     doublings: int = 0
@@ -63,7 +64,8 @@ _Heap = list[tuple[float, int, str]]
 
 class Schedule:
     """The probe times of all nodes. Never returns a node that is already in flight. `intervals` are longer per-node
-    intervals, used once a node has proven healthy. In large fleets the interval stretches up to `max_interval` seconds."""
+    intervals, used once a node has proven healthy. In large fleets the interval stretches up to `max_interval`
+    seconds."""
 
     def __init__(self, settings: ProbeSettings, max_interval: float = 0.0) -> None:
         self._settings = settings
@@ -83,7 +85,7 @@ class Schedule:
 
     @property
     def interval(self) -> Seconds:
-        """Seconds between two probes of one node now."""
+        """The current number of seconds between two probes of a node."""
         return Seconds(
             max(self._settings.interval, min(self._max_interval, len(self._entries) / TARGET_PROBE_RATE))
         )
@@ -129,7 +131,8 @@ class Schedule:
         return started
 
     def done(self, node_id: str, now: Instant, *, ok: bool | None, again_in: Seconds | None = None) -> None:
-        """Finish a probe. `ok` None: it was inconclusive. `again_in` None: follow the node's grid."""
+        """Finish a probe and schedule the next. `ok` is None if it was inconclusive. `again_in` overrides the node's
+        regular schedule."""
         entry = self._entries.get(node_id)
         if entry is None or not entry.in_flight:
             return
@@ -152,7 +155,7 @@ class Schedule:
         self._put(node_id, entry, due, first=again)
 
     def next_due(self) -> Instant | None:
-        """When `start` will next return a node; None: not before a `done`, `soon` or `update`."""
+        """The time at which `start` will next return a node; None if that needs a `done`, `soon` or `update` first."""
         heads = [heap[0][0] for heap in self._open_heaps() if self._clean(heap)]
         if not heads:
             return None

@@ -1,4 +1,4 @@
-"""Finds the gRPC of an IOTA Rebased node beside its JSON-RPC."""
+"""Finds the gRPC port of an IOTA Rebased node that is known by its JSON-RPC URL."""
 
 from __future__ import annotations
 
@@ -19,9 +19,11 @@ TIMEOUT = 2.0
 
 
 def likely_ports(node: Node) -> list[int]:
-    """The ports at which the node may have gRPC: its own, as behind a proxy, and the usual one.
+    """The ports at which the node may serve gRPC: that of its URL, as behind a proxy, and the default gRPC port.
 
-    Beside any other port than the usual one for JSON-RPC, that could be another node's. A key is meant only for its URL."""
+    The default port is tried only if JSON-RPC is at its default port too; otherwise it could be another node's. It is
+    not tried for a node with a key, which must not be sent elsewhere.
+    """
     if node.kind != PRIMARY_KIND:
         return []
     port = url_host_port(node.url)[1]

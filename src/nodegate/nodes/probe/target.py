@@ -35,7 +35,8 @@ class Upstream:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """Settings that are equal only to themselves: a reload reads their files again, even if no value has changed."""
+    """A cache key that compares settings by identity, so that a reload reads their CA files again even if no value has
+    changed."""
 
     identity: int
     settings: Settings = field(compare=False)
@@ -47,7 +48,7 @@ def upstreams_of(settings: Settings) -> Mapping[str, Upstream]:
     return _upstreams(_Loaded(id(settings), settings))
 
 
-@lru_cache(maxsize=2)  # the active settings, and those that a reload tries
+@lru_cache(maxsize=2)  # for the active settings, and those that a reload is validating
 def _upstreams(loaded: _Loaded) -> Mapping[str, Upstream]:
     pools = loaded.settings.pools
     files = {pool.tls_ca for pool in pools.values()}
@@ -59,7 +60,8 @@ def _upstreams(loaded: _Loaded) -> Mapping[str, Upstream]:
 
 
 def tls_context(ca_file: Path | None) -> ssl.SSLContext:
-    """A context that verifies against the PEM file, None: the system's. Raises Unavailable, naming the file."""
+    """A TLS context that verifies against the CAs in `ca_file`, or the system's if that is None. Raises Unavailable,
+    naming the file."""
     try:
         return client_context(ca_file)
     except UnusableFile as error:
@@ -85,7 +87,8 @@ class Target:
 
     @property
     def connect_host(self) -> str:
-        """The key for address selection: results for the host name do not apply to a pinned address."""
+        """The host under which address selection records successes and failures. A pinned address is tracked apart from
+        its host name."""
         return self.pinned or self.host
 
     @classmethod
@@ -143,14 +146,15 @@ class Subject:
     target: Target
     fault: str | None
     is_idle_provider: bool = False
-    brief_until: float = 0.0  # an idle pool needs no full probe before this time
-    reusable: ReusableResponses | None = None  # only of a third party, who pays for the traffic
+    brief_until: float = 0.0  # in an idle pool, the node gets only brief probes until this time
+    # Set only for a third party's node, to save its owner's traffic.
+    reusable: ReusableResponses | None = None
     _learned: Mapping[str, Scalar] = field(default_factory=dict)
     _until: float = 0.0
 
     @property
     def checked_node(self) -> Node:
-        """The node with the limits that apply to its checks now."""
+        """The node with the limits that currently apply to its probes: the standby quota if it is an idle provider."""
         return with_standby_quota(self.node) if self.is_idle_provider else self.node
 
     def learn(self, options: Mapping[str, Scalar], now: Instant) -> None:
@@ -160,7 +164,8 @@ class Subject:
             self._until = now + max(LEARNED_OPTIONS_TTL, PROBES_PER_FULL_PROBE * interval)
 
     def follow(self, observation: Observation) -> None:
-        """Use the path at which this probe has succeeded. After a failure, the path as it was given is tried first again."""
+        """Keep or drop the trailing slash of the node's path, whichever has worked in this probe. After a failure, the
+        configured path is tried first again."""
         if self.fault is None and has_final_slash(self.node.url):
             node = at_verified_url(self.node, observation) if observation.reading else self.node
             self.target = replace(self.target, path=upstream_of(node).path)
@@ -187,7 +192,8 @@ def subject_of(node: Node, upstreams: Mapping[str, Upstream]) -> Subject:
         target = Target.of(node, upstream)
     except Malformed as error:
         faults = (*faults, str(error))
-        target = Target.of(replace(node, key=None), upstream)  # never probed
+        # This target is only a placeholder, because a node with a fault is never probed.
+        target = Target.of(replace(node, key=None), upstream)
     reusable = ReusableResponses() if node.is_third_party and node.paid_plan is None else None
     return Subject(
         node=node, adapter=adapter, target=target, fault="; ".join(faults) or None, reusable=reusable

@@ -41,12 +41,12 @@ MIN_TICK_INTERVAL = 0.01
 # Maximum probes started per tick. A machine short of CPU ticks less often and so has fewer probes in flight; with many,
 # each would exceed the latency limit.
 MAX_STARTS_PER_TICK = 10
-# The same for probes whose requests the probe process sends, at its own pace. More would make the event loop's iterations
-# so long that a reconciliation, which needs dozens of them, would starve.
+# Maximum probes started per tick, including those that are delegated to the probe process. More would make the event
+# loop's iterations so long that a reconciliation, which needs dozens of them, would starve.
 MAX_DELEGATED_PER_TICK = 60
-# In a larger fleet, the probes' requests are sent by a process of their own.
+# With more nodes than this, the probes' requests are sent by the separate probe process.
 MAX_NODES_IN_PROCESS = 1000
-# Seconds after a failure at which such a fleet checks a serving node again, since its interval is long.
+# Seconds after a failed probe at which a serving node is probed again in a large fleet, whose regular interval is long.
 RECHECK_DELAY = 1.0
 # Seconds before the same kind of error is logged again.
 LOG_REPEAT_INTERVAL = 60.0
@@ -72,8 +72,9 @@ class Prober:
 
     `on_observation` is called with each new observation. `upstreams` (by pool) define how nodes are reached.
     `max_interval` is as for `Schedule`. Where gateways share probes, `may_skip` returns True if another gateway covers
-    a due node, and `record_own` is called with each local observation. Unless they do, most probes in the `idle_pools`
-    are brief."""
+    a due node, and `record_own` is called with each local observation. Without such sharing, most probes in the
+    `idle_pools` are brief.
+    """
 
     def __init__(
         self,
@@ -157,8 +158,8 @@ class Prober:
         self._schedule.intervals = intervals
 
     def set_idle_providers(self, node_ids: Iterable[str]) -> None:
-        """Probe these nodes rarely. One that is no longer among them is probed at once, unless that saved nothing:
-        then its own quota is too small for a probe at each failover."""
+        """Set the idle backup providers, which are probed rarely. One that stops being idle is probed at once, unless
+        its own quota makes its probes equally rare: that quota is too small for a probe at each failover."""
         idle = frozenset(node_ids)
         if idle == self._idle_providers:
             return
@@ -170,7 +171,7 @@ class Prober:
                 self.probe_soon(node_id)
 
     def _subject_for(self, node: Node) -> Subject:
-        """The present subject, with what it has learned, unless the node has changed."""
+        """The existing subject for `node`, with its learned options, or a new one if the node has changed."""
         known = self._subjects.get(node.id)
         if known is not None and (known.node is node or known.node == node):
             return known
@@ -181,7 +182,7 @@ class Prober:
         self._probe_at(node_id, self._clock.now())
 
     def recheck(self, failure: Observation) -> None:
-        """In a large fleet, probe a node that still serves despite this `failure` again shortly after it."""
+        """In a large fleet, schedule an early probe of a node that still serves after this `failure`."""
         if self._is_large() and failure.node_id not in self._tasks:
             self._probe_at(failure.node_id, Instant(max(self._clock.now(), failure.at + RECHECK_DELAY)))
 
@@ -320,14 +321,15 @@ class Prober:
             return failed_observation(node, self._clock, began, text)
 
     def _reusable_reading(self, subject: Subject, now: Instant) -> Reading | None:
-        """The node's last reading, if its next probe may be brief. Another gateway may have clients."""
+        """The node's last reading if its next probe may be brief, otherwise None. Shared probes are never brief,
+        because the pool may not be idle on other gateways."""
         node = subject.node
         if node.pool not in self.idle_pools or self.shares_probes or now >= subject.brief_until:
             return None
         last = self._observations.get(node.id)
         if last is None or last.reading is None or last.reading.syncing:
             return None
-        # A provider's probes are short already.
+        # A metered provider's probes are minimal already.
         return last.reading if conventions_of(node.kind).brief_probe and node.paid_plan is None else None
 
     async def _probe_briefly(
