@@ -32,7 +32,7 @@ class KeyedRegistry:
 
     def __init__(self, inner: Recoverable, directory: Path, environ: Mapping[str, str]) -> None:
         self._inner = inner
-        # These two involve no keys.
+        # These two methods involve no API keys, so they are delegated directly.
         self.changed = inner.changed
         self.delete = inner.delete
         self._directory = directory.absolute()
@@ -107,7 +107,8 @@ class KeyedRegistry:
         return secret
 
     def _write_key(self, path: Path, key: str) -> None:
-        """Write the key file. A failure is only logged: the file exists just to be referred to."""
+        """Write the key file. A failure is only logged, because the key itself is in the record and the file only gives
+        listings something to refer to."""
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_private(path, key + "\n")
@@ -126,7 +127,8 @@ class KeyedRegistry:
 
 
 def read_key(key: str, environ: Mapping[str, str]) -> str:
-    """Resolve a reference such as `file:PATH`; return a literal key unchanged. Raises Unusable, naming the source."""
+    """Resolve a reference such as `file:PATH`; return a literal key unchanged. Raises UnusableFile, naming the
+    source."""
     if not is_reference(key):
         return key
     if key.startswith(ENV_KEY_PREFIX):

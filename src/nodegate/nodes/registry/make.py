@@ -27,7 +27,8 @@ SQLITE_FILE = "registry.db"
 REPLICATED_FILE = "gateways.db"
 CACHE_FILE = "inventory.json"
 KUBERNETES_CACHE_FILE = "kubernetes-inventory.json"
-"""Both caches hold literal keys; support bundles leave out names with `inventory.json`."""
+"""Both cache files hold literal API keys. Their names contain `inventory.json`, so that support bundles leave them
+out."""
 
 
 def make_registry(
@@ -94,7 +95,7 @@ def _token(settings: RegistrySettings, environ: Mapping[str, str]) -> str | Call
 
 
 def _read_token(path: Path) -> str:
-    """Raises Unavailable, naming the file, when it cannot be read."""
+    """Read Consul's token. Raises Unavailable, naming the file, if it cannot be read."""
     try:
         return read_text(path).strip()
     except UnusableFile as error:

@@ -15,11 +15,12 @@ log = logging.getLogger("nodegate.registry")
 SAVE_DELAY = 0.5
 """Seconds from a change until it is saved: applying it has priority, and other changes often follow."""
 MAX_TIME_SHARE = 0.05
-"""Share of wall time that saving may take: 10,000 nodes are 2 MB."""
+"""The share of wall time that saving may take. The state can be large: 10,000 nodes are 2 MB."""
 
 
 class Saver:
-    """Calls `save` shortly after `schedule`, once for all changes until then. Unavailable is logged once."""
+    """Calls `save` shortly after `schedule`, once for all changes until then. If it raises Unavailable, the error is
+    logged unless it is the same as last time."""
 
     def __init__(self, save: Callable[[], Awaitable[None]], clock: Clock) -> None:
         self._save = save

@@ -34,9 +34,12 @@ TOUCH_INTERVAL = 10.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CachedInventory:
-    """The data behind an inventory. `store` identifies Consul's data set, `origin` has its addresses, and `index` is
-    the inventory's. `lost_instances` are the `instances` that Consul has lost. `lost` are such `entries`, which only
-    releases without automatic recovery kept."""
+    """The cached data from which an inventory is rebuilt.
+
+    `store` identifies Consul's data set, `origin` has Consul's addresses, and `index` is the inventory's.
+    `lost_instances` are the keys of the `instances` that Consul has lost. `lost` are those of the lost `entries`; only
+    releases without automatic recovery wrote it.
+    """
 
     store: StoreIdentity
     index: int
@@ -56,7 +59,7 @@ class CacheWriter:
         self._clock = clock
         self._saver = Saver(self._save, clock)
         self.finish = self._saver.finish
-        self._make: Callable[[], CachedInventory] | None = None  # the pending write
+        self._make: Callable[[], CachedInventory] | None = None  # builds the data of the pending write
         self._on_disk = False
         self._read_at = self._confirmed = Instant(0.0)
 
@@ -111,7 +114,8 @@ def write_cache(path: Path, cached: CachedInventory) -> None:
         "origin": cached.origin,
     }
     try:
-        write_private(path, json.dumps(document, separators=(",", ":")))  # three times as fast as `dump`
+        # `dumps` is three times as fast as `dump`.
+        write_private(path, json.dumps(document, separators=(",", ":")))
     except Unavailable as error:
         raise Unavailable(f"cannot cache the inventory: {error}") from error
 

@@ -32,8 +32,8 @@ class ImportedServices:
 
 
 def import_services(instances: Iterable[Instance], settings: FabioSettings) -> ImportedServices:
-    """Convert a catalogue's services to nodes. Failing instances are included, since nodegate probes them. Only a Consul
-    registry stores routes, so each is reported with its equivalent in nodegate.toml, or as having none."""
+    """Convert a catalogue's services to nodes. Failing instances are included, since nodegate probes them. Only a
+    Consul registry stores routes, so each is reported with its equivalent in nodegate.toml, or as having none."""
     lenient = settings.model_copy(update={"strict": False, "unchecked": True})
     found = assemble(Records(), [_without_markers(one) for one in instances], lenient)
     nodes = tuple(replace(node, source=Source.REGISTRY, version=0, failing="") for node in found.nodes)
@@ -143,7 +143,7 @@ def _extra_meta(node: Node) -> dict[str, str]:
     if node.maxconn is not None:
         meta[f"{META_PREFIX}maxconn"] = str(node.maxconn)
     meta |= {META_PREFIX + FIELD_PREFIX + name: value for name, value in node.labels.items()}
-    if node.ownership is not None:  # `definition` states a third party's in any case
+    if node.ownership is not None:  # for a third party, `definition` has set it already
         meta[f"{META_PREFIX}ownership"] = node.ownership.value
     if node.tier != 1:
         meta[f"{META_PREFIX}tier"] = str(node.tier)

@@ -24,7 +24,8 @@ from nodegate.nodes.registry.records.strictjson import strict_json
 
 NODES_PREFIX = "nodegate/nodes/"
 MARKER_KEY = f"{NODES_PREFIX}.store"
-"""A key that no node can have. If it is missing from a listing, Consul has hidden or lost the keys."""
+"""The key that identifies Consul's data set; its name is no valid node id. If it is missing from a listing, Consul has
+hidden or lost the keys."""
 
 RECORD_META_KEY = "nodegate-record"
 """Meta key of a service that was registered for a record; its value is the node's id."""
@@ -85,7 +86,8 @@ def check_id(service: str) -> str:
 
 @dataclass(slots=True)
 class AssemblyCache:
-    """The results of the last `assemble` with the same settings, so that only changes cost time."""
+    """Memoised results of the last `assemble`, so that only changed nodes are rebuilt. Valid only for the same
+    settings."""
 
     others: ConversionCache = field(default_factory=ConversionCache)
     checked: Memo[str, Node] = field(default_factory=Memo)

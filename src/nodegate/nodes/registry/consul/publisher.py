@@ -89,7 +89,8 @@ class Publisher:
         self._changed.set()
 
     def published(self, snapshot: Snapshot) -> None:
-        """Sync soon if a node's status in `snapshot`, or the path at which it responds, differs from the previous one."""
+        """Sync soon if a node's status in `snapshot`, or the path at which it responds, differs from the previous
+        one."""
         if (slashes := _final_slashes(snapshot)) != self._slashes:
             self._slashes = slashes
             self.wake()
@@ -187,7 +188,7 @@ class Publisher:
         )
         if not has_final_slash(node.url):
             return define()
-        # Until the first probe after a restart, the agent has what an earlier probe has found.
+        # After a restart, keep the path that is registered at the agent until the node has been probed again.
         was_dropped = _is_registered(define(keeps_slash=False), present)
         return define(keeps_slash=self._slashes.get(node.id, not was_dropped))
 
@@ -278,7 +279,7 @@ class Publisher:
 
 
 def _final_slashes(snapshot: Snapshot) -> dict[str, bool]:
-    """For each node whose URL has a final slash and that has responded, whether it has done so with the slash."""
+    """For each node that has responded and whose URL has a trailing slash, whether it has responded with the slash."""
     return {
         node.id: seen.last_reading.final_slash
         for node in (snapshot.inventory.nodes if snapshot.inventory else ())

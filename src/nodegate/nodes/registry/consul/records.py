@@ -44,7 +44,7 @@ class DataChange(Enum):
 
 
 def data_change(known: StoreIdentity, found: StoreIdentity) -> DataChange:
-    """What a change of the marker means."""
+    """Classify the change from the `known` marker to the one that was `found` in Consul."""
     if not known.id:
         return DataChange.NONE
     is_same = found.id == known.id
@@ -87,8 +87,8 @@ class RecordKeys:
     def load_cached(
         self, store: StoreIdentity, entries: Mapping[str, Entry], lost: Set[str], origin: tuple[str, ...]
     ) -> None:
-        """Start with the cached data of the Consul at the addresses `origin`. `lost` has the keys that an older release
-        has kept without writing them back."""
+        """Start from the cached data of the Consul at the addresses `origin`. `lost` has the keys that Consul had lost,
+        and that a release without automatic recovery did not write back."""
         self.store = store
         self.entries = entries
         self.records = read_records(entries, self._parsed)
@@ -112,8 +112,8 @@ class RecordKeys:
         return await self._consul.below(NODES_PREFIX, index=index, stale=True)
 
     async def update(self, listing: Listing) -> DataChange:
-        """Apply a listing, unless its server lags, after writing back what it lacks. Raises Refused if it has another
-        cluster's data."""
+        """Apply a listing, after writing back any keys that Consul has lost. An outdated listing from a stale read is
+        ignored. Raises Refused if it has another cluster's data."""
         listing = await self._with_marker(listing)
         if not listing.fresh and listing.index < self.index:
             return DataChange.NONE
@@ -142,7 +142,8 @@ class RecordKeys:
             await self._check_origin(parse_marker(listing.entries[MARKER_KEY], self.store))
 
     async def _check_origin(self, store: StoreIdentity) -> None:
-        """Raises Refused if another Consul has other data. Once an operator has accepted that, drops the old data."""
+        """Raise Refused if `registry.url` has changed to a Consul with another data set. Once an operator has confirmed
+        that data set, discard the old data instead."""
         if not self._has_moved or store.id == self.store.id:
             return
         if data_change(self.store, store) is DataChange.CONFIRMED:
@@ -166,7 +167,8 @@ class RecordKeys:
         )
 
     async def require_current(self, node_id: str) -> None:
-        """Raises Conflict if the leader has another version of the record than was last read, Unavailable without one."""
+        """Raise Conflict if the leader has another version of the record than was last read, and Unavailable if there
+        is no leader."""
         known = self.entries.get(NODES_PREFIX + node_id)
         found = await self._keys.get(NODES_PREFIX + node_id)
         if version_of(found) != version_of(known):
@@ -185,8 +187,9 @@ class RecordKeys:
         """Return `listing`, or a newer one, after checking that Consul has not hidden anything.
 
         A token without read access gets an empty listing and no error. So a marker key is created on first use, and
-        listings without it are not accepted. A listing older than the last may just have been overtaken, so it is
-        repeated as a consistent read."""
+        listings without it are not accepted. A listing older than the last may just have arrived out of order, so it is
+        repeated as a consistent read.
+        """
         known = 0
         while self._is_older(listing) and known < self.index:
             known = self.index

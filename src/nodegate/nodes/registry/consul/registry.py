@@ -146,7 +146,8 @@ class ConsulRegistry:
         return written
 
     async def require_current(self, node_id: str) -> None:
-        """As `RecordKeys.require_current`: `read` may have been served by a server behind a partition."""
+        """Check with Consul's leader that the node's record is as last read; see `RecordKeys.require_current`. `read`
+        alone may have been served by a partitioned server."""
         self._fresh_until = 0.0
         await self._records.require_current(node_id)
 
@@ -186,7 +187,7 @@ class ConsulRegistry:
         return tuple(sorted(before - {node.id for node in (await self._read_now()).nodes}))
 
     async def restore(self) -> tuple[str, ...]:
-        """Keep what was written back after a loss; return the ids of the nodes among it."""
+        """Accept the keys that were written back after a data loss; return the ids of the nodes among them."""
         await self._read_now()
         return await keep_lost_nodes(self.shared)
 

@@ -55,7 +55,8 @@ def definition(
     *,
     keeps_slash: bool = True,
 ) -> dict[str, Any]:
-    """The node's service. Its HTTP check `keeps_slash` at the end of the node's path, or drops it."""
+    """Build the node's service definition. `keeps_slash` says whether its HTTP check keeps a trailing slash in the
+    node's path."""
     parts = urlsplit(node.url)
     document: dict[str, Any] = {
         "ID": service_id(node),
@@ -100,7 +101,8 @@ def _meta(node: Node, scheme: str, path: str) -> dict[str, str]:
 
 
 def _trust_meta(node: Node) -> dict[str, str]:
-    """Whoever imports the service would otherwise take a third party's node for an own one."""
+    """The meta entries that mark a third party's node. Without them, a gateway that imports the service would trust it
+    as an own node."""
     if not node.is_third_party:
         return {}
     labels = (name for name in (OWNER_LABEL, PROBATION_LABEL) if name in node.labels)
@@ -109,7 +111,8 @@ def _trust_meta(node: Node) -> dict[str, str]:
 
 
 def _fits(key: str, text: str) -> bool:
-    """Consul allows 64 pairs; names of up to 128 letters, digits, - and _; values of up to 512 characters."""
+    """Whether Consul accepts this meta entry: a name of up to 128 letters, digits, - and _, and a value of up to 512
+    characters. Consul also allows only 64 entries."""
     return re.fullmatch(r"[A-Za-z0-9_-]{1,128}", key) is not None and len(text) <= MAX_META_CHARS
 
 
@@ -122,7 +125,7 @@ def _check(
     keeps_slash: bool,
 ) -> dict[str, Any] | None:
     if node.headers or node.key is not None:
-        return None  # Consul's check would not send them
+        return None  # Consul's check would not send the headers or the key
     shared = {
         "CheckID": check_id(service_id(node)),
         "Interval": f"{settings.check_interval:g}s",

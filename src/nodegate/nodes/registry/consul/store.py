@@ -33,7 +33,8 @@ def _flags_for(stamp: int) -> int:
 
 
 class ConsulStore:
-    """The nodes are a container, identified by the marker key among them. `require_own` implements that of the port."""
+    """`recovery.Store` on Consul. The node records form one container, which the marker key identifies. The callback
+    `require_own` implements `Store.require_own`."""
 
     stamp_of = staticmethod(stamp_of)
 
@@ -62,7 +63,7 @@ class ConsulStore:
         return await self._keys.children(ROOT) - {ROOT, *excluded}
 
     async def write(self, writes: Sequence[Write], stamp: int) -> Sequence[Entry]:
-        """Write one by one."""
+        """Write the keys one by one, not atomically."""
         entries = []
         for key, value, expected in writes:
             flags = _flags_for(stamp)
@@ -90,7 +91,7 @@ class ConsulStore:
     def _note_marker(self, prefix: str, listing: Listing) -> Listing:
         if MARKER_KEY.startswith(prefix):
             marker = listing.entries.get(MARKER_KEY)
-            with suppress(Malformed):  # `RecordKeys` reports it
+            with suppress(Malformed):  # `RecordKeys` reports a corrupt marker
                 store_id = parse_marker(marker, StoreIdentity()).id if marker else ""
                 self._nodes = Container(store_id)
         return listing

@@ -9,7 +9,7 @@ from nodegate.common.model import Intent, Loss, Node, Source
 from nodegate.common.ports import Registry
 
 MAX_NAMED_NODES = 5
-"""Ids named in the message; the node list shows all."""
+"""The most node ids that the message about a loss names. The node list shows all."""
 
 
 class Recoverable(Registry, Protocol):
@@ -38,7 +38,7 @@ def loss_of(nodes: Iterable[str], cause: str) -> Loss | None:
 
 
 def joined(first: Loss | None, second: Loss | None) -> Loss | None:
-    """Two losses as one."""
+    """Merge two losses, either of which may be None."""
     if first is None or second is None:
         return first or second
     return Loss(

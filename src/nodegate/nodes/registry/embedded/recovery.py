@@ -75,7 +75,7 @@ class RecoverableRegistry:
             if gone:
                 self._sibling("lost").replace(self._sibling("confirmed"))
         if gone:
-            await self._file.add(())  # increases the index, which ends `changed`
+            await self._file.add(())  # increases the index, which wakes the callers of `changed`
         return gone
 
     async def restore(self) -> tuple[str, ...]:

@@ -47,7 +47,8 @@ _TABLES = """
         record TEXT NOT NULL
     ) WITHOUT ROWID;
 """
-# "nodg". FULL: an acknowledged intent ("drained") must survive a power cut. Our writes hold the lock for milliseconds.
+# The application id spells "nodg". `synchronous` is FULL so that an acknowledged intent, such as a drain, survives a
+# power cut. Our writes hold the lock for milliseconds.
 _FORM = DatabaseSpec(
     name="registry",
     application=0x6E6F6467,
@@ -63,7 +64,8 @@ _Contents = tuple[int, tuple[Node, ...], tuple[str, ...]]
 
 
 class DatabaseFile(SqliteFile):
-    """The file at `path`, which is intact if it has the `tables`. Raises Unavailable, with advice."""
+    """A registry's SQLite file at `path`. It counts as damaged unless it has the `tables`. Methods raise Unavailable,
+    with advice."""
 
     def __init__(self, path: Path, form: DatabaseSpec | None = None, tables: str = "state, nodes") -> None:
         super().__init__(path, form or _FORM)
@@ -147,7 +149,8 @@ class DatabaseFile(SqliteFile):
         path = self._path
         if isinstance(error, OSError):
             return f"registry {path}: {error.strerror}; check its directory"
-        if isinstance(error, UnicodeDecodeError):  # SQLite quotes a damaged schema, and Python expects text
+        # SQLite's error quotes the damaged schema, which Python cannot decode.
+        if isinstance(error, UnicodeDecodeError):
             return _damage_message(path, "its schema is not text", self._cost_of_new_file)
         if isinstance(error, NewerSchema):
             return (
@@ -174,7 +177,7 @@ def _backup_hint(path: Path) -> str:
 
 
 def _commits(db: sqlite3.Connection) -> int:
-    """Changes whenever another connection, of this process or another, has committed."""
+    """A number that changes whenever another connection, of this process or another, has committed."""
     version: int = db.execute("PRAGMA data_version").fetchone()[0]
     return version
 
@@ -204,8 +207,8 @@ POLL_INTERVAL = 1.0
 
 
 class SqliteRegistry(SqliteStore, Registry):
-    """`ports.Registry` in the file at `path`, which is created on first use. Several processes may share it.
-    A copy needs no reserve for a full disk."""
+    """`ports.Registry` in the file at `path`, which is created on first use. Several processes may share it. With
+    `is_copy`, no disk space is reserved for writing on a full disk."""
 
     _file: DatabaseFile
 
@@ -262,7 +265,8 @@ class SqliteRegistry(SqliteStore, Registry):
         await self._run(lambda: self._file.copy(target))
 
     def _read(self, db: sqlite3.Connection) -> _Contents:
-        # Our own writes raise the index, and after anybody else's the file is opened again.
+        # The last result is valid for the same connection and index: our own writes raise the index, and another
+        # writer's make us reopen the file.
         index = _index(db)
         if self._last_read is not None:
             connection, contents = self._last_read

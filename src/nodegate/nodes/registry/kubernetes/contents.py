@@ -25,10 +25,12 @@ Change = tuple[str, bytes | None, int]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
-    """`index` grows with every change and is no less than any version; 0 means that nothing was ever written.
+    """The keys of one shard. `index` grows with every change and is no less than any version; 0 means that nothing was
+    ever written.
 
     While a `migration` from `gateways://` is running, `tombstones` has the versions of deletions, so that an old
-    gateway's copy cannot bring a key back."""
+    gateway's copy cannot bring a key back.
+    """
 
     index: int = 0
     entries: Mapping[str, Entry] = field(default_factory=dict)
@@ -48,7 +50,7 @@ class Contents:
         return replace(self, index=index, entries=entries, tombstones=tombstones)
 
     def delete(self, key: str, expected: int | None, now: Instant) -> Contents:
-        """Raises NotFound and Conflict."""
+        """Delete the key if it has the `expected` version (None: any). Raises NotFound and Conflict."""
         index = self._next_index(now)
         entries = dict(self.entries)
         if key not in entries:
@@ -58,7 +60,8 @@ class Contents:
         return replace(self, index=index, entries=entries, tombstones=tombstones)
 
     def write_back(self, repairs: Iterable[Repair], now: Instant) -> Contents:
-        """Apply the repairs of keys that have not changed since they were read. A stamp is the original version."""
+        """Apply the repairs, except to keys that have changed since they were read. A restored key gets its original
+        version, which is the repair's stamp."""
         index = self._next_index(now)
         entries = dict(self.entries)
         for repair in repairs:
@@ -110,7 +113,8 @@ class Contents:
         return Contents(index=self._next_index(now), entries=self.entries, migration="done")
 
     def _next_index(self, now: Instant) -> int:
-        # Microseconds, like the versions of `gateways://`. They are not reused even if the shard is lost.
+        # The index is a time in microseconds, like the versions of `gateways://`, so it is not reused even if the shard
+        # is lost.
         return max(self.index + 1, int(now * 1000) * 1000)
 
 
@@ -121,7 +125,8 @@ def _check_version(key: str, entry: Entry | None, expected: int | None) -> None:
 
 
 def to_json(contents: Contents) -> bytes:
-    """Values that are text stay text, which compresses better and which an operator can read."""
+    """Serialise a shard. UTF-8 values are stored as text instead of base64, which compresses better and which an
+    operator can read."""
     keys = {}
     for key, entry in sorted(contents.entries.items()):
         try:

@@ -21,8 +21,9 @@ from nodegate.nodes.registry.recovery.store import Write
 class KubernetesKeys:
     """`ports.KeyValues` in the namespace and under the name that `settings` gives. Connects on first use.
 
-    Reads go to the API server, except for blocking ones, which watches serve. All methods raise Unavailable, and Refused
-    for a missing permission or a full shard."""
+    Reads go to the API server, except for blocking ones, which watches serve. All methods raise Unavailable, and
+    Refused for a missing permission or a full shard.
+    """
 
     def __init__(self, settings: RegistrySettings, clock: Clock) -> None:
         assert settings.kubernetes is not None
@@ -45,7 +46,7 @@ class KubernetesKeys:
         self._connecting = asyncio.Lock()
         self._connection = AsyncExitStack()
         self._watches: dict[str, asyncio.Task[None]] = {}
-        self._followed: dict[str, int] = {}  # by prefix, the index of the last blocking read
+        self._followed: dict[str, int] = {}  # the index of the last blocking read, by prefix
         self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter wakes
 
     async def api(self) -> Api:
@@ -67,8 +68,8 @@ class KubernetesKeys:
         await self._connection.aclose()
 
     async def create_secrets(self) -> None:
-        """Create the missing Secrets. The right to create one could be abused to get a service account's token; it is
-        useless once they all exist, because a Secret's type cannot change."""
+        """Create the missing Secrets. The permission to create one could be abused to obtain a service account's token.
+        That is impossible once they all exist, because a Secret's type cannot change."""
         parts = (part for group in GROUPS if group.resource == "secrets" for part in group.shards)
         await asyncio.gather(*(self.shards[part].create() for part in parts))
 
@@ -84,7 +85,8 @@ class KubernetesKeys:
         """List the keys with `prefix`; with an `index`, first wait up to `wait` seconds for a change."""
         parts = shards_below(prefix)
         if index == 0 and any(self.shards[part].error for part in parts):
-            # A follower starts over after an error. One failing shard must not hold back the changes of the others.
+            # A watcher passes index 0 after an error. Resume from its last index instead, so that one failing shard
+            # does not hold back the changes of the others.
             index = self._followed.get(prefix, 0)
         if not index or not self._watches.keys() >= set(parts):
             await self.refresh(parts)

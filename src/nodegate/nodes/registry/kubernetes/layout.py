@@ -36,11 +36,12 @@ class Group:
         return tuple(f"{self.name}-{n}" for n in range(self.count))
 
 
-# One shard, so that a change of many nodes is atomic. A Secret, because records contain literal keys and headers.
+# The nodes are in one shard, so that a change of many is atomic. It is a Secret, because records contain literal keys
+# and headers.
 NODES = Group("nodes", "secrets", ("nodegate/nodes/",))
 KEY_USAGE = Group("key-usage", "configmaps", ("nodegate/key-usage/",), USAGE_DAYS)
 OTHER = Group("cluster", "secrets", ())
-"""All other keys, such as the cluster secret."""
+"""The group of all other keys, such as the cluster secret."""
 GROUPS = (
     NODES,
     Group("api-keys", "secrets", ("nodegate/api-keys/",), 8),
@@ -77,7 +78,8 @@ def shards_below(prefix: str) -> tuple[str, ...]:
 
 
 def object_name(cluster: str, part: str) -> str:
-    """A cluster's name has no dot, so the objects of two clusters never have the same name."""
+    """The name of one of a cluster's objects. A cluster's name has no dot, so the names of two clusters' objects never
+    collide."""
     return f"{cluster}.{part}"
 
 

@@ -31,8 +31,8 @@ log = logging.getLogger("nodegate.registry")
 
 
 class KubernetesRegistry(Registry):
-    """`ports.Registry` in `keys`. `cache_file` has the nodes as last read. `shared` has all of the cluster's keys, with a
-    copy in `copy_file`, and writes back what Kubernetes loses."""
+    """`ports.Registry` in `keys`. `cache_file` has the nodes as last read. `shared` has all of the cluster's keys, with
+    a copy in `copy_file`, and writes back what Kubernetes loses."""
 
     def __init__(
         self, keys: KubernetesKeys, clock: Clock, *, cache_file: Path, copy_file: Path | None = None
@@ -90,7 +90,7 @@ class KubernetesRegistry(Registry):
         return await drop_lost_nodes(self.shared)
 
     async def restore(self) -> tuple[str, ...]:
-        """Keep what was written back after a loss; return the ids of the nodes among it."""
+        """Accept the keys that were written back after a data loss; return the ids of the nodes among them."""
         return await keep_lost_nodes(self.shared)
 
     def _inventory(self, read_at: Instant) -> Inventory:

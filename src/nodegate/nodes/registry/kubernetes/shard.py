@@ -19,13 +19,16 @@ from nodegate.nodes.registry.kubernetes.layout import CLUSTER_LABEL, Resource, o
 
 DATA_KEY = "keys.json.gz"
 FILLED_ANNOTATION = "nodegate/filled"
-"""The index at which an empty object got data. Older releases keep an annotation, but not a field in the data."""
+"""The annotation with the index at which an empty object first got data. It is an annotation because older releases
+preserve those, but drop unknown fields in the data."""
 MAX_BYTES = 2**20 - 1024
 """Kubernetes allows 1 MiB of data in an object."""
 MAX_BYTES_FOR_NEW_KEYS = 900 * 1024
-"""The remainder is reserved, so that a node can be drained and an API key revoked even when the shard is full."""
+"""The size up to which a shard accepts new keys. The rest is reserved, so that a node can be drained and an API key
+revoked even when the shard is full."""
 WRITE_BYTES_PER_SECOND = 2**20
-"""Limit for one gateway and shard. etcd keeps every version of an object for five to ten minutes."""
+"""The write rate limit of one gateway for one shard. It protects etcd, which keeps every version of an object for five
+to ten minutes."""
 MIN_WRITE_INTERVAL = 0.02
 CHANGE_TIMEOUT = 10.0
 """Seconds for which a change waits for other writers."""
@@ -39,8 +42,8 @@ _METADATA_ONLY = {"Accept": "application/json;as=PartialObjectMetadata;g=meta.k8
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    """The object as of a resourceVersion; that is empty if the object does not exist. `identity` changes when the
-    object is replaced, or filled after it was emptied; it is empty without data."""
+    """A shard's object at the resourceVersion `version`, which is empty if the object does not exist. `identity`
+    changes when the object is replaced, or refilled after it was emptied; it is empty while the object has no data."""
 
     version: str
     contents: Contents
@@ -104,15 +107,15 @@ class Shard:
         """Read the object, so that `contents` has every change that was acknowledged before this call."""
         before = self._stored
         found = await self._read(before)
-        # A concurrent request may have seen the same or more.
+        # A concurrent read or write may have stored the same or newer contents meanwhile.
         if self._stored is before or found.contents.index > self.contents.index:
             self._accept(found)
         self.error = None
 
     async def change(self, edit: Callable[[Contents], Contents], *, use_reserve: bool = False) -> Contents:
         """Replace the contents with `edit(contents)`, atomically, and return them. `edit` is called again after a
-        concurrent change. Raises what `edit` raises, and Refused if the result is too large; `use_reserve` allows new keys
-        up to the hard limit."""
+        concurrent change. Raises what `edit` raises, and Refused if the result is too large; `use_reserve` allows new
+        keys up to the hard limit."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + CHANGE_TIMEOUT
         async with self._lock:
@@ -152,7 +155,8 @@ class Shard:
     def _accept(self, stored: _Stored) -> None:
         before = self._stored
         if before.contents.migration and not stored.contents.migration:
-            # After a data loss, the next write restores this, so that a finished migration does not start again.
+            # The object has lost its migration state in a data loss. Keep it, so that the next write restores it and a
+            # finished migration does not start again.
             contents = replace(
                 stored.contents, migration=before.contents.migration, tombstones=before.contents.tombstones
             )

@@ -13,7 +13,7 @@ from nodegate.nodes.registry.recovery.store import Container, Repair, Write, pre
 
 
 class KubernetesStore:
-    """Each shard is a container."""
+    """`recovery.Store` on Kubernetes. Each shard is one container, because it can be lost separately."""
 
     def __init__(self, keys: KubernetesKeys, clock: Clock) -> None:
         self._keys = keys
@@ -39,7 +39,7 @@ class KubernetesStore:
         return [Entry(key, value, version) for (key, value, _), version in zip(writes, versions, strict=True)]
 
     async def write_back(self, repairs: Sequence[Repair]) -> None:
-        """One write per shard."""
+        """Apply the repairs, with one write per shard."""
         by_shard: dict[str, list[Repair]] = {}
         for repair in repairs:
             by_shard.setdefault(shard_of(repair.key), []).append(repair)

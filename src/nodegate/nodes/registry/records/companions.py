@@ -1,4 +1,5 @@
-"""Adds the nodes' companions to the inventory. They are never stored, so they always follow their nodes. Pure."""
+"""Adds companions to the inventory: the gRPC nodes derived from IOTA Rebased nodes that serve both APIs. They are never
+stored, so they always follow their JSON-RPC nodes. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +23,8 @@ MAX_PORT = 65_535
 
 
 def with_companions(inventory: Inventory, settings: Settings) -> Inventory:
-    """The inventory with a companion for each node that has both APIs, and a fault for each that can get none."""
+    """The inventory with a gRPC companion for each node that has both APIs, and an error for each companion that cannot
+    be created."""
     pools = companion_pools(settings)
     if not pools:
         return inventory
@@ -43,7 +45,7 @@ def with_companions(inventory: Inventory, settings: Settings) -> Inventory:
 
 
 def _companion(node: Node) -> Node:
-    """Raises ValueError."""
+    """Build the gRPC companion of a JSON-RPC node. Raises ValueError."""
     if node.paid_plan is not None:
         raise ValueError(
             "both APIs would get the provider's whole quota; add its gRPC as a node with its own limits"

@@ -1,4 +1,5 @@
-"""Keeps decisions against third parties when a restore or a move replaces their nodes' records. Pure."""
+"""Preserves the ownership, probation and drains of third parties' nodes when a restore or a registry move replaces
+their records. Pure."""
 
 from __future__ import annotations
 
@@ -14,10 +15,12 @@ from nodegate.core.access import stopped_by_operator
 def keep_distrust(
     incoming: Collection[Node], replaced: Collection[Node], suspended: Container[str], *, labels: bool
 ) -> Iterator[tuple[Node, str]]:
-    """The records to store in place of `incoming` ones or beside them, each with a description of what it keeps.
+    """Yield the records to store instead of `incoming` ones, or in addition to them, each with a description of what it
+    preserves.
 
-    A third party among the `replaced` nodes stays one, and stays drained. With `labels`, it also keeps its owner and its
-    probation. The nodes of `suspended` owners are drained."""
+    A third party's node among the `replaced` ones stays a third party's, and stays drained if an operator has drained
+    it. With `labels`, it also keeps its owner and its probation. The nodes of `suspended` owners are drained.
+    """
     third_parties = [node for node in replaced if node.is_third_party]
     ids = {node.id for node in incoming}
     by_id = {node.id: node for node in third_parties}

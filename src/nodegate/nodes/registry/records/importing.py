@@ -71,8 +71,10 @@ def import_steps(
 ) -> tuple[ImportStep, ...]:
     """Plan one step for each of `nodes`, in order. Existing nodes are changed only with `update`.
 
-    Nodes are matched by id or, if the list has none, by URL. Fields that the list omits keep their values. The nodes
-    of `suspended` owners are drained. Raises BadDocument with the errors of all invalid nodes, keyed by path: `nodes[3].kind`."""
+    Nodes are matched by id or, if the list has none, by URL. Fields that the list omits keep their values. The nodes of
+    `suspended` owners are drained. Raises BadDocument with the errors of all invalid nodes, keyed by path:
+    `nodes[3].kind`.
+    """
     by_id = {node.id: node for node in inventory.nodes}
     by_url = {without_final_slash(node.url): node for node in inventory.nodes}
     document = Document(file="list", data={}, lines={})
@@ -105,8 +107,8 @@ def _is_suspended(node: Node, owners: Container[str]) -> bool:
 
 
 def _keeping_trust(known: Node, listed: Node, *, suspended: bool) -> Node:
-    """The `listed` version of a third party's node. TOML's defaults and JSON's nulls are no decision to trust it, to
-    give it another owner, or to end its suspension."""
+    """The `listed` version of a third party's node, with the ownership, owner and suspension of the `known` one
+    preserved. A default in TOML or a null in JSON is not a decision to change those."""
     if listed.ownership not in {None, Ownership.THIRD_PARTY}:
         return listed
     owner = {name: value for name, value in known.labels.items() if name == OWNER_LABEL}
@@ -117,7 +119,8 @@ def _keeping_trust(known: Node, listed: Node, *, suspended: bool) -> Node:
 def _update_step(known: Node, given: NodeDocument, *, update: bool, suspended: bool) -> ImportStep:
     """Plan the step for an existing node. Raises BadDocument."""
     before = document_of(known)
-    if given.labels == IN_DOUBT:  # the list itself has no labels, so the node keeps its own
+    # The entry's only label is the one that parsing has added, so the node keeps its own labels.
+    if given.labels == IN_DOUBT:
         given = given.model_copy(update={"labels": known.labels}).with_trust_labels(IN_DOUBT)
     listed = given.node()
     if known.is_third_party:
@@ -131,7 +134,7 @@ def _update_step(known: Node, given: NodeDocument, *, update: bool, suspended: b
         for name in given.model_fields_set - {"id"}
         if (value := wanted.get(name, defaults[name])) != before.get(name, defaults[name])
     }
-    # Both forms of a URL name the same node, and earlier releases stored it without its final slash.
+    # A URL names the same node with or without a trailing slash, and earlier releases stored it without.
     may_write = update and known.source is Source.REGISTRY
     if not may_write and without_final_slash(listed.url) == without_final_slash(known.url):
         changes.pop("url", None)
@@ -164,7 +167,7 @@ def _pool_conflicts(steps: Sequence[ImportStep], inventory: Inventory, settings:
             faults.append(_at(number, Fault(file="list", line=None, key="id", message=message)))
         group = (node.pool, node.kind)
         if group not in checked:  # nodes of the same pool and kind share one result
-            unnamed = replace(node, id="")  # so that `after` has the node itself among the others
+            unnamed = replace(node, id="")  # `conflicts` skips a known id, and the node is in `after` already
             checked[group] = conflicts(node, before, settings) or conflicts(unnamed, after, settings)
         if (fault := checked[group]) is not None:
             faults.append(_at(number, fault))
@@ -172,7 +175,7 @@ def _pool_conflicts(steps: Sequence[ImportStep], inventory: Inventory, settings:
 
 
 def _with_corrected_labels(listed: Sequence[NodeDocument], inventory: Inventory) -> list[NodeDocument]:
-    """The listed nodes, with each owner spelled as at the nodes that the gateway already has."""
+    """The listed nodes, with their owner labels corrected to the spelling that the gateway's existing nodes use."""
     nodes = [each.node() for each in listed]
     ids = {node.id for node in nodes}
     others = (node for node in inventory.nodes if node.id not in ids)

@@ -122,7 +122,8 @@ def document_of(node: Node) -> dict[str, Any]:
 
 
 def portable(node: Node) -> Node:
-    """A third party's node with its ownership stated. What only implies it does not survive every format and source."""
+    """Return the node with its ownership stated explicitly if it is a third party's. The fields that only imply this do
+    not survive every export format and source."""
     if node.is_third_party:
         return replace(node, ownership=Ownership.THIRD_PARTY)
     return node
@@ -151,7 +152,7 @@ def revise(node: Node, changes: Mapping[str, object]) -> Node:
     A third party's node becomes trusted only if `changes` state another ownership."""
     before = document_of(node)
     if "url" in changes:
-        before.pop("address", None)  # it belonged to the old URL
+        before.pop("address", None)  # the pinned address belonged to the old URL
         if KEY not in str(changes["url"]) and KEY not in str(changes.get("headers", node.headers)):
             before.pop("key", None)
     document = Document(file="node", data={**before, **changes}, lines={})
@@ -186,7 +187,7 @@ def kind_faults(node: Node, document: Document, key: KeyPath = ()) -> list[Fault
     try:
         messages = option_faults(adapter, node)
     except Malformed:
-        return []  # cannot be checked; the node is down, and its reason explains why
+        return []  # the kind cannot check the options; the node's probes will report why
     faults = []
     for message in messages:
         if option := _option_named_first(message, node.options):

@@ -14,7 +14,7 @@ from nodegate.common.settings import Settings, routes_of
 from nodegate.common.settings.companions import serving_pool
 
 _FILE_NODE_VOTES = 1_000_000
-"""The vote of a node in nodegate.toml; a registry node has 1."""
+"""The weight of a node from nodegate.toml in the vote on its pool's default path. Any other node has 1."""
 
 
 def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str = "node") -> Fault | None:

@@ -1,7 +1,8 @@
 """Checkpoints: a counter in the store for each gateway's copy, which the gateway raises after it has seen changes.
 
-If the store has a lower number than the gateway wrote last, it has gone back in time. This does not depend on the store's
-own index, which a restore may move forward."""
+If the store has a lower number than the gateway wrote last, it has gone back in time. This does not depend on the
+store's own index, which a restore may move forward.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +17,12 @@ PREFIX = "nodegate/recovery/checkpoints/"
 
 
 class Checkpoint(BaseModel):
-    """`gateway` is the writer's name in the cluster, and `at` its time in seconds since the epoch. `joining` is True
-    until it has had the cluster's state. `verified_for` has the keys of the joining gateways' checkpoints after whose
-    appearance the writer has compared the whole store with its copy."""
+    """The stored value of one gateway's checkpoint.
+
+    `gateway` is the writer's name in the cluster, and `at` its time in seconds since the epoch. `joining` is True until
+    the writer has received the cluster's state. `verified_for` has the checkpoint keys of the joining gateways for
+    which the writer has compared the whole store with its copy since they appeared.
+    """
 
     model_config = ConfigDict(frozen=True)
 
@@ -30,7 +34,7 @@ class Checkpoint(BaseModel):
 
 
 def parse(value: bytes | str | None) -> Checkpoint:
-    """A missing or damaged checkpoint has the number 0."""
+    """Parse a checkpoint. A missing or damaged one gets the number 0."""
     with suppress(ValidationError):
         return Checkpoint.model_validate_json(value or "")
     return Checkpoint()

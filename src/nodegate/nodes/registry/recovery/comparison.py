@@ -26,8 +26,10 @@ log = logging.getLogger("nodegate.registry")
 
 
 class Comparison:
-    """A read that has only newer values costs no further request. `have_new_keys` collects the prefixes below which
-    others have created keys. Errors are the store's."""
+    """Checks each read from the store against the copy. A read that lacks no known change costs no further request.
+
+    `have_new_keys` collects the prefixes below which other writers have created keys. Methods raise the store's errors.
+    """
 
     def __init__(self, store: Store, copy: Copy, report: OpenReport, clock: Clock) -> None:
         self._store = store
@@ -35,12 +37,13 @@ class Comparison:
         self._report = report
         self._clock = clock
         self._resolving: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        # By prefix, with the copy's `changes` at the time.
+        # The last accepted listing of each prefix, with the copy's `changes` counter at that time.
         self._accepted: dict[str, tuple[int, Listing]] = {}
         self.have_new_keys: set[str] = set()
 
     async def verified_entry(self, key: str, entry: Entry | None) -> Entry | None:
-        """Return the store's `entry` for `key`, or a newer one if it lacked a change."""
+        """Return the store's `entry` for `key`. If it lacks a known change, write that back and return the new
+        entry."""
         known = self._copy.get(key)
         copied = {} if known is None else {key: known}
         stored = {} if entry is None else {key: entry}
@@ -49,13 +52,15 @@ class Comparison:
         return (await self._resolve(prefix_of(key))).entries.get(key)
 
     async def verified_listing(self, prefix: str, listing: Listing) -> Listing:
-        """Return the store's `listing` of `prefix`, or a newer one if it lacked changes."""
+        """Return the store's `listing` of `prefix`. If it lacks known changes, write those back and return a new
+        listing."""
         changes = self._copy.changes
         if self._accepted.get(prefix) == (changes, listing):
             return listing
         if not await self._accept(self._copy.below(prefix), listing.entries):
             return await self._resolve(prefix)
-        if prefix == prefix_of(prefix):  # there are few of these
+        # Only top-level prefixes are remembered, because there are few of them.
+        if prefix == prefix_of(prefix):
             self._accepted[prefix] = (changes, listing)
         return listing
 
@@ -64,7 +69,8 @@ class Comparison:
         await self.verified_listing(prefix, await self._store.read_consistent(prefix))
 
     async def _accept(self, known: Mapping[str, Record], entries: Mapping[str, Entry]) -> bool:
-        """Update the copy, unless the `entries` may lack one of the `known` changes."""
+        """Apply the `entries` to the copy and return True. Return False instead if they may lack one of the `known`
+        changes."""
         for key, record in known.items():
             entry = entries.get(key)
             if entry is None and record.value is not None:
@@ -140,7 +146,8 @@ class Comparison:
             if rules.is_lost(record, container, progress):
                 repairs.append(Repair(key=key, value=record.value, stamp=record.stamp, found=None))
             elif self._copy.get(key) is record:
-                # Without a checkpoint since it appeared, it may have been lost after all, and its writer restores it.
+                # Record a deletion only if a checkpoint was written after the key appeared. Otherwise the key may have
+                # been lost after all, so it is just forgotten, and its writer can restore it.
                 if progress.stored >= record.checkpoint:
                     self._copy.set(key, rules.tombstone(record, self._clock.now()))
                 else:
@@ -148,7 +155,7 @@ class Comparison:
         return repairs
 
     async def read_checkpoint(self) -> tuple[Progress, int]:
-        """The progress, and the stored checkpoint's version."""
+        """Read this gateway's checkpoint. Return its written and stored numbers, and its key's version."""
         written = self._copy.header.written
         key = self._copy.checkpoint_key
         entry = (await self._store.read_consistent(key)).entries.get(key)

@@ -23,11 +23,12 @@ from nodegate.nodes.registry.recovery.store import prefix_of
 log = logging.getLogger("nodegate.registry")
 
 FILE = "shared-registry.db"
-"""It holds secrets; support bundles leave out names with `registry.db`."""
+"""The copy's file name. The file holds secrets, so its name contains `registry.db`, which support bundles leave out."""
 RETENTION = Seconds(30 * 86_400.0)
 """Seconds for which tombstones are kept. A copy that has not been used for that long is discarded."""
 MAX_TOMBSTONES = 10_000
-"""Limit for each prefix, so that expired bans do not displace removed nodes."""
+"""The most tombstones per prefix. The limit is per prefix so that those of expired bans cannot displace those of
+removed nodes."""
 
 _TABLES = """
     CREATE TABLE header (one INTEGER PRIMARY KEY CHECK (one = 1), document TEXT NOT NULL);
@@ -41,14 +42,18 @@ _TABLES = """
         deleted_at REAL
     );
 """
-_SPEC = DatabaseSpec(name="copy of the registry", application=0x6E6F6463, schema=1, tables=_TABLES)  # "nodc"
+# The application id spells "nodc".
+_SPEC = DatabaseSpec(name="copy of the registry", application=0x6E6F6463, schema=1, tables=_TABLES)
 _DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
 
 class Header(BaseModel):
-    """`id` names this copy's checkpoint in the store at `location`. `issued` is the number of the last checkpoint that
-    was sent, and `written` of the last one that the store acknowledged, at `written_at`. `peers` has the other copies'
-    checkpoints by key, as they were before all keys were last read."""
+    """The metadata of a copy of the store at `location`.
+
+    `id` names this copy's checkpoint key. `issued` is the number of the last checkpoint that was sent, and `written`
+    that of the last one that the store acknowledged, at `written_at`. `peers` has the other copies' checkpoints by key,
+    as read just before the last full comparison.
+    """
 
     location: str
     id: str = Field(default_factory=lambda: uuid.uuid4().hex)
@@ -59,8 +64,9 @@ class Header(BaseModel):
 
 
 class Copy:
-    """The records of the store at `location`. Without a `file` they are only in memory, as they are while `fault`
-    explains why it cannot be written. `latest_stamp` is the highest stamp seen, and `changes` counts the changes."""
+    """A copy of the records of the store at `location`. It is kept only in memory if `file` is None, or while the file
+    cannot be written; `fault` then has the error. `latest_stamp` is the highest stamp seen, and `changes` counts the
+    changes."""
 
     def __init__(self, file: Path | None, location: str) -> None:
         self._file = file
@@ -114,7 +120,7 @@ class Copy:
         self.changes += 1
 
     def clear(self) -> None:
-        """Start again, as a new copy."""
+        """Forget all records, and continue as a new copy with a new id."""
         for key in self.below(""):
             self.set(key, None)
         self.header = Header(location=self.header.location)

@@ -1,4 +1,4 @@
-"""The shared keys, protected against data loss: no read returns what is older than this gateway has seen."""
+"""The shared keys, protected against data loss: a read never returns older data than this gateway has already seen."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from nodegate.nodes.registry.recovery.store import (
 log = logging.getLogger("nodegate.registry")
 
 POLL_INTERVAL = 1.0
-"""Seconds between reads of the checkpoints. A gateway's own follows a change within this time."""
+"""Seconds between reads of the checkpoints. A gateway updates its own within this time after a change."""
 MIN_SYNC_INTERVAL = 10.0
 """Seconds between two reads of all keys while other gateways make changes."""
 MAX_SYNC_INTERVAL = 60.0
@@ -50,10 +50,11 @@ RENEW_INTERVAL = 86_400.0
 
 
 class RecoveringKeys:
-    """`ports.KeyValues` on `store`, with a copy in `file` (None: in memory only). Lost changes are reported in the store
-    and written back; a read fails if that is impossible. `follow` must run to keep the checkpoint current.
+    """`ports.KeyValues` on `store`, with a copy in `file` (None: in memory only). Lost changes are reported in the
+    store and written back; a read fails if that is impossible. `follow` must run to keep the checkpoint current.
 
-    `gateway` and the result of `is_joining` are published in the checkpoint."""
+    `gateway` and the result of `is_joining` are published in the checkpoint.
+    """
 
     def __init__(self, store: Store, clock: Clock, file: Path | None) -> None:
         self._store = store
@@ -110,7 +111,8 @@ class RecoveringKeys:
         return await self.verified(prefix, await self._store.below(prefix, index=index, wait=wait))
 
     async def verified(self, prefix: str, listing: Listing) -> Listing:
-        """Return the store's `listing` of `prefix`, or a newer one if it lacked changes."""
+        """Return the store's `listing` of `prefix`. If it lacks known changes, write those back and return a new
+        listing."""
         await self._load()
         if not is_copied(prefix):
             return listing
@@ -121,10 +123,13 @@ class RecoveringKeys:
         return (await self.put_all([(key, value, version)]))[0]
 
     async def put_all(self, writes: Sequence[Write]) -> tuple[int, ...]:
-        """As `Store.write`, but returns the versions. The changes are in the copy's file by then."""
+        """Write the keys as `Store.write` does, and return their versions. The changes are saved to the copy's file
+        before this returns."""
         await self._load()
         if any(is_copied(key) and not self._copy.exists(key) for key, _, _ in writes):
-            await self.write_checkpoint()  # no earlier snapshot can then pass for a deletion of the new keys
+            # A checkpoint comes first, so that the restore of an earlier snapshot cannot be mistaken for a deletion of
+            # the new keys.
+            await self.write_checkpoint()
         entries = await self._store.write(writes, self._next_stamp())
         copied = [entry for entry in entries if is_copied(entry.key)]
         for entry in copied:
@@ -145,12 +150,14 @@ class RecoveringKeys:
         await self.write_checkpoint()
         await self._store.delete(key, version=version)
         current = self._copy.get(key)
-        if known is not None and (current is None or current.stamp == known.stamp):  # or it was created again
+        # Store no tombstone if the key has been created again meanwhile.
+        if known is not None and (current is None or current.stamp == known.stamp):
             self._copy.set(key, rules.tombstone(known, self._clock.now()))
             await self._copy.save()
 
     def _next_stamp(self) -> int:
-        """A hybrid logical clock: a change is later than all that this gateway has seen, even if its clock is behind."""
+        """The stamp for the next change, from a hybrid logical clock: it is later than all that this gateway has seen,
+        even if its clock is behind."""
         return max(int(self._clock.now() * 1e6), self._copy.latest_stamp + 1)
 
     async def _load(self) -> None:
@@ -175,7 +182,7 @@ class RecoveringKeys:
         self._synced_at = asyncio.get_running_loop().time()
         peers = (await self._store.read_consistent(checkpoints.PREFIX)).entries
         prefixes = await self._store.prefixes(NOT_COPIED) | self._copy.prefixes
-        # Nodes come last, so that nobody finds them without the policies.
+        # Nodes are restored last, so that no gateway serves them before their policies are back.
         for prefix in sorted(filter(is_copied, prefixes), key=lambda prefix: prefix == NODES_PREFIX):
             await self._comparison.read_and_verify(prefix)
         self._copy.header.peers = self._peers_in(peers)
@@ -190,11 +197,13 @@ class RecoveringKeys:
         return checkpoints.parse_all((await self._store.read_consistent(checkpoints.PREFIX)).entries)
 
     async def write_checkpoint(self) -> None:
-        """Record in the store that it has all that this gateway has seen. If it has gone back in time, recover first."""
+        """Write a checkpoint, which certifies that the store has every change that this gateway has seen. If the store
+        has gone back in time, recover it first."""
         await self._load()
         wanted = self._copy.header.issued + 1
         for prefix in sorted(self._comparison.have_new_keys):
-            # If those keys have been lost since they were seen, the checkpoint would make that look like a deletion.
+            # Verify new keys first. If they have been lost since they were seen, the checkpoint would make that look
+            # like a deletion.
             await self._comparison.read_and_verify(prefix)
             self._comparison.have_new_keys.discard(prefix)
         for _ in range(MAX_ATTEMPTS):
@@ -243,15 +252,16 @@ class RecoveringKeys:
             peers = self._copy.header.peers
             self._verified_for = frozenset()
             await self.report.add(())
-            # The number stays low until the end. The new version reveals a second loss during the recovery.
+            # Keep the checkpoint's low number until the recovery is complete. Rewriting it gives a new version, which
+            # reveals a second loss during the recovery.
             version = await self._put_checkpoint(progress.stored, version)
             await self.sync()
             await self._advance(progress.stored, version)
             await self._restore_checkpoints(peers)
 
     async def _restore_checkpoints(self, peers: Mapping[str, str]) -> None:
-        """The store again has all that these checkpoints stood for. So a gateway that is stopped now will not mistake
-        later deletions for a loss."""
+        """Write back the other gateways' checkpoints, now that the store again has all changes that they certify.
+        Otherwise a gateway that is currently stopped would mistake later deletions for a loss."""
         entries = (await self._store.read_consistent(checkpoints.PREFIX)).entries
         for key, value in peers.items():
             entry = entries.get(key)
@@ -302,7 +312,7 @@ class RecoveringKeys:
         for key, peer in found.items():
             if (
                 peer.at < retention_time(self._clock) - RETENTION - RENEW_INTERVAL
-            ):  # its copy counts as too old by now
+            ):  # that gateway would discard its copy as too old by now
                 with suppress(NotFound, Conflict):
                     await self._store.delete(key, version=entries[key].version)
 

@@ -15,7 +15,8 @@ from nodegate.nodes.registry.recovery.store import NODES_PREFIX, ROOT, prefix_of
 
 
 def describe_loss(keys: RecoveringKeys, store: str) -> Loss | None:
-    """The open report of the store with this name; None without one."""
+    """Describe the open report of a data loss for operators; None if there is none. `store` is the store's name in the
+    message."""
     if keys.report.current is None:
         return None
     counts = Counter(prefix_of(key).removeprefix(ROOT).rstrip("/") for key in keys.report.current.keys)

@@ -15,7 +15,8 @@ from nodegate.nodes.registry.recovery.store import MAX_ATTEMPTS, Repair, Store, 
 
 
 class OpenReport:
-    """`current` is the report as last read, or None; `changed` is set when it changes. Errors are the store's."""
+    """The open report of a data loss, as stored for all gateways. `current` is the report as last read, or None;
+    `changed` is set when it changes. Methods raise the store's errors."""
 
     def __init__(self, store: Store, copy: Copy, clock: Clock) -> None:
         self._store = store
@@ -46,8 +47,8 @@ class OpenReport:
         self.update(None)
 
     async def add(self, repairs: Sequence[Repair]) -> None:
-        """Open the report if necessary, and add the repairs. This precedes their write-back, so that there is none
-        without an alert."""
+        """Open the report if necessary, and add the repairs. Call this before writing them back, so that no write-back
+        happens without an alert."""
         stamped = [(repair, self._found_stamp(repair)) for repair in repairs]
         for _ in range(MAX_ATTEMPTS):
             entry = await self._store.get(report.KEY)
@@ -62,13 +63,13 @@ class OpenReport:
         raise Unavailable("the report of the registry's data loss keeps changing")
 
     def _found_stamp(self, repair: Repair) -> int:
-        """The stamp of what the repair replaces; 0 if there is none."""
+        """The stamp of the stored entry that the repair replaces; 0 if there is none."""
         if repair.found is None:
             return 0
         return self._store.stamp_of(repair.found) or 0
 
     def update(self, entry: Entry | None) -> None:
-        """Take over the report's key as it was read."""
+        """Update `current` from the report's `entry` in the store; None means that there is no report."""
         if entry != self._entry:
             self._entry = entry
             self.current = None if entry is None else report.decode(entry.value)

@@ -1,4 +1,5 @@
-"""The record of a data loss. It is in the store, so that every gateway raises the alert until an operator decides. Pure."""
+"""The record of a data loss. It is in the store, so that every gateway raises the alert until an operator decides.
+Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ from nodegate.nodes.registry.recovery.store import Repair
 
 KEY = "nodegate/recovery/loss"
 MAX_BYTES = 300 * 1024
-"""Compressed. Consul allows 512 KiB in a transaction, in base64."""
+"""The size limit of a compressed report. Consul allows 512 KiB in a transaction, and encodes values in base64."""
 MAX_JSON_BYTES = 64 * 2**20
 
 
@@ -20,15 +21,17 @@ class _Model(BaseModel):
 
 
 class LostKey(_Model):
-    """The `older` value that the store had (None: none), and the `stamp` of the change that was written back."""
+    """One key that was written back: the `older` value that the store had (None if it lacked the key), and the `stamp`
+    of the restored change."""
 
     older: bytes | None
     stamp: int
 
 
 class Report(_Model):
-    """`at` is when the loss was detected, in seconds since the epoch. `keys` is empty if nothing that a gateway knows of
-    was lost, or if the report is not `complete`: too large, or damaged."""
+    """The report of a data loss. `at` is when it was detected, in seconds since the epoch. `keys` is empty if no change
+    that a gateway knows of was lost, or if the report was too large or damaged; `complete` is False in the latter
+    cases."""
 
     at: float
     keys: dict[str, LostKey] = {}
@@ -40,7 +43,8 @@ class Report(_Model):
         for repair, found_stamp in repairs:
             known = keys.get(repair.key)
             if known is not None and found_stamp <= known.stamp:
-                # This replaces what a gateway with an older copy has written back.
+                # This repair replaces an earlier write-back by a gateway with an older copy, so the original `older`
+                # value stays.
                 keys[repair.key] = LostKey(older=known.older, stamp=max(known.stamp, repair.stamp))
             else:
                 older = None if repair.found is None else repair.found.value

@@ -1,9 +1,10 @@
 """Compares a key in the store with the gateway's copy, and distinguishes a lost change from a later one. Pure.
 
-A changed value is decided by its stamp. A missing key is decided by the gateway's checkpoint: if the store has one that
-was written after the gateway saw the key, then the store has had the key, and somebody has deleted it.
+For a changed value, the stamps show which is newer. For a missing key, the gateway's checkpoint decides: if the store
+has one that was written after the gateway saw the key, then the key was deleted, not lost.
 
-The store's own index shows no loss, because `consul snapshot restore` and etcd's `--bump-revision` move it forward."""
+The store's own index shows no loss, because `consul snapshot restore` and etcd's `--bump-revision` move it forward.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +31,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """The number of the last checkpoint that this gateway has `written`, and of the one that is `stored`."""
+    """Two numbers of this gateway's checkpoint: the last that it has `written`, and the one that is now `stored`."""
 
     written: int
     stored: int
@@ -48,7 +49,8 @@ def is_outdated(known: Record, entry: Entry, stamp: int | None, *, went_back: bo
         return stamp <= known.stamp
     if stamp is not None:
         return stamp < known.stamp
-    # Versions start again in an emptied store, so an old tombstone's may be higher than that of a new key.
+    # The entry has no stamp, so compare versions. They restart in an emptied store, so a tombstone's version may be
+    # higher than a new key's, and counts only if the store has gone back in time.
     return entry.version <= known.version and (known.value is not None or went_back)
 
 
@@ -65,7 +67,8 @@ def updated(known: Record | None, entry: Entry, stamp: int | None, container: st
     """The record for an `entry` that is not outdated. `checkpoint` is the number of this gateway's next one."""
     previous = 0 if known is None else known.stamp
     if stamp is None:
-        # Any real stamp is higher, and gateways that saw different values agree on their order.
+        # An entry without a stamp gets a substitute from its version. It is lower than any real stamp, and gateways
+        # that saw different values agree on their order.
         is_same = known is not None and known.value == entry.value
         stamp = previous if is_same else max(previous + 1, entry.version)
     if known is not None and known.value is not None:

@@ -19,13 +19,14 @@ NOT_COPIED = (
     "nodegate/usage/",
     "nodegate/validators/",
 )
-"""Besides recovery's own keys, these change often, and gateways keep publishing them from their own state."""
+"""The prefixes that are left out of the copy: recovery's own keys, and keys that change often and that gateways keep
+republishing from their own state."""
 NODES_PREFIX = "nodegate/nodes/"
 STORE_MARKER = f"{NODES_PREFIX}.store"
-"""Identifies Consul's data set, so it must not be written back."""
+"""The key that identifies Consul's data set. It must not be written back, because its absence reveals a loss."""
 
 MAX_ATTEMPTS = 10
-"""Attempts at a step that concurrent writers interrupt."""
+"""The most attempts at an operation that conflicts with concurrent writers."""
 
 Write = tuple[str, bytes, int | None]
 """A key, its new value, and the version that it must have (0: it must not exist; None: any)."""
@@ -58,7 +59,7 @@ class Store(Protocol):
 
     @property
     def location(self) -> str:
-        """Names the data set. A copy of another location is not used."""
+        """The name of the store's data set. A copy that was made of another location is not used."""
 
     async def get(self, key: str) -> Entry | None:
         """As `KeyValues.get`."""
@@ -87,7 +88,7 @@ class Store(Protocol):
         """Apply the repairs with their stamps, except to keys that have changed since they were read."""
 
     def stamp_of(self, entry: Entry) -> int | None:
-        """None if the entry was written without a stamp: by hand, or by nodegate 0.4.0 or older."""
+        """The entry's stamp; None if it was written without one: by hand, or by nodegate 0.4.0 or older."""
 
     def container_of(self, key: str) -> Container:
         """The key's container, as last read."""

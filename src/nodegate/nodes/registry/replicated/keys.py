@@ -4,8 +4,9 @@ Conflicts are last-write-wins, whatever the order in which changes arrive. A cha
 the value that it replaces, even if the writer's clock is behind. Deletions leave tombstones for a while, so that a
 gateway that was offline does not resurrect deleted keys.
 
-Each change carries a version vector, which decides nothing. It only shows whether the change has overwritten one that its
-writer had not seen."""
+Each change carries a version vector. It plays no part in resolving conflicts, and only shows whether the change has
+overwritten one that its writer had not seen.
+"""
 
 from __future__ import annotations
 
@@ -60,14 +61,15 @@ _TABLES = """
     ) WITHOUT ROWID;
     CREATE INDEX changes ON keys (number);
 """
-# Added on first use and without a new schema number, so that the previous release can still open the file.
+# These tables are created on first use and without a new schema number, so that releases without them can still open
+# the file.
 _LATER_TABLES = (
     "CREATE TABLE IF NOT EXISTS vectors (key TEXT NOT NULL PRIMARY KEY, seen TEXT NOT NULL) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS outdated (version INTEGER NOT NULL, noticed INTEGER NOT NULL)",
 )
 OUTDATED_FOR = Seconds(7 * 86_400.0)
-"""Seconds after which an outdated copy counts as current, if it has met no newer one."""
-# "nodk"
+"""Seconds after which an outdated replica counts as current again, if it has not met a newer one."""
+# The application id spells "nodk".
 _FORM = DatabaseSpec(name="registry", application=0x6E6F646B, schema=1, tables=_TABLES, has_reserve=True)
 
 
@@ -107,7 +109,8 @@ class ReplicatedKeys(SqliteStore):
         return await self.transact(lambda db: _get(db, key), write=False)
 
     async def check(self) -> None:
-        """Raise Unavailable if the file is damaged, and otherwise restore its reserve. A missing one is not created."""
+        """Raise Unavailable if the file is damaged, and otherwise restore its reserve of disk space. A missing file is
+        not created."""
         if self.path.exists():
             await self.get("")
 
@@ -211,8 +214,11 @@ class ReplicatedKeys(SqliteStore):
         return applied
 
     async def outdated(self) -> int:
-        """If this copy may have missed deletions that are forgotten by now, the newest version that it had then; else 0.
-        Call it at startup, before any write."""
+        """Check whether this replica has been offline for longer than tombstones last, and so may have missed
+        deletions. Return the newest version that it had at that point, or 0 if it is current.
+
+        Call this at startup, before any write.
+        """
         now = self._clock.now()
 
         def work(db: sqlite3.Connection) -> int:
@@ -226,8 +232,8 @@ class ReplicatedKeys(SqliteStore):
         return await self._write(work)
 
     async def discard(self, *, keep: Collection[str], outdated: int) -> list[str]:
-        """Delete the outdated keys that a newer copy lacks, and return them. That copy has the keys `keep`, and the
-        value `outdated`, which this one takes over."""
+        """Delete this replica's outdated keys that a newer replica lacks, and return them. `keep` has the newer
+        replica's keys. `outdated` is its result of the method `outdated`, which this replica adopts."""
         now = self._clock.now()
 
         def work(db: sqlite3.Connection) -> list[str]:
@@ -354,7 +360,7 @@ class ReplicatedRegistry(Registry):
         await self.keys.delete(f"{NODES_PREFIX}{node_id}", version=version)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Accept this copy as the cluster's state, through `on_confirm`."""
+        """Accept this replica as the cluster's state, by calling `on_confirm`. No nodes are dropped."""
         self.on_confirm()
         return ()
 

@@ -26,7 +26,7 @@ _COUNTS = frozenset(
     }
 )
 _OTHER_NUMBERS = frozenset({"weight", "tier", "port", "max_conns", "max_connections"})
-"""A cell of these that is not clearly a whole number stays as it is, for its field's own validation."""
+"""Other numeric fields. A cell that is not clearly a whole number is left unchanged, for the field's own validation."""
 
 _PRICE = re.compile(r"([^\d\s.,-]*)\s*(\d(?:[\d\s.,'\u2019]*\d)?)\s*([^\d\s.,/]*)")
 _GROUPED = r"(?:\d{{1,18}}|[1-9]\d{{0,2}}(?:[{}\s'\u2019_]\d{{3}}){{1,5}})"
@@ -34,7 +34,7 @@ _NOTATIONS = {
     point: re.compile(rf"({_GROUPED.format(group)})(?:[{point}](\d+))?([eE]\+?\d{{1,2}})?")
     for point, group in (".,", ",.")
 }
-"""A number's syntax, by its decimal separator."""
+"""The pattern of a number for each decimal separator."""
 
 
 def parse_cells(entry: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
@@ -55,7 +55,7 @@ def parse_cells(entry: Mapping[str, object]) -> tuple[dict[str, object], dict[st
             elif name in _OTHER_NUMBERS:
                 with suppress(ValueError):
                     cells[label] = _count(text)
-            elif name == "price" and any(map(str.isdigit, text)):  # "free" is a comment
+            elif name == "price" and any(map(str.isdigit, text)):  # skips words such as "free"
                 cells[label], currency = _price(text)
                 if currency and not has_currency:
                     cells["currency"] = currency
@@ -93,14 +93,15 @@ def _count(text: str) -> int:
     readings = {point: int(value) for point, value in _readings(text).items() if value == int(value)}
     if not readings:
         raise ValueError(f"write a whole number, not {without_login(text)[:80]!r}")
-    # Programs write 100.000 for a hundred, but nobody writes a hundred requests as 100,000.
+    # "100.000" may mean a hundred or a hundred thousand. "100,000" is unambiguous, because nobody writes a hundred that
+    # way.
     if len(set(readings.values())) > 1 and "." in text:
         raise _ambiguous(text, readings)
     return max(readings.values())
 
 
 def _price(text: str) -> tuple[str, str]:
-    """The amount, and the currency before or after it."""
+    """Parse a price into its amount, and the currency that stands before or after it."""
     match = _PRICE.fullmatch(text)
     before, amount, after = match.groups() if match else ("", text, "")
     readings = _readings(amount)

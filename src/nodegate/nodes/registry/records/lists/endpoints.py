@@ -1,7 +1,8 @@
 """Turns an upstream's URLs, headers and login into a node's fields, with `{key}` in place of its secret. Pure.
 
 A variable that holds only the key becomes the reference `env:NAME`, which the gateway resolves. All others are expanded
-here. An upstream is refused if a secret from them would remain in a field that lists show."""
+here. An upstream is rejected if a secret from a variable would remain in a field that node listings show.
+"""
 
 from __future__ import annotations
 
@@ -34,18 +35,20 @@ _TWO_SECRETS = "a node can have only one secret, and lists would show the second
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
-    """How a gateway's file says that an upstream is reached. Each text may contain variables."""
+    """The connection settings of an upstream, as written in another gateway's file. Each string may contain
+    variables."""
 
     url: str = field(repr=False)
     ws_url: str = field(default="", repr=False)
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     login: tuple[str, ...] = field(default=(), repr=False)
-    """The user name and the password, or nothing."""
+    """The user name and the password; empty without a login."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """A resolved endpoint. Its secret is `key`, or else in the variable `reference`."""
+    """An endpoint with its variables resolved. Its secret is either the literal `key`, or in the environment variable
+    `reference`."""
 
     url: str = field(repr=False)
     headers: Mapping[str, str] = field(repr=False)
@@ -59,7 +62,8 @@ class Access:
 
 
 def resolve(endpoint: Endpoint, variables: Variables) -> Access:
-    """Raises UnusableUpstream. What is invalid without any variable is left for the node's validation."""
+    """Expand an endpoint's variables, and separate its secret. Raises UnusableUpstream. Errors that involve no variable
+    are left for the node's validation."""
     _check_scheme(variables.expanded(endpoint.url))
     reference = _reference(endpoint, variables)
     names = variables.names_in(endpoint.url, *endpoint.headers.values(), *endpoint.login)
@@ -101,7 +105,8 @@ def websocket_url(text: str, access: Access, variables: Variables) -> str:
 
 
 def _check_scheme(url: str) -> None:
-    """Refuse a shorthand such as `alchemy://KEY` before its variables, because setting those would not help."""
+    """Reject a shorthand such as `alchemy://KEY`. This precedes the check for unset variables, because setting those
+    would not help."""
     scheme, found, _ = url.lower().partition("://")
     if found and re.fullmatch(r"[a-z+]{2,20}", scheme) and scheme not in {"http", "https"}:
         raise UnusableUpstream(f"{scheme}:// needs to be replaced with the node's http or https URL")
@@ -109,7 +114,8 @@ def _check_scheme(url: str) -> None:
 
 def _reference(endpoint: Endpoint, variables: Variables) -> str:
     """The variable that holds only the key; "" if there is none."""
-    account = variables.names_in(*endpoint.login[:1])  # Infura repeats the user name in the path
+    # The user name is no key, although Infura repeats it in the path.
+    account = variables.names_in(*endpoint.login[:1])
     possible = [name for name in _single_words(endpoint.url, variables) if name not in account]
     possible += variables.names_in(*endpoint.headers.values())
     credentials = [value for name, value in endpoint.headers.items() if is_secret_header(name, value)]
@@ -122,7 +128,7 @@ def _reference(endpoint: Endpoint, variables: Variables) -> str:
         return secrets.pop()
     if len(set(possible)) != 1 or endpoint.login or credentials:
         return ""
-    # The only such variable is taken for the key whatever its name, unless the URL has a key elsewhere.
+    # A single candidate is taken as the key whatever its name, unless the URL has a key elsewhere.
     key = extract_key({"url": variables.expanded(endpoint.url)}).get("key")
     return possible[0] if key is None or variables.value_of(possible[0]) in key else ""
 
@@ -150,7 +156,8 @@ def _with_key(access: Access) -> Access:
 
 
 def _without_secrets(access: Access, expanded: list[str], variables: Variables) -> Access:
-    """Hide what the `expanded` variables may have brought in, and validate it. Validation's own errors would quote it."""
+    """Replace any secret from the `expanded` variables with `{key}`, and validate the result. This is done here because
+    the node's own validation would quote the secret in its errors."""
     access = replace(access, url=_masked(access.url, access, variables))
     try:
         checked_node_url(access.url)
@@ -185,8 +192,8 @@ def _masked(url: str, access: Access, variables: Variables) -> str:
 
 
 def _possible_keys(url: str, expanded: list[str], variables: Variables) -> list[str]:
-    """The long segments and parameters that came from variables. People keep a URL in one because it is secret, so these
-    need not look random."""
+    """The long path segments and query values that came from variables, and so may be keys. They need not look random:
+    a URL is usually kept in a variable because it is secret."""
     parts = urlsplit(url)
     words = [*parts.path.split("/"), *(each.partition("=")[2] for each in parts.query.split("&"))]
     return [
@@ -214,7 +221,8 @@ def _check_hidden(access: Access, expanded: list[str], variables: Variables) -> 
 
 
 def _random_runs(text: str) -> list[str]:
-    """The keys within a longer name. Short random parts do not count, because containers and virtual machines have them."""
+    """The parts of `text` that look like keys. Short random parts do not count, because the host names of containers
+    and virtual machines have them."""
     return list(filter(looks_secret, _LONG_RUN.findall(text)))
 
 

@@ -25,7 +25,7 @@ BACKUP_TIER = 2
 """The tier for servers marked as a backup or fallback."""
 
 NOT_HTTP = "they are not complete http or https URLs"
-"""The usual reason of an `Unusable`."""
+"""The default reason why a part of a list is `Unusable`."""
 
 _APIS = ("uri", "node", "node_url", "endpoint", "api", "api_url", "rpc", "rpc_url", "service")
 _ALIASES: Mapping[str, Sequence[str]] = {
@@ -76,16 +76,19 @@ def fields_of(
 
 
 def _from_status_row(given: dict[str, object]) -> None:
-    """Adapt a row of `nodes list --json`, where the address is the one that was seen last."""
+    """Adapt a row of `nodes list --json`. Its `address` is only the one that was seen last, so `pinned_address` is used
+    instead."""
     given["address"] = given.pop("pinned_address", "")
     if given.get("effective_ownership") == Ownership.THIRD_PARTY:
         given["ownership"] = given.pop("effective_ownership")
 
 
 def trust_labels(unread: Mapping[str, object], fields: Mapping[str, object]) -> tuple[str, Mapping[str, str]]:
-    """The name of an `unread` value that may mark a third party or name its owner, and the labels that say so instead.
+    """Look for a sign of a third party among an entry's `unread` values, which map to no field. Return that value's
+    name, and the labels that mark the node as a third party's.
 
-    Both are empty if the node's `fields`, as `fields_of` returns them, leave no doubt."""
+    Both are empty if there is no such sign, or if the node's `fields` (from `fields_of`) settle its ownership.
+    """
     labels = fields.get("labels")
     has_owner = isinstance(labels, Mapping) and not says_no(labels.get(OWNER_LABEL, ""))
     if has_owner or folded(str(fields.get("ownership"))) in {Ownership.OWN, Ownership.PROVIDER}:
@@ -100,7 +103,8 @@ def trust_labels(unread: Mapping[str, object], fields: Mapping[str, object]) -> 
 
 
 def _owner_in(name: str, text: str) -> str:
-    """The owner in a column such as `volunteer`, or in a pair `volunteer=NAME` among other words; "" if there is none."""
+    """The owner in a column such as `volunteer`, or in a pair `volunteer=NAME` among other words; "" if there is
+    none."""
     if pair := re.search(rf"\b{OWNER_LABEL}\s*=([^,;]+)", text, re.IGNORECASE):
         name, text = OWNER_LABEL, pair[1]
     is_owners_column = resembles(normalise_name(name).removeprefix("labels_"), OWNER_LABEL)
@@ -110,7 +114,8 @@ def _owner_in(name: str, text: str) -> str:
 
 
 def repeated_trust_name(names: Iterable[object]) -> str | None:
-    """The second name for the ownership, the owner or the labels, whose value would hide the first."""
+    """The first of `names` that repeats the field for the ownership, the owner or the labels; None if none does. Its
+    value would hide the earlier one."""
     seen = set()
     for name in names:
         if (field := normalise_name(name)) in seen:
@@ -131,7 +136,7 @@ def split_by_url(entry: Mapping[str, object] | str) -> tuple[list[Mapping[str, o
     )
     if name is None:
         return [entry], []
-    # The name is the chain's, and nodes cannot share one.
+    # Such an entry's name is that of the chain, so it must not become the id of all its nodes.
     common = {
         f"{other} of the chain" if normalise_name(other) in names else other: value
         for other, value in entry.items()
@@ -176,7 +181,7 @@ def _labels(given: dict[str, object]) -> dict[str, str]:
     """Remove the labels from `given` and return them: a mapping, a cell of `NAME=VALUE` pairs, or a column each."""
     found = given.get("labels")
     if isinstance(found, str):
-        with suppress(ValueError):  # other lists have tags here
+        with suppress(ValueError):  # other lists have plain tags under `labels`
             found = parse_labels(re.split(r"[,;]", found))
     if not isinstance(found, Mapping):
         return pop_labels(given)
@@ -201,15 +206,15 @@ def _fields_for(given: Mapping[str, object]) -> Iterable[str]:
 
 
 def normalise_name(name: object) -> str:
-    """`Max. Conns` → `max_conns`; YAML may have numbers for names."""
+    """Normalise a field name: `Max. Conns` → `max_conns`. In YAML, a name may also be a number."""
     return re.sub(r"[\W_]+", "_", str(name)).strip("_").lower()
 
 
 def _fits(field: str, name: str, value: object, kinds: Container[str]) -> bool:
     text = "" if value is None else str(value)
-    if field == "provider":  # other lists have a name here
+    if field == "provider":  # in other lists, `provider` is a plain name
         return isinstance(value, Mapping)
-    if field == "ownership":  # other lists have a team or a contract here
+    if field == "ownership":  # in other lists, `ownership` may name a team or a contract
         return says_third_party(text) or folded(text) in {Ownership.OWN, Ownership.PROVIDER}
     if not text or name == field:
         return bool(text)
@@ -270,15 +275,20 @@ class Entry(NamedTuple):
 
 
 class Unusable(NamedTuple):
-    """A part of a list that is left out. `reason` completes "ignored, because". Neither has a secret."""
+    """A part of a list that cannot become a node. `reason` completes the phrase "ignored, because". Neither field may
+    contain a secret."""
 
     name: str
     reason: str = NOT_HTTP
 
 
 class Listing(NamedTuple):
-    """The entries in order; `ignored` names what else the input contains, `unusable` what cannot become a node,
-    and `kind` is the default that the format implies. `shared` are the values beside the list, which concern all entries."""
+    """A parsed list, before validation.
+
+    `entries` are in their original order. `ignored` names what else the input contains, and `unusable` what cannot
+    become a node. `kind` is the default that the format implies. `shared` are the top-level values beside the list,
+    which apply to all entries.
+    """
 
     entries: Sequence[Entry]
     ignored: Iterable[str] = ()

@@ -20,7 +20,7 @@ _SECTIONS = frozenset(
     {"projects", "upstreams", "upstream-config", "cluster", "backends", "backend_groups", "endpoints", "server", "proxy",
      "tls", "auth", "cache", "database", "rateLimiters", "metrics", "monitoring", "health", "logging", "access-log"}
 )  # fmt: skip
-"""Top-level tables and lists of the gateways' files. A single node has none of them."""
+"""The top-level tables and lists in other gateways' files. A document that describes a single node has none of them."""
 
 _DSHACKLE_PORT = 2449
 
@@ -56,7 +56,8 @@ class GatewayFile:
 def gateway_file(
     data: Mapping[str, Any], name: str, line_of: Callable[[KeyPath], int | None]
 ) -> GatewayFile | None:
-    """What the file `name` with this `data` lists; None if it is no known gateway's."""
+    """Find the upstreams and includes in the parsed `data` of the file `name`; None if it is not a known gateway's
+    file."""
     includes = _includes(_table(data, "cluster")) + _includes(data)
     for kind, syntax, read in _READERS:
         if found := list(read(data)):
@@ -69,7 +70,8 @@ def gateway_file(
 
 
 def _is_settings(data: Mapping[str, Any], name: str) -> bool:
-    """Whether a file without upstreams is a gateway's. Its `host` and `port` would otherwise pass for a node."""
+    """Whether a file without upstreams holds a gateway's own settings. Its `host` and `port` would otherwise be taken
+    for a node's."""
     if data.keys() & {"kind", "id", "name"} or any(
         isinstance(value, str) and "://" in value for value in data.values()
     ):

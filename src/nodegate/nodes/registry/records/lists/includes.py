@@ -26,10 +26,10 @@ class Files(Protocol):
     def main(self) -> PurePath: ...
 
     def identify(self, path: PurePath) -> str | None:
-        """A name that is the same for all paths to a file; None if there is no regular file."""
+        """An identity that is the same for all paths to one file; None if `path` is not a regular file."""
 
     def read(self, path: PurePath) -> str:
-        """Raises BadDocument."""
+        """Read an included file. Raises BadDocument."""
 
 
 def with_includes(
@@ -62,8 +62,9 @@ def with_includes(
 
 
 def _places(name: PurePath, main_folder: PurePath, own_folder: PurePath) -> Iterator[PurePath]:
-    """Where an included file may be. dshackle resolves a relative name in the folder of its main file. An absolute one is
-    often that of a container, into which this folder is mounted."""
+    """The paths at which to look for an included file. dshackle resolves a relative name in the folder of its main
+    file. An absolute name is often a path inside a container into which that folder is mounted, so its suffixes are
+    tried too."""
     yield main_folder / name
     if not name.is_absolute():
         yield own_folder / name

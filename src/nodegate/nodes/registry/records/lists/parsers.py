@@ -42,8 +42,8 @@ MAX_ALIAS_VALUES = 1_000_000
 """Limits what YAML aliases may add: a few lines of them can expand beyond the available memory."""
 
 
-# eRPC expands variables before it parses its file, so they also stand where YAML allows no braces: `{chainId: ${ID}}`.
-# Two characters for private use replace those braces while the text is parsed.
+# eRPC expands variables before it parses its file, so they can occur where YAML allows no braces: `{chainId: ${ID}}`.
+# Two private-use characters replace those braces during parsing.
 _BRACED_VARIABLE = re.compile(r"\$\{(\w+)\}")
 _HIDDEN_BRACES = "$\ue000\\1\ue001"
 _HIDDEN_VARIABLE = re.compile("\\$\ue000(\\w+)\ue001")
@@ -52,7 +52,7 @@ _TEMPLATE_LINE = re.compile(r"^[ \t]*\{[{%]", re.MULTILINE)
 
 
 def read_json(text: str, file: str) -> Listing | GatewayFile:
-    """Raises BadDocument."""
+    """Parse a JSON list of nodes, or another gateway's file. Raises BadDocument."""
     try:
         data = strict_json(text)
     except json.JSONDecodeError as error:
@@ -78,7 +78,7 @@ def read_json(text: str, file: str) -> Listing | GatewayFile:
 
 
 def read_yaml(text: str, file: str) -> Listing | GatewayFile:
-    """Raises BadDocument."""
+    """Parse a YAML list of nodes, or another gateway's file. Raises BadDocument."""
     root, data = _parse_yaml(text, file)
     if root is None:
         return Listing(())
@@ -91,13 +91,13 @@ def read_yaml(text: str, file: str) -> Listing | GatewayFile:
 
 
 def read_included(text: str, file: str) -> GatewayFile | None:
-    """Parse a YAML file that a gateway's file includes; None if it has nothing of a gateway. Raises BadDocument."""
+    """Parse a YAML file that a gateway's file includes; None if it has no gateway's settings. Raises BadDocument."""
     root, data = _parse_yaml(text, file)
     return None if root is None else _gateway_file(data, file, partial(_line_of, root))
 
 
 def _parse_yaml(text: str, file: str) -> tuple[yaml.Node | None, object]:
-    """The root node, which knows the lines, and the data. Raises BadDocument."""
+    """Parse YAML into its root node, which has the line numbers, and its data. Raises BadDocument."""
     try:
         loader = _Loader(_BRACED_VARIABLE.sub(_HIDDEN_BRACES, text))
         root = loader.get_single_node()
@@ -138,7 +138,7 @@ def _node_at(node: yaml.Node, path: KeyPath) -> yaml.Node:
 def _count_values(node: yaml.Node, known: dict[int, int]) -> int:
     """Count the values below a YAML node, with aliases expanded."""
     if id(node) not in known:
-        known[id(node)] = 1  # for a node that contains itself
+        known[id(node)] = 1  # ends the recursion if the node contains itself
         parts = chain.from_iterable(node.value) if isinstance(node, yaml.MappingNode) else node.value
         if isinstance(node, yaml.CollectionNode):
             known[id(node)] += sum(_count_values(part, known) for part in parts)
@@ -236,7 +236,8 @@ def read_table(text: str, file: str) -> Listing:
 
 
 def _named_cells(names: list[str], cells: list[str]) -> dict[str, str]:
-    """A column without a name is dropped, unless it seems to mark a third party."""
+    """Map a row's cells to their column names. A column without a name is dropped, unless its cell seems to mark a
+    third party."""
     return {
         name or f"column {number}": cell
         for number, (name, cell) in enumerate(zip(names, cells, strict=False), start=1)
@@ -253,7 +254,7 @@ def _header(lines: list[str]) -> tuple[str, int | None]:
     for number, line in enumerate(lines[:20], start=1):
         for delimiter in DELIMITERS:
             cells = [cell.strip('" ') for cell in line.split(delimiter)]
-            # A name is a header when a value below it would be taken as the node's address.
+            # The line is the header if one of its cells names an address column, which a dummy value reveals.
             if "url" in fields_of(dict.fromkeys(cells, "192.0.2.1:1"))[0]:
                 return delimiter, number
     return ",", None

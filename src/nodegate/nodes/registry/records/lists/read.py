@@ -81,7 +81,8 @@ def form_of(text: str, name: str) -> Form:
 
 
 def _read_plain(text: str, file: str) -> Listing:
-    """`URL` or `KIND URL` on each line. The latter may be followed by the ownership and `volunteer=OWNER`."""
+    """Parse a list with `URL` or `KIND URL` on each line. The latter may be followed by the ownership and
+    `volunteer=OWNER`."""
     entries = []
     for number, line in enumerate(text.split("\n"), start=1):
         words = [_QUOTED.sub(r"\2", word) for word in line.partition("#")[0].split()]
@@ -120,8 +121,9 @@ READERS: Mapping[Form, Callable[[str, str], Listing | GatewayFile]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeList:
-    """The nodes of a list. `document` has their line numbers; `ignored` names input that no node field can hold,
-    and `left_out` what cannot become a node. `notes` are about nodes that are loaded, such as possible third parties'."""
+    """The nodes of a list. `document` has their line numbers; `ignored` names input that no node field can hold, and
+    `left_out` what cannot become a node. `notes` are warnings about loaded nodes, such as that one may be a third
+    party's."""
 
     nodes: tuple[NodeDocument, ...]
     document: Document
@@ -144,7 +146,7 @@ class NodeList:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _SpreadDocument(Document):
-    """A list whose nodes may come from included `files`, by their number."""
+    """A list whose nodes may come from included files. `files` has each node's file, by its index in the list."""
 
     files: Mapping[str | int, str] = field(default_factory=dict)
 
@@ -154,7 +156,8 @@ class _SpreadDocument(Document):
 
 
 class _Doubt(NamedTuple):
-    """The entry with this `number` gets the `labels`, because its `key` may mean a third party."""
+    """A sign that an entry may be a third party's node. `number` is the entry's index, `key` the suspicious field, and
+    `labels` make the node untrusted."""
 
     number: int
     key: str
@@ -185,11 +188,12 @@ def read_list(
     disk: Files | None = None,
 ) -> NodeList:
     """Parse the nodes in `text`, in order. `file` is used in messages and to detect the format; `kind` and `pool` are
-    defaults. Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, duplicate ids,
-    and entries of which none can be used.
+    defaults. Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, duplicate ids, and
+    entries of which none can be used.
 
     For another gateway's file, variables are expanded from `environ`, and includes are read from `disk`. Give these
-    only for a file that the operator has named in a command, because its author could otherwise obtain local secrets."""
+    only for a file that the operator has named in a command, because its author could otherwise obtain local secrets.
+    """
     form = form or form_of(text, file)
     defaults = {name: value for name, value in (("kind", kind), ("pool", pool)) if value is not None}
     parsed = _read_toml(text, file, defaults) if form == "toml" else READERS[form](text, file)
@@ -213,7 +217,7 @@ def read_list(
 
 
 def _read_upstreams(main: GatewayFile, environ: Mapping[str, str] | None, disk: Files | None) -> Listing:
-    """Raises BadDocument."""
+    """List the upstreams of another gateway's file and of its includes. Raises BadDocument."""
     variables = Variables(main.syntax, environ)
     files, unread = with_includes(main, disk, variables)
     if not unread and not any(file.upstreams for file in files):

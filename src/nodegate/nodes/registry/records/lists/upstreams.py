@@ -41,7 +41,7 @@ def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:
                 unusable.append(Unusable(f"the WebSocket URL {place}", str(error)))
         if all(
             entry.value != fields for entry in entries.values()
-        ):  # projects of eRPC repeat their upstreams
+        ):  # skip duplicates, because eRPC's projects often repeat an upstream
             entries[position] = Entry(fields, line, file.name)
         if file is files[0] and set(variables.names_in(upstream.endpoint.url)) <= {access.reference}:
             literal.add(position)
@@ -57,7 +57,7 @@ def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:
 
 
 def _fields(upstream: Upstream, variables: Variables, *, has_pools: bool) -> dict[str, Any]:
-    """The fields that say nothing about how the node is reached."""
+    """The upstream's node fields, except for its URL and credentials."""
     fields = {
         name: variables.shown(value) for name, value in upstream.fields.items() if value not in (None, {})
     }
@@ -71,12 +71,14 @@ def _fields(upstream: Upstream, variables: Variables, *, has_pools: bool) -> dic
 
 
 def _with_distinct_ids(entries: Mapping[int, Entry], literal: Set[int]) -> list[Entry]:
-    """Number the unnamed upstreams that share a host, such as a provider's for several chains.
+    """Give distinct ids to unnamed upstreams that share a host, such as one provider's for several chains.
 
-    The number is the upstream's position among all, so that none takes the id of another that is left out.
+    The id's suffix is the upstream's position among all upstreams, so that it does not change when another one is left
+    out.
 
-    - `literal`: the positions of the main file's upstreams whose URL needs no expansion. A host's only such upstream has
-      no number, so that its id does not depend on which variables are set, or which includes are found."""
+    `literal` has the positions of the main file's upstreams whose URL needs no expansion. If a host has only one of
+    those, it gets no suffix, so that its id does not depend on which variables are set or which includes are found.
+    """
     ids = {position: _default_id(entry) for position, entry in entries.items()}
     counts = Counter(ids.values())
     literal_counts = Counter(name for position, name in ids.items() if position in literal)
@@ -92,7 +94,8 @@ def _with_distinct_ids(entries: Mapping[int, Entry], literal: Set[int]) -> list[
 
 
 def _default_id(entry: Entry) -> str:
-    """The id that the entry gets from its URL. Empty if it has a name, or an invalid URL, which its validation reports."""
+    """The id that the entry gets from its URL. Empty if it has a name, or an invalid URL, which its validation
+    reports."""
     fields, _ = fields_of(entry.value)
     try:
         return "" if "id" in fields else default_id(checked_node_url(str(fields["url"])))

@@ -17,13 +17,14 @@ ANYWHERE = re.compile(rf"{_BRACED}|{_BARE}")
 """eRPC's syntax: it expands `${NAME}` and `$NAME` in the whole file."""
 
 TEMPLATE = re.compile(rf"{_BRACED}|(?<![^/= ]){_BARE}")
-"""For files that `envsubst` prepares: `$NAME` must begin a word, so that a password can contain the sign."""
+"""The syntax of files that `envsubst` prepares. `$NAME` must begin a word, so that a password can contain `$`."""
 
 PROXYD = re.compile(rf"{TEMPLATE.pattern}|^\\")
-"""proxyd takes `$NAME` as a whole value, unless a backslash escapes it."""
+"""proxyd's syntax: a value that is `$NAME` is expanded, unless a leading backslash escapes it."""
 
 DSHACKLE = re.compile(rf"{_BRACED}|(?<=[/=]){_BARE}")
-"""dshackle expands only `${NAME}`, so its passwords may also begin with the sign."""
+"""The syntax of dshackle's files. dshackle itself expands only `${NAME}`, so a password may begin with `$`. `$NAME` is
+recognised only after `/` or `=`, as in a URL."""
 
 _SECRET_NAME = re.compile(
     r"(?:key|token|secret|auth|pass(?:w(?:or)?d)?)(?![a-z])(?!.*(?:host|port|path|url))", re.IGNORECASE
@@ -49,7 +50,7 @@ class Variables:
         return list(dict.fromkeys(name for value in values for name, _ in self.found_in(value)))
 
     def value_of(self, name: str) -> str:
-        """Empty if the variable is not set."""
+        """The variable's value; empty if it is not set."""
         return (self.environ or {}).get(name, "").strip()
 
     def has_secret_name(self, name: str) -> bool:
@@ -59,7 +60,7 @@ class Variables:
         return self.has_secret_name(name) or looks_secret(self.value_of(name))
 
     def require(self, names: list[str]) -> None:
-        """Raises UnusableUpstream, which names all those that have no value."""
+        """Raise UnusableUpstream if any of these variables has no value. The message names all that have none."""
         unset = [name for name in names if not self.value_of(name)]
         if unset and self.environ is None:
             raise UnusableUpstream(f"only `nodegate nodes import` resolves {' and '.join(unset)}")
@@ -69,17 +70,18 @@ class Variables:
             raise UnusableUpstream(f"the variables {' and '.join(unset)} are not set")
 
     def expanded(self, text: str, reference: str = "") -> str:
-        """The text with `{key}` for the variable `reference`, and the values of the others. Unset ones stay."""
+        """Expand the variables in `text`. The variable `reference` becomes `{key}`, and unset ones stay as they are."""
 
         def value(match: Match[str]) -> str:
-            if not (name := _name(match)):  # an escape
+            if not (name := _name(match)):  # proxyd's escaping backslash
                 return ""
             return KEY if name == reference else self.value_of(name) or match[0]
 
         return self.syntax.sub(value, text)
 
     def shown(self, value: object) -> object:
-        """Expand a value that lists will show, such as a name or a table of labels. One with a secret stays as it is."""
+        """Expand a value that node listings will show, such as a name or a table of labels. A value whose variables may
+        hold a secret is left unexpanded."""
         if isinstance(value, Mapping):
             return {name: self.shown(each) if isinstance(each, str) else each for name, each in value.items()}
         if not isinstance(value, str):
