@@ -5,13 +5,14 @@ from __future__ import annotations
 from nodegate.common.model import Instant, Seconds
 
 CPU_SHARE = 0.25
-"""Long-run share of wall time that the loop may use; the reads cost Consul about as much."""
+"""The long-run share of wall time that a loop watching Consul may use. Its reads cost Consul about as much."""
 BURST_SECONDS = Seconds(3.0)
 """Seconds of work that can accumulate, so that a change after a quiet period never waits."""
 MIN_COST_SECONDS = Seconds(0.01)
 """Minimum cost of an iteration. Without it a constantly changing index would spin; this allows 25 a second."""
 MAX_DELAY = Seconds(1.0)
-"""Caps the delay. If one iteration costs more than a third of this, changes do not wait for a multiple of it."""
+"""The cap on the delay between iterations. Without it, one expensive iteration would hold up changes for several times
+its own duration."""
 
 
 class CpuBudget:

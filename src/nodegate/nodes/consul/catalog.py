@@ -66,7 +66,8 @@ def parse_node_instances(value: Any) -> tuple[Instance, ...]:
 
 
 def _parse_service_entry(item: Mapping[str, Any]) -> Instance:
-    """In this response the service's fields have the prefix `Service`, and the node's fields are beside them."""
+    """Parse one entry of `/v1/catalog/service/NAME`. It is flat: the service's fields have the prefix `Service`, and
+    the Consul node's fields have none."""
     service = {key.removeprefix("Service"): value for key, value in item.items() if key.startswith("Service")}
     return _parse_instance(item, {**service, "Service": service["Name"]})
 

@@ -26,7 +26,8 @@ from nodegate.common.model import Seconds
 TIMEOUT = Seconds(5.0)
 WAIT = Seconds(60.0)
 MAX_CONNECTIONS = 32
-"""An agent allows 200 connections per client address (`limits.http_max_conns_per_client`)."""
+"""The connection limit per Consul address. An agent allows 200 per client address
+(`limits.http_max_conns_per_client`)."""
 RETRY_DELAYS = (Seconds(0.5), Seconds(1.0), Seconds(2.0))
 """Backoff before retrying a request that Consul has rate-limited."""
 Token = str | Callable[[], str | None] | None
@@ -43,7 +44,8 @@ class RateLimited(NotSent, Throttled):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """`index` is 0 if the endpoint has none. `fresh` is False for a stale read, made without a leader."""
+    """A parsed response from Consul. `index` is 0 if the endpoint has none. `fresh` is False for a stale read, which
+    was made without a leader."""
 
     value: Any
     index: int
@@ -302,7 +304,7 @@ class ConsulClient:
 
 
 _MISSING_STATUSES = frozenset({404, 409})
-"""Consul's statuses for a missing object; 409 is that of a transaction that reads it."""
+"""Consul's statuses for a missing object. A transaction that reads a missing key fails with 409."""
 
 
 def quote_segment(text: str) -> str:
@@ -345,9 +347,10 @@ NO_LEADER_ERRORS = ("No cluster leader", "No known Consul servers", "failed to g
 """Consul's errors for a request that never reached a leader and is safe to retry elsewhere. "leadership lost while
 committing log" is not one of them: the next leader may have the write."""
 RATE_LIMIT_ERROR = "rate limit exceeded"
-"""Sent with status 429 if another server could handle the request, and with 503 if only the leader could."""
+"""The text of Consul's rate-limit error. It has status 429 if another server could handle the request, and 503 if only
+the leader could."""
 BAD_REQUEST_ERRORS = ("Scripts are disabled", "Invalid", "Must provide", "missing", "must be")
-"""Invalid requests for which Consul 1.8 returns status 500."""
+"""Parts of the error messages for invalid requests, to which Consul 1.8 responds with status 500."""
 
 
 def error_for_status(address: str, method: str, path: str, status: int, text: str) -> NodegateError:

@@ -33,9 +33,12 @@ TYPES_WITH_OUTPUT = frozenset({"http", "tcp", "grpc"})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Held(Generic[Key]):
-    """Vanished entries that are still shown. `recent` vanished just now, the first at `began`, and are dropped at
-    `due` unless too many follow. `kept` vanished together and stay until `until`. `lost` stay until they return or
-    an operator decides."""
+    """Entries that have vanished from Consul, but are still treated as present.
+
+    `recent` entries have just vanished, the first at `began`. They are dropped at `due`, unless they turn out to be
+    part of a mass loss. `kept` entries are a mass loss, and stay until `until`. `lost` entries are missing because
+    Consul has lost data, and stay until they return or an operator accepts the loss.
+    """
 
     recent: frozenset[Key] = frozenset()
     began: Instant | None = None
@@ -142,7 +145,8 @@ def _has_not_run(check: Check) -> bool:
 def _restarted(
     before: Mapping[CatalogKey, Check], after: Mapping[CatalogKey, Check], held: Mapping[CatalogKey, Check]
 ) -> set[str]:
-    """The Consul nodes whose agents have reset their checks. Checks that are already `held` are not a new reset."""
+    """Return the Consul nodes whose agents have just reset their checks. A check in `held` was reset earlier, and does
+    not indicate a new restart."""
     healthy: Counter[str] = Counter()
     reset: Counter[str] = Counter()
     certain = set()

@@ -75,8 +75,9 @@ class KeyValues:
         self, key: str, value: bytes, *, version: int | None = None, flags: int | None = None
     ) -> int:
         """Write the key if its version is `version` (0: it must not exist; None: any), and return the new version.
-        Otherwise raise Conflict and write nothing. Each write sets unique `flags`, random by default: if the response is
-        lost, as in a leader change, they show whether the write took effect, and it is retried only if it did not."""
+        Otherwise raise Conflict and write nothing. Each write sets unique `flags`, random by default: if the response
+        is lost, as in a leader change, they show whether the write took effect, and it is retried only if it did
+        not."""
         if version is not None and version < 0:
             raise Conflict(f"{key}: {version} is not a valid version")
         if flags is None:

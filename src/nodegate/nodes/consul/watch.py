@@ -80,7 +80,8 @@ class CatalogWatch:
         return self.damper.notes(self._accepted)
 
     async def report_data_loss(self) -> None:
-        """Consul has lost data or was replaced: re-read everything, and keep whatever is missing."""
+        """Handle a Consul cluster that has lost data or was replaced: re-read everything, and keep the instances that
+        are missing."""
         async with self._lock:
             await self._reset_indexes()
         await self.read()
@@ -133,7 +134,8 @@ class CatalogWatch:
             done = {path: task for path, task in self._waiting.items() if task.done()}
             for path in done:
                 del self._waiting[path]
-            # This retrieves every error. Both queries fail when Consul dies, and asyncio would log the second one.
+            # `gather` retrieves all tasks' errors. Both queries fail when Consul dies, and asyncio would otherwise log
+            # the second error as never retrieved.
             replies = await asyncio.gather(*done.values())
             await self._update(dict(zip(done, replies, strict=True)))
             current = self.catalog
@@ -157,7 +159,8 @@ class CatalogWatch:
                 self._waiting[path] = asyncio.ensure_future(query)
 
     def _next_due(self) -> float | None:
-        """Seconds until the next sweep or damper expiry, which no response triggers."""
+        """Seconds until the next sweep or the next expiry in the damper; None if there is none. No response from Consul
+        signals these, so they need a timeout."""
         times = list(self.damper.due)
         if self._sweep_at is not None:
             times.append(self._sweep_at)
@@ -176,7 +179,8 @@ class CatalogWatch:
 
     async def _recheck_older(self, replies: Mapping[str, Reply]) -> Mapping[str, Reply]:
         if older := [path for path, reply in replies.items() if self._is_older(path, reply)]:
-            # A newer response may have overtaken this one; a consistent read settles it.
+            # The index has gone backwards. Either responses arrived out of order, or Consul has lost data. A consistent
+            # read shows which.
             consistent = await gather_or_cancel(*(self._client.get(path, consistent=True) for path in older))
             replies = {**replies, **dict(zip(older, consistent, strict=True))}
             if any(self._is_older(path, reply) for path, reply in replies.items()):
@@ -192,7 +196,8 @@ class CatalogWatch:
             await self._fetch_all(self._names)
 
     async def _reset_indexes(self) -> None:
-        """Consul's history has changed: known indexes are meaningless, and anything missing from now on is lost."""
+        """Forget the known indexes after Consul has lost data, and make the damper keep all instances that go
+        missing."""
         self._index = dict.fromkeys(self._index, 0)
         self.damper.data_loss = True
         await self.close()
@@ -278,5 +283,6 @@ class CatalogWatch:
 
 
 def has_failed(query: asyncio.Future[Any]) -> bool:
-    """True if a blocking query failed with no waiter. It is resent: the outage is over, or shows again."""
+    """True if a finished blocking query has raised an error. If nobody was waiting for it, the error may be outdated,
+    so the query is sent again."""
     return query.done() and not query.cancelled() and query.exception() is not None
