@@ -79,5 +79,5 @@ def _targets(routes: Iterable[Route], excluded: Iterable[str]) -> Iterator[tuple
 
 
 def _replace_quotes(text: str) -> str:
-    """Route commands cannot escape a double quote."""
+    """Replace double quotes with single ones, because route commands cannot escape them."""
     return text.replace('"', "'")

@@ -129,7 +129,8 @@ OPTION_PATH = "probe_path"
 """Meta key for the `path` option of kind http; `nodegate-path` is the path of a node's URL."""
 
 _GIVEN_BY_TAGS = ("path", "scheme", "tls_verify", "weight")
-"""Meta keys that apply only to untagged services; otherwise tags and Consul's Weights set these values."""
+"""Meta keys that apply only to services without routing tags. For the others, the tags and Consul's weights set these
+values."""
 
 LENIENT_STATUSES = "200-499"
 """Statuses that nodegate's probe accepts from a service that Consul also checks: anything but a server error."""
@@ -137,9 +138,12 @@ LENIENT_STATUSES = "200-499"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Draft:
-    """The result for one instance. `node` has the requested id and pool, which may be taken; it is None if the
-    instance is not routed. `part` is its share among the pool's tagged instances, None if its meta sets the weight.
-    `registers` are the aliases that its tags request. Each message in `faults` starts with service and instance."""
+    """One service instance converted to a node, before name conflicts with other instances are resolved.
+
+    `node` has the requested id and pool; it is None if the instance is not routed. `part` is its relative weight among
+    the pool's tagged instances, or None if its meta sets the weight. `registers` are the aliases that its tags ask the
+    gateway to register in Consul. Each message in `faults` starts with the service and the instance.
+    """
 
     node: Node | None = None
     routing: tuple[Tag, ...] = ()
@@ -272,7 +276,7 @@ def _node(
     try:
         ownership = _ownership(instance)
         labels = checked_labels(_labels(instance, errors, label) | _doubt_labels(instance, kind, pool))
-    except ValueError as error:  # without the statement, the node would be trusted as an own one
+    except ValueError as error:  # without these, a third party's node would be trusted
         errors.append(f"{label}: {error}")
         return None
     try:
@@ -307,7 +311,8 @@ def _node(
 
 
 def _labels(instance: Instance, errors: list[str], label: str) -> dict[str, str]:
-    """Invalid labels are reported and dropped. Raises ValueError if the owner would be lost with them."""
+    """Return the labels in the instance's meta. If any is invalid, report it and drop them all. Raises ValueError
+    instead if that would drop the owner label."""
     labels = pop_labels(own_meta(instance))
     try:
         return checked_labels(labels)
@@ -406,7 +411,7 @@ def pop_provider(meta: dict[str, str]) -> Provider | None:
 
 
 def _ownership(instance: Instance) -> Ownership | None:
-    """The stated ownership. Raises ValueError."""
+    """The ownership that the instance's meta states, or None. Raises ValueError if it is invalid."""
     key = f"{META_PREFIX}ownership"
     try:
         return parse_ownership(instance.meta[key]) if key in instance.meta else None
@@ -415,8 +420,8 @@ def _ownership(instance: Instance) -> Ownership | None:
 
 
 def _doubt_labels(instance: Instance, kind: str, pool: str) -> dict[str, str]:
-    """The labels that make a node untrusted if only a tag or another meta key marks it as a third party's. Fabio's plain
-    services get none, because their tags are for other programs."""
+    """Return the labels that make a node untrusted if it states no ownership, but a tag or meta key suggests that a
+    third party runs it. Services of kind `http` get none, because their tags are meant for other programs."""
     if kind == "http" or states_ownership(own_meta(instance)):
         return {}
     pairs = (tag.partition("=") for tag in instance.tags if tag != pool)

@@ -75,7 +75,7 @@ def convert_instances(
 
 
 _NodeInputs = tuple[Draft, str, str, int]
-"""The inputs of a node: draft, id, pool and weight."""
+"""The values from which a node is built, and by which it is memoised: draft, id, pool and weight."""
 
 
 def _assign_ids(drafts: Mapping[CatalogKey, Draft]) -> tuple[dict[str, CatalogKey], dict[str, _NodeInputs]]:

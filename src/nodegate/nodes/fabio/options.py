@@ -17,10 +17,11 @@ _NUMBER = re.compile(
     r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,3})?|[+-]?(nan|inf|infinity)", re.IGNORECASE
 )
 MAX_STRIP_CHARS = 127
-"""The gateway strips a prefix in powers of two up to 64, which add up to this."""
+"""The maximum length of a `strip` prefix. HAProxy removes a prefix in pieces of 1, 2, 4, … 64 characters, which add up
+to this."""
 
 UPSTREAM = "dst"
-"""The `host` value for the node's own host and port; it is resolved per instance."""
+"""The value of the option `host` that stands for the instance's own address and port."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
