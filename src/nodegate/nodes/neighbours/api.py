@@ -13,17 +13,19 @@ from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
 
 TIMEOUT = 10.0
 MAX_RESPONSE_BYTES = 8 * 1024 * 1024
-"""A thousand HORNET peers need less than one megabyte, and so do the metrics of IOTA Rebased."""
+"""The limit for a response's size. A thousand HORNET peers need less than one megabyte, and so do IOTA Rebased's
+metrics."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """How a caller reaches a node. The default is the command line's way: directly at the node's URL."""
+    """The transport to a node's API, and the advice for its errors. The defaults suit the command line, which connects
+    directly to the node's URL."""
 
     transport: httpx.AsyncBaseTransport | None = None
     if_unreachable: str = "name its API with --node URL"
     if_refused: str | None = None
-    """Replaces the client's own advice."""
+    """The advice for a node that denies access; None uses the client's `refusal`."""
 
 
 DIRECT = Access()
@@ -50,7 +52,8 @@ class Api:
     async def _body(self, method: str, path: str, document: object = None) -> bytes:
         """Send a request and return the body of its successful response. Also raises NotFound."""
         status, body = await self._exchange(method, path, document)
-        if status in {401, 403} or (status == 400 and b"malformed jwt" in body):  # HORNET, without a token
+        # HORNET returns status 400 if the token is missing.
+        if status in {401, 403} or (status == 400 and b"malformed jwt" in body):
             advice = self._access.if_refused or self.refusal
             raise Refused(f"{self.url} refuses ({status}{_error_suffix(body)}): {advice}")
         if status == 404:

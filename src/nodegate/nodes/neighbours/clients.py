@@ -27,7 +27,8 @@ from nodegate.nodes.neighbours.values import (
 
 VERIFY_ATTEMPTS = 10
 VERIFY_INTERVAL = 0.2
-"""Reads of the list after a change, and the seconds between them: nodes disconnect a neighbour asynchronously."""
+"""The number of reads that verify a change of the neighbour list, and the seconds between them. Nodes disconnect a
+neighbour asynchronously."""
 
 
 class NotApplied(Refused):
@@ -71,7 +72,8 @@ class Node(Api, ABC):
         return removal
 
     async def _move(self, old: Neighbour, uri: str, alias: str) -> None:
-        """Remove a peer and add it again, because HORNET never replaces an address that it has stored."""
+        """Change a peer's address by removing it and adding it again, because HORNET never replaces a stored
+        address."""
         await self.remove([old.uri])
         try:
             await self.add([uri], alias)
@@ -92,7 +94,7 @@ class Node(Api, ABC):
         return configured
 
     async def _configured(self, uris: Sequence[str]) -> dict[str, Neighbour]:
-        """The node's own neighbours that these `uris` name, by URI."""
+        """The neighbours among `uris` that an operator has added to the node, by URI."""
         return {uri: one for uri, one in (await self._find(uris)).items() if not one.is_guest}
 
     @abstractmethod
@@ -107,7 +109,8 @@ class Node(Api, ABC):
 
 
 async def _moved(listed: Mapping[str, Neighbour]) -> dict[str, Neighbour]:
-    """The HORNET peers to which the keys of `listed` give another address, each under the first of its keys."""
+    """The HORNET peers whose address is to change, by their new URI. `listed` maps each requested URI to the peer that
+    has its identity. If several URIs name one peer, the first is used."""
     moved = {}
     for peer in {one.uri: one for one in listed.values() if one.relation == "known"}.values():
         given = [uri for uri, one in listed.items() if one.uri == peer.uri]
@@ -119,7 +122,7 @@ async def _moved(listed: Mapping[str, Neighbour]) -> dict[str, Neighbour]:
 
 
 async def _by_ip_address(uris: Sequence[str]) -> set[str]:
-    """These multi-addresses with their hosts' IP addresses, and without the identity."""
+    """Resolve the hosts of these multi-addresses, and return the addresses by IP, without the peer identity."""
     found = set()
     for uri in uris:
         _, _, host, _, port, *_ = uri.split("/")
@@ -138,7 +141,7 @@ _IRI_COUNTERS = {
     "requested": ("numberOfRandomTransactionRequests", "numberOfReceivedTransactionReq"),
     "dropped": ("numberOfDroppedSentPackets",),
 }
-"""IRI's field names, and the alternatives that HORNET 0.x uses."""
+"""For each counter, its field name in IRI's response, followed by any alternative that HORNET 0.x uses."""
 _HORNET_COUNTERS = {
     "all": ("receivedMessages", "receivedBlocks"),
     "new": ("newMessages", "newBlocks"),
@@ -147,7 +150,7 @@ _HORNET_COUNTERS = {
     "requested": ("receivedMessageRequests", "receivedBlockRequests"),
     "dropped": ("droppedPackets",),
 }
-"""The names in HORNET 1 and in HORNET 2."""
+"""For each counter, its field names in HORNET 1 and in HORNET 2."""
 
 
 def node(
@@ -159,7 +162,7 @@ def node(
 
 
 class Iri(Node):
-    """IRI, and HORNET 0.x, by API commands."""
+    """The neighbour client for IRI and HORNET 0.x, which use API commands."""
 
     refusal = (
         "getNeighbors, addNeighbors and removeNeighbors are allowed only for trusted hosts, and a gateway passes them to "
@@ -193,7 +196,7 @@ class Iri(Node):
         return found
 
     async def _add(self, uris: Sequence[str], alias: str) -> None:
-        # The count includes neighbours that were there already.
+        # The count is only validated, not used, because it includes neighbours that were there already.
         self._count(await self._command("addNeighbors", uris=list(uris)), "addedNeighbors")
 
     async def _remove(self, uris: Sequence[str]) -> Removal:
@@ -244,7 +247,7 @@ async def _iri_aliases(uri: str) -> set[str]:
 
 
 class Hornet(Node):
-    """HORNET 1 (`/api/v1`) and HORNET 2 (`/api/core/v2`) by the REST API for peers."""
+    """The neighbour client for the REST API of HORNET 1 (`/api/v1`) and HORNET 2 (`/api/core/v2`)."""
 
     refusal = "the peers API is protected. Give its token with --jwt-file or in NODEGATE_JWT (`hornet tool jwt-api` makes one)"
 

@@ -17,12 +17,12 @@ _PER_PEER = "iota_network_peer_"
 _LINES = re.compile(
     rb"^iota_network_peer(?:s|_connected|_rtt|_sent_packets|_lost_packets)[ {].*\n", re.MULTILINE
 )
-"""The whole page has about 800 kB, which would take the parser too long."""
+"""Matches the metrics about peers. Only these lines are parsed, because the whole page has about 800 kB."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Peer:
-    """One peer's connection. None is a value that the node does not report."""
+    """The connection to one peer. Values that the node does not report are None."""
 
     id: str
     connected: bool | None
@@ -36,9 +36,9 @@ class Peers:
     """What a node reports about its peers."""
 
     count: int
-    """All connected peers."""
+    """The number of connected peers."""
     named: tuple[Peer, ...]
-    """The node names only the peers that it knows in advance, such as its seed peers."""
+    """The peers with their own metrics: only those that the node knows in advance, such as its seed peers."""
 
 
 class RebasedMetrics(Api):

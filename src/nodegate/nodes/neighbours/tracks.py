@@ -1,8 +1,9 @@
 """Neighbour history: rates, idle times and dead neighbour detection. Pure: each reading carries its time.
 
 `quiet` is the time since a neighbour's last new transaction. `behind` is the part of that time in which other
-neighbours did deliver, and `mute` is the time since it has sent anything at all. A neighbour is dead if either lasts for
-the grace period. Being quiet is not enough, because on a quiet network, IRI's neighbours send only old transactions.
+neighbours did deliver, and `mute` is the time since it has sent anything at all. A neighbour is dead if either lasts
+for the grace period. Being quiet is not enough, because on a quiet network, IRI's neighbours send only old
+transactions.
 
 If all are silent, the node is isolated or the network has stalled, and no neighbour is to blame. So only neighbours
 that are `behind` for the grace period are removed.
@@ -23,21 +24,20 @@ RATE_WINDOW = Seconds(60.0)
 """Rates cover the last minute, or the two latest readings if those are further apart."""
 NONE = Seconds(0.0)
 MAX_SAMPLES = 61
-"""Readings per neighbour: one minute at an interval of 1 s, ten minutes at 10 s."""
+"""The number of readings kept per neighbour: one minute at an interval of 1 s, ten minutes at 10 s."""
 SPARKS = 20
 BARS = "▁▂▃▄▅▆▇█"
 GRACE = Seconds(1800.0)
-"""Half an hour: the iri-playbook's threshold for a stuck node, and enough for a neighbour to restart."""
+"""The default time after which an idle neighbour counts as dead. Half an hour is the iri-playbook's threshold for a
+stuck node, and enough for a neighbour to restart."""
 KEEP = 2
-"""Fewer than two neighbours triggers an alert, so removal never goes below that."""
+"""The default number of neighbours that automatic removal leaves, because having fewer triggers an alert."""
 
 
 class State(StrEnum):
-    """A neighbour's activity state."""
-
     LIVE = "live"  # delivered something new between the last two readings
     QUIET = "quiet"  # nothing new lately, but not dead
-    DEAD = "dead"  # behind or mute for the grace period
+    DEAD = "dead"  # for the grace period, it sent nothing at all, or nothing new while others did
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

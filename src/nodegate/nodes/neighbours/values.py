@@ -25,14 +25,14 @@ COUNTERS = ("all", "new", "invalid", "stale", "known", "sent", "requested", "dro
 snapshot; `known`: duplicates; `sent`: sent to it; `requested`: requested by it; `dropped`: discarded packets to it.
 """
 Counters = Mapping[str, int]
-"""The COUNTERS that the node's software provides."""
+"""The values of those `COUNTERS` that the node's software provides, by name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Neighbour:
     """One neighbour. `uri` identifies it for adding and removing: `tcp://HOST:PORT` for IRI, the peer identity for
-    HORNET. `name` is for display. `connected` is None if the software does not report it. Unless its name is
-    `resolved`, IRI reports no port for it, and cannot remove it."""
+    HORNET. `name` is for display. `connected` is None if the software does not report it. `resolved` is False if IRI
+    cannot resolve its host name; IRI then reports no port for it, and cannot remove it."""
 
     uri: str
     name: str
@@ -46,12 +46,12 @@ class Neighbour:
 
     @property
     def is_guest(self) -> bool:
-        """True for a HORNET peer that no operator has added. The node does not store it, and never calls it back."""
+        """True for a HORNET peer that no operator has added. The node does not store it, and never reconnects to it."""
         return self.relation not in {"", "known"}
 
     @property
     def remark(self) -> str:
-        """What an operator should know beside the neighbour's name; empty for an ordinary one."""
+        """A note to show beside the neighbour's name; empty for an ordinary neighbour."""
         if not self.resolved:
             return "its name does not resolve"
         if self.relation == "autopeered":
@@ -65,7 +65,7 @@ class Addition:
 
     uri: str
     listed: Neighbour
-    """The entry that the node has for it now."""
+    """The neighbour as the node lists it after the addition."""
     is_new: bool
     replaced: Neighbour | None = None
     """The peer's former entry, if it has moved."""
@@ -73,7 +73,8 @@ class Addition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Removal:
-    """The outcome of removing neighbours: how many the node had, and those of them that can connect again."""
+    """The outcome of removing neighbours. `count` is how many were removed. `guests` are those of them that no operator
+    had added, and that can connect again by themselves."""
 
     count: int
     guests: tuple[Neighbour, ...] = ()
@@ -82,7 +83,7 @@ class Removal:
 UNRESOLVED = "IRI cannot remove a neighbour whose name does not resolve; it stays until the node restarts"
 
 SCHEMES = ("tcp", "udp")
-"""IRI up to 1.6 knows both, later ones only tcp."""
+"""The URI schemes of IRI's neighbours. Releases after 1.6 support only tcp."""
 _MULTI = re.compile(r"/(?:ip4|ip6|dns|dns4|dns6|dnsaddr)/[^/\s]+/tcp/([0-9]{1,5})/p2p/([A-Za-z0-9]{20,120})")
 _WITHOUT_PORT = re.compile(r"(?:tcp|udp)://[\w.-]+")
 _IDENTITY = re.compile(r"[A-Za-z0-9]{20,120}")
