@@ -46,7 +46,8 @@ class DnsSource:
         self._port = url.port
         self._path = url.path
         self._tls = tls
-        self._seen: dict[str, tuple[float, Mapping[str, object]]] = {}  # survives failed lookups
+        # Each node with the time when it was last seen; kept across failed lookups.
+        self._seen: dict[str, tuple[float, Mapping[str, object]]] = {}
         self._check(settings)
 
     def _check(self, settings: SourceSettings) -> None:
@@ -99,7 +100,7 @@ class SrvSource(DnsSource):
         if server and not (is_address(host.strip("[]")) and port.isdecimal()):
             raise ValueError("`server` is the address and port of a name server, such as 127.0.0.1:8600")
         self._server = split_host_port(str(server)) if server else None
-        self._addresses: dict[str, str] = {}  # in use, by node id
+        self._addresses: dict[str, str] = {}  # the address in use, by node id
 
     async def _look_up(self) -> NodesByKey:
         from dns.exception import DNSException

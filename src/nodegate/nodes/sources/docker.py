@@ -31,7 +31,7 @@ RECONNECT_DELAY = 1.0
 """Seconds before reconnecting to the event stream."""
 REQUEST_TIMEOUT = 5.0
 STOP_TIMEOUT = 600.0
-"""Seconds after a stop signal at which a container that still runs no longer counts as stopping."""
+"""Seconds after a stop signal until a container that is still running no longer counts as stopping."""
 _EVENTS = ("start", "kill", "die", "pause", "unpause", "destroy")
 _STOP_SIGNALS = frozenset({"2", "3", "9", "15"})
 """Signals that stop a container."""

@@ -81,5 +81,6 @@ class FileSource:
 
 
 def _unusable_upstreams(found: NodeList) -> int:
-    """Addresses of other protocols do not count, because they come and go in generated lists."""
+    """The number of entries that cannot become nodes. URLs of other protocols do not count, because they come and go in
+    generated lists."""
     return sum(each.reason != NOT_HTTP for each in found.left_out)

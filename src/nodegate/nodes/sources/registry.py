@@ -71,7 +71,7 @@ class SourcedRegistry(Registry):
         self._declared = SourceList(name="nodegate.toml", nodes=own)
         self._sources = sources
         self._merged, self._faults = merge_lists([self._declared])
-        self.last_read: Inventory | None = None  # of the inner registry
+        self.last_read: Inventory | None = None  # the inner registry's last inventory
         self._changes = 0
         self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter of the old one wakes
         for source in sources:

@@ -38,21 +38,27 @@ DETECT_INTERVAL = 1.0
 """Seconds between probes of nodes whose kind is unknown."""
 LAST_NODE_GRACE_SECONDS = 600.0
 """Seconds that a pool's last nodes stay, draining, after they are delisted. A replacement is usually starting, and
-meanwhile clients should learn that the pool has no node, not that it does not exist."""
+meanwhile clients should get the error that the pool has no node, instead of the error that it does not exist."""
 MAX_ERRORS_SHOWN = 3
-"""Unusable nodes per source whose errors are shown in full."""
+"""The most unusable nodes per source whose errors are shown in full."""
 
 StatusOf = Callable[[Node], Status]
-"""A node's health at its URL; down if it may not serve."""
+"""Returns the health status of a node at its URL; DOWN if it must not serve."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceList:
-    """A source's state. `nodes` is its last good list, last confirmed at `read_at` (None: never). `faults` describe
-    unusable nodes, and `error` why the source cannot be read now. `emptied`: it lists no node, and no operator has
-    confirmed that. `kindless` has the URLs of nodes of unknown kind, by pool. `ended` has the last nodes of their
-    pools, with the time when they were delisted, and `gone` all nodes whose address was recently released. `outgoing`
-    are the ids of delisted nodes that serve until a listed one is healthy. `parsed` caches each node with its input."""
+    """The state of one source.
+
+    `nodes` is its last good list, last confirmed at `read_at` (None: never). `faults` describe unusable nodes, and
+    `error` why the source cannot be read now. `emptied` is True if it lists no node, and no operator has confirmed
+    that.
+
+    `kindless` has the URLs of nodes of unknown kind, by pool. `ended` has the delisted nodes that stay, draining, as
+    the last of their pools, and `gone` the nodes whose address was recently released; both map ids to the time of
+    delisting. `outgoing` are the ids of delisted nodes that serve until a listed one is healthy. `parsed` caches each
+    node with its input.
+    """
 
     name: str
     nodes: tuple[Node, ...] = ()
@@ -81,9 +87,9 @@ def update_list(
     reuses_addresses: bool = False,
     status_of: StatusOf = lambda node: Status.DOWN,
 ) -> SourceList:
-    """The state after the source has listed `found`. `kinds` are default kinds by pool; otherwise a pool keeps the
-    kind of its previous nodes. A node whose entry has become invalid keeps its previous state. If the source
-    `reuses_addresses`, no node outlives its listing; otherwise see `_outgoing`. Pure."""
+    """The state after the source has listed `found`. `kinds` are default kinds by pool; otherwise a pool keeps the kind
+    of its previous nodes. A node whose entry has become invalid keeps its previous state. If the source
+    `reuses_addresses`, a delisted node is drained at once; otherwise see `_outgoing`. Pure."""
     known = {node.id: node for node in before.nodes}
     kinds = {**{node.pool: node.kind for node in before.nodes}, **(kinds or {})}
     defaults = _defaults(settings)
@@ -162,14 +168,16 @@ def _defaults(settings: SourceSettings) -> dict[str, str]:
 
 
 def _overrides(settings: SourceSettings) -> dict[str, str]:
-    """The fields that nodes cannot change: somebody else's list must not declare its nodes the operator's."""
+    """The fields that a source imposes on all its nodes, so that a third party's list cannot declare its nodes the
+    operator's own."""
     if settings.ownership is None:
         return {}
     return {"ownership": settings.ownership.value}
 
 
 def _outgoing(delisted: Sequence[Node], listed: Sequence[Node], status_of: StatusOf) -> list[Node]:
-    """The delisted nodes that stay because all their replacements are unproven, as those of a half-written file are."""
+    """The delisted nodes that keep serving because no listed node of their pool is healthy yet, as after a half-written
+    file."""
     candidates = [node for node in delisted if node.intent is Intent.SERVE]
     if not candidates:
         return []

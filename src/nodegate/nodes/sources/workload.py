@@ -71,7 +71,8 @@ def own_labels(labels: Mapping[str, str]) -> dict[str, str]:
 
 
 def node_labels_of(labels: Mapping[str, str]) -> dict[str, str]:
-    """A workload's `own_labels`. If only another label marks it as a third party's, they make it untrusted."""
+    """A workload's nodegate labels, without their prefix. If they state no ownership but another label suggests a third
+    party, a label is added that makes the node untrusted."""
     own = own_labels(labels)
     if not states_ownership(own) and marks_third_party(labels.items()):
         own |= {FIELD_PREFIX + name: value for name, value in IN_DOUBT.items()}

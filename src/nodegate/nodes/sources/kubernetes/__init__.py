@@ -1,1 +1,1 @@
-"""The source `kubernetes://NAMESPACE`, and the API client that `nodegate.gateway.cluster.lease` also uses."""
+"""The source `kubernetes://NAMESPACE`, which discovers nodes from EndpointSlices."""

@@ -30,9 +30,9 @@ def _ports(document: Mapping[str, Any]) -> set[Port]:
 def nodes_of(
     slices: Iterable[Mapping[str, Any]], *, port: str, kind: str | None
 ) -> list[Mapping[str, object]]:
-    """The pods of all `slices`. Readiness is ignored, since probes find out more. If Services disagree about a pod,
-    the first by name wins, except that it cannot make a third party trusted. IPv4 is preferred. Raises KeyError,
-    IndexError, TypeError or AttributeError for an invalid EndpointSlice."""
+    """The pods of all `slices`. Readiness is ignored, because nodegate probes the pods itself. If Services disagree
+    about a pod, the first by name wins, except that it cannot make a third party trusted. IPv4 is preferred. Raises
+    KeyError, IndexError, TypeError or AttributeError for an invalid EndpointSlice."""
     pods: dict[str, _Pod] = {}
     for one in sorted(slices, key=lambda one: (one.get("addressType") == "IPv6", one["metadata"]["name"])):
         metadata = one["metadata"]

@@ -22,7 +22,7 @@ MIN_RELIST_INTERVAL = 2.0
 """Minimum seconds between lists, in case watches end at once or no Role allows them."""
 
 Slices = dict[str, Mapping[str, Any]]
-"""The API's documents by name."""
+"""EndpointSlices by name."""
 
 
 class KubernetesSource:
