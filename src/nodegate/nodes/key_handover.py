@@ -1,4 +1,5 @@
-"""Gives a joined pool the new secret of its key. The command and the admin API share these steps, which block."""
+"""Sends a rotated API key's new secret to the community pool that this gateway has joined with that key. The command
+line and the admin API share these functions, which block."""
 
 from __future__ import annotations
 
@@ -18,7 +19,8 @@ PAGE_TIMEOUT = 10.0
 
 
 class Readiness(NamedTuple):
-    """What a pool says before a rotation. One that has ended the registration needs no secret, and has no obstacle."""
+    """Whether a community pool can accept a new secret. A pool that has ended the node's registration needs none, and
+    so has no `obstacle` to a rotation."""
 
     takes_secret: bool = False
     obstacle: str = ""

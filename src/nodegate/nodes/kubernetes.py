@@ -27,7 +27,7 @@ from nodegate.common.systemfile.memory import memory_file
 from nodegate.nodes.consul.client import describe_error
 
 SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-"""Where each pod has its service account's credentials."""
+"""The folder in which each pod finds its service account's credentials."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,14 +117,15 @@ def _named(document: Mapping[str, Any], what: str, name: str) -> Mapping[str, An
 
 
 def _context(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSLContext:
-    """A TLS context that, unlike Python 3.13's, accepts CAs without RFC 5280's extensions, as many clusters have."""
+    """A TLS context that accepts CAs without RFC 5280's extensions. Many clusters have such CAs, and Python 3.13
+    rejects them by default."""
     context = ssl.create_default_context(cafile=cafile, cadata=cadata)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 
 
 def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> ssl.SSLContext:
-    """Raises OSError for files that cannot be read."""
+    """Build the TLS context for a kubeconfig's `cluster` and `user`. Raises OSError for files that cannot be read."""
     cafile = cadata = None
     if name := cluster.get("certificate-authority"):
         cafile = str(folder / name)
@@ -136,7 +137,7 @@ def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> s
         tls.verify_mode = ssl.CERT_NONE
     if "client-certificate-data" in user:
         parts = (base64.b64decode(user[part]) for part in ("client-certificate-data", "client-key-data"))
-        # ssl loads keys only from files, and the disk may be full.
+        # `ssl` loads keys only from files. The file is in memory, because the disk may be full.
         with memory_file(b"\n".join(parts)) as file:
             tls.load_cert_chain(f"/proc/self/fd/{file}")
     elif "client-certificate" in user:
@@ -156,10 +157,12 @@ SERIAL_PERIOD = 120.0
 
 
 class Api:
-    """The API of the cluster that `connect` found, at the URL `server`. `timeout` replaces REQUEST_TIMEOUT.
+    """A client for the Kubernetes API at the URL `server`; see `connect`. `timeout` replaces REQUEST_TIMEOUT.
 
-    A request that gets status 429 is retried after `Retry-After`, and raises Throttled if that takes too long. After status
-    401 or a failed connection, `renew` reads the access again, because tokens, certificates and addresses are replaced."""
+    A request that gets status 429 is retried after `Retry-After`, and raises Throttled if that takes too long. After
+    status 401 or a failed connection, `renew` reloads the connection settings, because tokens, certificates and
+    addresses can change.
+    """
 
     def __init__(
         self,
@@ -207,7 +210,7 @@ class Api:
                 {"fieldManager": "nodegate", "force": "true"},
                 headers={"Content-Type": "application/apply-patch+yaml"},
             )
-        except NotFound as error:  # the namespace
+        except NotFound as error:  # the namespace does not exist
             raise Unavailable(str(error)) from error
 
     async def patch(self, path: str, patch: object) -> Any:
@@ -247,7 +250,8 @@ class Api:
         headers: Mapping[str, str] | None,
         seconds: float = 0.0,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """A successful response, whose read timeout is extended by `seconds`. Raises like `request`."""
+        """Send a request and yield its successful response. `seconds` extends the read timeout. Raises like
+        `request`."""
         access = self._access
         body = None if document is None else json.dumps(document).encode()
         timeout = aiohttp.ClientTimeout(total=None, connect=self._timeout, sock_read=seconds + self._timeout)

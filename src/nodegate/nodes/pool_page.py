@@ -26,7 +26,8 @@ class _Error(BaseModel):
 
 @dataclass(frozen=True)
 class PoolPage:
-    """Methods raise Unavailable, Refused with the pool's reason, or Malformed if another server responds."""
+    """A client for the registration page of a community pool. Methods raise Unavailable, Refused with the pool's
+    reason, or Malformed if the server is no such page."""
 
     url: str
     timeout: float = 60.0
@@ -68,7 +69,8 @@ class PoolPage:
         )
 
     async def _send(self, verb: str, path: str, form: Mapping[str, str] | None) -> tuple[int, bytes]:
-        """Asynchronous, for one deadline on the whole exchange. No proxy is used: the pool must see our address."""
+        """Send one request. This is asynchronous so that one timeout covers the whole exchange. No proxy is used,
+        because the pool must see this gateway's address."""
         transport = httpx.AsyncHTTPTransport(local_address=self.local_address)
         headers = {"Accept-Encoding": "identity"}
         body = b""
