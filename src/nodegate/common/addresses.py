@@ -24,7 +24,7 @@ def bracketed(host: str) -> str:
 
 
 def host_port(host: str, port: int) -> str:
-    """`HOST:PORT`, an IPv6 address in brackets."""
+    """Format an address as `HOST:PORT`, with an IPv6 host in brackets."""
     return f"{bracketed(host)}:{port}"
 
 

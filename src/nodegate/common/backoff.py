@@ -16,11 +16,13 @@ T = TypeVar("T")
 MAX_RETRY_AFTER = 86_400.0
 """Cap on `Retry-After`, in seconds; more is assumed to be a mistake."""
 MAX_PAUSE = 60.0
-"""Seconds for which a `Backoff` honours one `Retry-After` at most. The Kubernetes API server asks for up to 32."""
+"""The longest pause, in seconds, that a `Backoff` takes for one `Retry-After`. The Kubernetes API server asks for up to
+32."""
 MAX_WAIT = 10.0
 """Seconds after which a request stops waiting for `Retry-After`, and fails."""
 MAX_JITTER = 0.25
-"""Seconds that are added to a pause at random, so that requests that were rejected together do not return together."""
+"""The maximum random time, in seconds, that is added to a pause, so that requests that were rejected together are not
+retried together."""
 
 
 class Throttled(Unavailable):
@@ -56,7 +58,8 @@ class Backoff:
         self._paused: dict[Hashable, tuple[float, Throttled]] = {}
 
     async def run(self, resource: Hashable, send: Callable[[], Awaitable[T]]) -> T:
-        """The result of `send`. Raises its errors; Throttled only after the last retry, or instead of exceeding MAX_WAIT."""
+        """Call `send`, and retry it while it raises Throttled. Raises Throttled after the last retry, or if the wait
+        would exceed `MAX_WAIT`. Other errors are raised at once."""
         deadline = asyncio.get_running_loop().time() + MAX_WAIT
         for delay in self._delays:
             await self._wait(resource, deadline)

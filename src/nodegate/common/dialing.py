@@ -14,7 +14,8 @@ import aiohappyeyeballs
 from nodegate.common.addresses import is_ipv6
 
 ATTEMPT_DELAY = 0.25
-"""Seconds after which the next address is tried too. The families alternate."""
+"""Seconds after which a connection attempt to the next address starts in parallel. Attempts alternate between IPv6 and
+IPv4."""
 
 
 async def resolve(host: str) -> tuple[str, ...]:
@@ -44,7 +45,8 @@ async def connect(addresses: Sequence[str], port: int) -> socket.socket:
 
 
 async def first_reachable(addresses: Sequence[str], port: int) -> str | None:
-    """The first of the IP `addresses` to accept a connection, for clients that open their own. None if all fail."""
+    """Return the first of the IP `addresses` to accept a connection, or None if all fail. This is for HTTP clients that
+    cannot take a connected socket."""
     with suppress(OSError), await connect(addresses, port) as connection:
         return str(connection.getpeername()[0])
     return None

@@ -1,4 +1,4 @@
-"""Standard error for long-running processes, which must not depend on whoever reads it."""
+"""Non-blocking standard error, so that a slow or absent log reader cannot stall a long-running process."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class QueuedOutput(io.TextIOBase):
         while data:
             try:
                 data = data[os.write(self._descriptor, data) :]
-            except BlockingIOError:  # whoever shares the descriptor can make it non-blocking
+            except BlockingIOError:  # another process that shares the descriptor has made it non-blocking
                 select.select([], [self._descriptor], [])
             except OSError:
                 break
@@ -94,7 +94,8 @@ def dropped_lines() -> int:
 
 
 def unblock_output() -> None:
-    """Make writes to a stalled standard output or error fail, for a program that replaces this process."""
+    """Make standard output and error non-blocking, so that a stalled reader cannot block the program that replaces this
+    process."""
     for descriptor in (1, 2):
         with suppress(OSError):
             mode = os.fstat(descriptor).st_mode

@@ -49,11 +49,12 @@ class Unsafe(NodegateError, code=422, exit_code=9):
 
 
 ORIGIN_FILE = "copied-from"
-"""In the services' copy of an installation: the original's `installer_command`, and its program, one per line."""
+"""The file that marks the system services' copy of an installation. It has two lines: the original installation's
+`installer_command`, and the path of its program."""
 
 
 def installer_command() -> str:
-    """The command that adds the packages after it to this installation (pipx, uv or pip)."""
+    """The start of a shell command that adds packages to this installation, with pipx, uv or pip."""
     if (Path(sys.prefix) / "pipx_metadata.json").exists():
         return "pipx inject nodegate"
     if (Path(sys.prefix) / "uv-receipt.toml").exists():
@@ -72,7 +73,8 @@ def read_origin() -> tuple[str, Path] | None:
 
 
 def install_command(requirement: str) -> str:
-    """The command that adds a Python package. The services' copy has no installer, and is made again from its original."""
+    """The shell command that adds a Python package. The system services' copy of an installation has no installer, so
+    there the command adds the package to the original, and then copies that again."""
     if (origin := read_origin()) is None:
         return f"{installer_command()} '{requirement}'"
     installer, program = origin

@@ -16,7 +16,7 @@ class EventLoop(uvloop.Loop):
     another connection or file, whose user may wait forever."""
 
     async def create_connection(self, *args: Any, sock: socket.socket | None = None, **kwargs: Any) -> Any:
-        """The descriptor of `sock` belongs to the transport alone afterwards."""
+        """Create the connection, and detach `sock`, so that only the transport closes the file descriptor."""
         try:
             return await super().create_connection(*args, sock=sock, **kwargs)
         finally:

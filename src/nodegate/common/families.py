@@ -16,14 +16,15 @@ _GLOBAL_SCOPE = "00"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Families:
-    """The loopback addresses that a machine has. With `is_ipv6_only`, other machines reach it only over IPv6."""
+    """The address families of a machine. With `is_ipv6_only`, other machines reach it only over IPv6."""
 
     has_ipv4_loopback: bool = True
     has_ipv6_loopback: bool = True
     is_ipv6_only: bool = False
 
     def fitted(self, address: str, *, ipv6_fallback: bool = False) -> str:
-        """The listen address to bind in place of `address`. Only `ipv6_fallback` opens it to further clients."""
+        """Adapt a listen address to the families that the machine has. The result accepts no more clients than
+        `address`, except with `ipv6_fallback`, which turns `*` into `[::]` on an IPv6-only machine."""
         host, port = split_host_port(address)
         if host == "::" and not self.has_ipv6_loopback and self.has_ipv4_loopback:
             return host_port("*", port)
@@ -55,7 +56,8 @@ def separates_families() -> bool:
 
 
 def _is_usable(family: socket.AddressFamily, address: str) -> bool:
-    """Binding alone would prove nothing if `ip_nonlocal_bind` is set, as it is for virtual IPs."""
+    """Whether a socket can bind and connect to the local `address`. Binding alone would prove nothing if
+    `ip_nonlocal_bind` is set, as it is for virtual IPs."""
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
         probe.bind((address, 0))
         probe.connect(probe.getsockname())  # UDP: nothing is sent
@@ -64,7 +66,8 @@ def _is_usable(family: socket.AddressFamily, address: str) -> bool:
 
 
 def _is_ipv6_only() -> bool:
-    """True without an IPv4 route, if there is an IPv6 address. Without either, the network may only be down."""
+    """Whether the machine has a global IPv6 address and no IPv4 route. If it has neither, its network may just be
+    down."""
     with suppress(OSError):
         ipv4_routes = (_NETWORK / "route").read_text().splitlines()[1:]
         ipv6_scopes = [line.split()[3] for line in (_NETWORK / "if_inet6").read_text().splitlines()]

@@ -1,7 +1,7 @@
-"""Keeps the heap of a long-running process at the size of what is in use.
+"""Keeps the heap of a long-running process close to the size of its live objects.
 
-The daemon and the relay make Python's full collections rare, to save CPU. But a closed connection or page is cyclic
-garbage that only those free."""
+The daemon and the relay make Python's full garbage collections rare, to save CPU. But closed connections and dashboard
+pages leave reference cycles that only a full collection frees."""
 
 from __future__ import annotations
 
@@ -11,23 +11,25 @@ import gc
 import sys
 
 COLLECTION_INTERVAL = 30.0
-"""Seconds, at least."""
+"""The minimum number of seconds between two full garbage collections."""
 
 MAX_GROWTH = 1.05
-"""Of the allocated objects between two collections."""
+"""The factor by which the number of allocated memory blocks may grow before the next full collection."""
 
 LIBC = ctypes.CDLL(None)
 IS_GLIBC = hasattr(LIBC, "malloc_trim")
-"""It keeps the holes in its heap. Other C libraries return memory by themselves."""
+"""Whether the C library is glibc, which keeps freed memory until `malloc_trim` is called. Other C libraries return it
+to the system by themselves."""
 
 M_ARENA_MAX = -8
-"""A parameter of glibc's `mallopt`."""
+"""The parameter of glibc's `mallopt` that limits the number of heap arenas."""
 
 
 def use_one_arena() -> None:
     """Make all threads that start later allocate from the main heap.
 
-    Otherwise each gets a heap of its own, which keeps the size of its largest job. Python's threads take turns anyway."""
+    Otherwise each gets a heap of its own, which keeps the size of its largest job. Sharing one heap costs little,
+    because the GIL runs only one thread at a time."""
     if IS_GLIBC:
         LIBC.mallopt(M_ARENA_MAX, 1)
 
@@ -40,7 +42,7 @@ def collect() -> None:
 
 
 async def collect_after_growth() -> None:
-    """Runs until cancelled."""
+    """Run a full garbage collection whenever the heap has grown by `MAX_GROWTH`, until cancelled."""
     blocks = sys.getallocatedblocks()
     while True:
         await asyncio.sleep(COLLECTION_INTERVAL)

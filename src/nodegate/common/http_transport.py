@@ -1,4 +1,5 @@
-"""A transport for httpx's synchronous client, whose own waits a whole timeout for each silent address of a name."""
+"""A dual-stack transport for httpx's synchronous client. The default transport waits a whole timeout for each
+unresponsive address of a host name."""
 
 from __future__ import annotations
 
@@ -43,7 +44,8 @@ class DualStackTransport(httpx.HTTPTransport):
 
 
 async def _choose(host: str, port: int, seconds: float | None) -> str:
-    """An address of `host`, or else `host` itself: httpx then reports why it cannot connect. Raises ConnectTimeout."""
+    """Choose the address of a dual-stack `host` that accepts a connection first. Otherwise return `host` itself, so
+    that httpx connects, or reports why it cannot. Raises ConnectTimeout."""
     try:
         addresses = await resolve(host)
     except (OSError, UnicodeError):

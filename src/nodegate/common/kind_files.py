@@ -1,4 +1,5 @@
-"""Finds kind files, and holds those of the operator that this process uses. `nodegate.nodes.kinds` interprets them."""
+"""Finds kind files, the TOML definitions of node kinds, and holds the operator's files that this process uses.
+`nodegate.nodes.kinds` interprets them."""
 
 from __future__ import annotations
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from nodegate.common.documents import Document
 
 FOLDER = "kinds"
-"""The folder beside nodegate.toml."""
+"""The name of the folder with the operator's kind files, next to nodegate.toml."""
 FOLDER_VARIABLE = "NODEGATE_KINDS"
 
 Value = TypeVar("Value")
@@ -30,7 +31,7 @@ _BUILT_IN_FOLDER = Path(__file__).parents[1] / "nodes" / "kinds"
 
 _PROBE_KEY = re.compile(r"""^[ \t]*(?:\[[ \t]*["']?probe\b|["']?probe["']?[ \t]*[.=])""", re.MULTILINE)
 _CONFIG_TABLES = frozenset({"gateway", "nodes", "pools", "registry", "sources"})
-"""They identify a nodegate.toml, which may have a table `probe` too."""
+"""Tables that distinguish a nodegate.toml from a kind file. Both may have a table `probe`."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -42,7 +43,7 @@ class KindFiles:
 
     @cached_property
     def digests(self) -> Mapping[str, str]:
-        """Of each readable file's content, without its comments and layout."""
+        """A short hash of each readable file, by kind. Comments and layout do not affect it."""
         return {
             kind: sha256(json.dumps(each.data, sort_keys=True, default=str).encode()).hexdigest()[:8]
             for kind, each in self.documents.items()
@@ -51,7 +52,7 @@ class KindFiles:
 
 
 def cached_per_files(derive: Callable[[str, KindFiles], Value]) -> Callable[[str, KindFiles], Value]:
-    """Cache what is derived for a kind, for as long as its files are in use. Each reload replaces them."""
+    """Cache the results of `derive` for as long as their `KindFiles` object exists. Each reload creates a new one."""
     results: WeakKeyDictionary[KindFiles, dict[str, Value]] = WeakKeyDictionary()
 
     @wraps(derive)
@@ -74,7 +75,7 @@ def kind_folder(config: Path | None, environ: Mapping[str, str]) -> Path | None:
 
 
 def kind_paths(folder: Path | None) -> dict[str, Path]:
-    """The kind files in `folder`, by kind. Hidden files are those of editors."""
+    """The kind files in `folder`, by kind. Hidden files are skipped, because editors create them."""
     try:
         paths = []
         if folder is not None:
@@ -85,17 +86,19 @@ def kind_paths(folder: Path | None) -> dict[str, Path]:
 
 
 def _is_kind_file(path: Path) -> bool:
-    """True if it has a table `probe`, even with errors. A folder of this name may also hold policies and other files."""
+    """Whether a TOML file has a table `probe`, even if the file has errors. The folder may also hold policies and other
+    files."""
     try:
         data = _load(path).data
     except BadDocument:
         try:
             return _PROBE_KEY.search(read_text(path)) is not None
         except UnusableFile:
-            return not path.is_dir()  # it may replace a shipped kind's policy, so it must be reported
+            # An unreadable file may be meant to override a shipped kind, so it must be reported.
+            return not path.is_dir()
     if "probe" in data and _CONFIG_TABLES.isdisjoint(data):
         return True
-    # A misspelt table must not silently put the shipped kind of that name back in use.
+    # Recognise a misspelt `probe` table too. Otherwise the shipped kind of that name would silently take effect.
     tables = (table for name, table in data.items() if name != "methods" and isinstance(table, dict))
     return any(isinstance(table.get("height"), dict) for table in tables)
 
@@ -146,6 +149,6 @@ def kind_files_on_trial() -> Iterator[None]:
 
 
 def _load(path: Path) -> Document:
-    from nodegate.common.documents import load  # late, as in `nodegate.nodes.kinds`
+    from nodegate.common.documents import load  # imported late: the relay runs without pydantic
 
     return load(path)

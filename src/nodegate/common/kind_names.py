@@ -47,7 +47,7 @@ def package_name(point: EntryPoint) -> str:
 
 @cache
 def _name_of(distribution: Distribution) -> str:
-    """Each access to `name` parses the package's metadata, which includes its whole README."""
+    """A package's name. It is cached, because each access to `name` parses the metadata, including the whole README."""
     return distribution.name
 
 

@@ -71,7 +71,7 @@ class Memo(Generic[Key, Value]):
                 break
         else:
             result = function(*args, **kwargs)
-        # The new arguments are kept, since the next call is likely to have these very objects.
+        # Store the new arguments: the next call probably passes the same objects, which compare fastest.
         self._calls[function] = [(arguments, result), *calls][:REMEMBERED_CALLS]
         return result
 

@@ -18,7 +18,7 @@ _ADDRESS = re.compile(
 (`settings.default_id`). Ports start at 80, which hand-numbered nodes rarely reach."""
 
 
-@fleet_cache  # the whole map is rewritten whenever one server changes
+@fleet_cache  # called for every server whenever one changes, because the whole map is rewritten
 def alias(name: str, key: str) -> str:
     """The public name for a `Server.name`: the node's id, or its HMAC with `key` if the id reveals an address."""
     node_id = name.partition(":")[0]

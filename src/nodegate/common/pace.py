@@ -1,4 +1,4 @@
-"""The pace of periodic work: jobs wake together, and the daemon's slow down while the gateway is idle."""
+"""The timing of periodic jobs: they wake together, and the daemon's jobs run less often while the gateway is idle."""
 
 from __future__ import annotations
 
@@ -13,19 +13,20 @@ TIMER_ERROR = 0.002
 """Seconds by which a timer may fire early: the event loop rounds to milliseconds."""
 
 Sleep = Callable[[float], Awaitable[None]]
-"""Waits between two runs of a job, given its usual interval."""
+"""A function that waits between two runs of a job, given the job's usual interval."""
 
 
 def tick_delay(now: float, interval: float) -> float:
-    """Seconds from `now` to the next multiple of `interval`. One within `TIMER_ERROR` counts as reached."""
+    """Seconds from `now` to the next multiple of `interval`. A multiple that is less than `TIMER_ERROR` away is
+    skipped."""
     if interval <= TIMER_ERROR:
         return interval
     return interval + TIMER_ERROR - (now + TIMER_ERROR) % interval
 
 
 def until_tick(interval: float) -> float:
-    """How long a job with this `interval` should sleep to wake with the others. Waking a quiet process costs more than
-    most jobs do."""
+    """Seconds that a job with this `interval` should sleep to wake together with other jobs. Waking an idle process
+    costs more CPU than most jobs do."""
     return tick_delay(asyncio.get_running_loop().time(), interval)
 
 

@@ -61,7 +61,7 @@ class Adapter(Protocol):
     kind: str
     traffic: Traffic
     criteria: Criteria
-    """Defaults of the kind; a pool's settings override them field by field."""
+    """The kind's default health criteria; a pool's settings override them field by field."""
 
     def faults(self, node: Node) -> tuple[str, ...]:
         """Validate the node's options: one sentence per error, starting with the option's name."""
@@ -140,7 +140,7 @@ class Registry(Protocol):
     an unreachable store is never an empty inventory."""
 
     async def read(self) -> Inventory:
-        """All nodes now. The index is no less than any version."""
+        """Read all nodes. The inventory's index is at least as high as any node's version."""
         ...
 
     async def changed(self, after: int) -> int:
@@ -229,12 +229,14 @@ class Clock(Protocol):
 
 
 def system_clock(clock: Clock) -> Clock:
-    """The clock for times that HAProxy or other gateways read. A clock that smooths corrections has it as `system`."""
+    """The clock for times that HAProxy or other gateways read: the system's time. A clock that smooths time corrections
+    provides it as its attribute `system`."""
     return getattr(clock, "system", clock)
 
 
 def retention_time(clock: Clock) -> Instant:
-    """The time by which stored data may be deleted as too old. A clock that can be wrong has it as `confirmed`."""
+    """The current time for deciding which stored data is old enough to delete. A clock that may be wrong provides a
+    safe time through its method `confirmed`."""
     system = system_clock(clock)
     return getattr(system, "confirmed", system.now)()
 

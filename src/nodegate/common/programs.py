@@ -104,12 +104,14 @@ def spawn_detached(
         )
     finally:
         os.close(output)
-    process.returncode = 0  # or Popen would warn that it still runs, and reap it behind the caller's back
+    # Otherwise Popen would warn that the process still runs, and reap it before the caller can.
+    process.returncode = 0
     return process.pid
 
 
 def _open_log(log: Path | None) -> int:
-    """A program must start even if the disk is too full for its log."""
+    """Open a program's log for appending. Falls back to /dev/null if the disk is full, so that the program still
+    starts."""
     try:
         return os.open(log or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     except OSError as error:
@@ -129,7 +131,8 @@ async def _terminate(process: asyncio.subprocess.Process, signals: Sequence[sign
 
 
 def _read_output(handle: int, count: int, *, from_end: bool = False) -> bytes:
-    """Read at most `count` bytes of the program's output; it shares the file offset with this process."""
+    """Read at most `count` bytes of a program's output file. The file offset, which the program shares, shows how much
+    it wrote."""
     end = os.lseek(handle, 0, os.SEEK_CUR)
     offset = 0
     if from_end:

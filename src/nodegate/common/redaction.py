@@ -99,11 +99,13 @@ def looks_secret(word: str) -> bool:
 
 
 def without_login(address: str) -> str:
-    """One address as it was typed, without user name and password. These may contain any character, so they end at the
-    last `@`. A port that is no number is taken for a password whose end was cut off, as by a comment or a comma."""
+    """Remove the user name and password from an address as it was typed, valid or not.
+
+    They may contain any character, so they end at the last `@`. A non-numeric port is taken for a password whose end
+    was cut off, for example by a comment or a comma."""
     scheme = found[0] if (found := _BEFORE_LOGIN.match(address)) else ""
     login, _, rest = address.removeprefix(scheme).rpartition("@")
-    if "=" in login.partition("?")[2]:  # the rest may belong to a query, and hold a key
+    if "=" in login.partition("?")[2]:  # the `@` is inside a query, so the rest may hold a key
         return f"{scheme}…"
     if scheme and (user := _BEFORE_CUT_PASSWORD.match(rest)):
         return f"{scheme}{user[0]}…"
@@ -111,7 +113,7 @@ def without_login(address: str) -> str:
 
 
 def shown_url(address: str) -> str:
-    """One address as it was typed, valid or not, without its login and keys."""
+    """Remove the user name, password and keys from an address as it was typed, valid or not."""
     return without_secrets(without_login(address))
 
 
@@ -230,7 +232,8 @@ def secret_files(text: str) -> tuple[str, ...]:
 
 def declared_secrets(value: object) -> tuple[str, ...]:
     """All SecretStr values in the settings, recursively."""
-    from pydantic import BaseModel, SecretStr  # takes longer to load than short commands run
+    # Imported late: pydantic takes longer to load than short commands take to run.
+    from pydantic import BaseModel, SecretStr
 
     if isinstance(value, SecretStr):
         return (value.get_secret_value(),)

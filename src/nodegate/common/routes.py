@@ -111,7 +111,7 @@ class PlacedRoute:
 
 MAX_SERVER_WEIGHT = 256
 BASE_WEIGHT = 100
-"""HAProxy's maximum weight, and the weight of nodes with equal shares."""
+"""The weight of nodes with equal shares. `MAX_SERVER_WEIGHT` is HAProxy's maximum."""
 
 
 def shares(targets: Sequence[Target], out: Set[str] = frozenset()) -> tuple[float, ...]:
@@ -147,7 +147,8 @@ def by_node(targets: Sequence[Target], shared: Sequence[float]) -> dict[str, flo
 
 
 def weights(shared: Mapping[str, float]) -> dict[str, int]:
-    """Convert shares to weights: `BASE_WEIGHT` for the smallest if the largest then fits, at least 1 unless 0."""
+    """Convert shares to server weights. The smallest share gets `BASE_WEIGHT`, or less if the largest would then exceed
+    the maximum. A positive share gets at least 1."""
     positive = [share for share in shared.values() if share > 0]
     if not positive:
         return dict.fromkeys(shared, 0)
@@ -213,7 +214,7 @@ def _class(glob: str, body: str, any_one: str) -> str:
         inside = f"{re.escape(letters[0])}-{re.escape(letters[2])}"
     else:
         inside = re.escape(letters)
-    # A caret that is not first means itself, and re.escape has dealt with it anyway.
+    # re.escape has escaped any caret, so it cannot negate the class.
     if letters == body:
         return f"[{inside}]"
     return f"[^{inside}{'' if any_one == ANY else '/!'}]"

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 def self_signed_pem(seed: bytes, common_name: str) -> bytes:
     """Return a certificate that never expires, and its key. The same `seed` of 32 bytes gives the same result."""
-    # These take 7 MB, which most gateways never need.
+    # Imported late: these modules take 7 MB of memory, and most gateways never need them.
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat

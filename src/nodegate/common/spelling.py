@@ -1,4 +1,4 @@
-"""Compares words whatever their case and separators, and recognises those for a third party. Pure."""
+"""Compares words regardless of case and separators, and recognises the words that mean "third party". Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ _THIRD_PARTY = re.compile(r"(?:(?:third|3rd)part(?:y|ies)|volunteers?)(?:node)?"
 _SEPARATOR_CATEGORIES = frozenset({"Pd", "Pc", "Cf"})
 """Dashes, underscores and invisible characters, such as the soft hyphen."""
 _MIN_SIMILARITY = 0.8
-"""Admits two wrong letters in `third-party`, but not `owner` for `ownership`."""
+"""The minimum difflib ratio for a typo. It admits two wrong letters in `third-party`, but not `owner` for
+`ownership`."""
 
 _BOOLEAN_WORDS = (
     "true/false t/f yes/no y/n on/off 1/0 1.0/0.0 +/- wahr/falsch ja/nein vrai/faux oui/non verdadero/falso sí/no "
@@ -35,7 +36,8 @@ def folded(text: str) -> str:
 
 @lru_cache(maxsize=4096)
 def resembles(text: str, word: str) -> bool:
-    """True for the folded `word` in any spelling, and for a typo of it."""
+    """Whether `text` is `word` in any case and with any separators, or a typo of it. `word` must be `folded`
+    already."""
     typed = folded(text[: 4 * len(word)])
     return abs(len(typed) - len(word)) <= 2 and SequenceMatcher(None, typed, word).ratio() >= _MIN_SIMILARITY
 
@@ -51,5 +53,6 @@ def says_third_party(text: str) -> bool:
 
 
 def says_no(text: str) -> bool:
-    """True for a plain no. It omits most `FALSE_WORDS`: an owner may be called `N` or `Nee`, and must stay untrusted."""
+    """Whether `text` is a plain no. Most `FALSE_WORDS` do not count, because an owner may be called `N` or `Nee`, and
+    their node must stay untrusted."""
     return folded(text) in {"", "no", "false", "0", "none"}

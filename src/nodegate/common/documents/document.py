@@ -51,7 +51,7 @@ class Document:
 
 
 def dotted(key: Sequence[str | int]) -> str:
-    """`("nodes", 0, "url")` → `nodes[0].url`; a part that TOML would quote is quoted."""
+    """Format a key path: `("nodes", 0, "url")` becomes `nodes[0].url`. A part that TOML would quote is quoted."""
     text = ""
     for part in key:
         if isinstance(part, int):
@@ -188,7 +188,7 @@ def _format_error(item: ErrorDetails) -> str:
 
 
 def _merge_messages(messages: list[str]) -> str:
-    """`should be A, not X` and `should be B, not X` → `should be A or B, not X`."""
+    """Merge messages: `should be A, not X` and `should be B, not X` become `should be A or B, not X`."""
     if len(messages) == 1:
         return messages[0]
     ends = {message.partition(", not ")[2] for message in messages}

@@ -25,7 +25,7 @@ def key_lines(text: str) -> dict[KeyPath, int]:
 
 
 class _Token(NamedTuple):
-    """A string, a bare word, or a mark; `line` is where it begins."""
+    """A TOML token: a string, a bare word or a punctuation mark. `line` is where it begins."""
 
     text: str
     line: int
@@ -134,7 +134,8 @@ def explain_json_error(error: json.JSONDecodeError) -> str:
     before = error.doc[: error.pos].rstrip()
     if rest.startswith(("//", "/*", "#")):
         return "JSON has no comments: remove this one"
-    is_at_comma = re.match(r",\s*[\]}]", rest)  # as since Python 3.13; older versions point at the bracket
+    # Python 3.13 and later report the comma's position, and older versions the bracket's.
+    is_at_comma = re.match(r",\s*[\]}]", rest)
     if is_at_comma or (rest.startswith(("]", "}")) and before.endswith(",")):
         return "there is a comma after the last element: remove it"
     if rest.startswith("'"):
@@ -164,5 +165,5 @@ def field_spans(text: str, begin: int) -> dict[str, Span]:
 def skip_separators(text: str, offset: int) -> int:
     """The next offset that is not whitespace, a colon or a comma."""
     found = _SEPARATORS.match(text, offset)
-    assert found is not None  # it may be empty
+    assert found is not None  # the pattern also matches the empty string
     return found.end()

@@ -27,7 +27,7 @@ class Actor:
     address: str = ""
 
     def __str__(self) -> str:
-        """Such as `operator alice via cli from 127.0.0.1`."""
+        """Describe the actor, as in `operator alice via cli from 127.0.0.1`."""
         parts = (
             self.type,
             self.name,
@@ -41,5 +41,5 @@ AUTOMATIC = Actor(ActorType.AUTOMATIC)
 
 
 def peer(name: str = "") -> Actor:
-    """Another gateway. Its own audit log has the original actor."""
+    """The actor for a change that came from another gateway. That gateway's audit log names the original actor."""
     return Actor(ActorType.GATEWAY, name, via="cluster")

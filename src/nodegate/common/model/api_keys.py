@@ -14,19 +14,20 @@ POOL_KEY_PREFIX = "nodegate-pool."
 """The start of the name of a key that `nodegate join` has given to a pool."""
 
 ALL_METHODS = ""
-"""The method under which all calls of a key are counted."""
+"""The pseudo-method under which the total of a key's calls is counted."""
 
 NOTIFICATIONS = "notifications-"
-"""The start of the source of a `UsagePart` that counts notifications instead of calls."""
+"""The prefix of `UsagePart.source` for a part that counts subscription notifications instead of calls."""
 
 POOL_SEPARATOR = "@"
-"""Precedes the pool at the end of a `UsagePart`'s source."""
+"""The separator before the pool's name at the end of `UsagePart.source`."""
 
 
 class EnforcedKey(NamedTuple):
-    """A key for the guard (`haproxy/guard/keys/table.zig`). Times are seconds since the epoch; 0
-    and empty mean none. A second hash is that of the secret before a rotation. A new limit goes last, and thereby
-    becomes a column of the guard's file."""
+    """An API key as the guard enforces it (`haproxy/guard/keys/table.zig`).
+
+    Times are seconds since the epoch; 0 and empty values mean none. A second entry in `hashes` is the hash of the
+    secret before a rotation. Add a new limit as the last field, which makes it a column of the guard's key file."""
 
     name: str
     revoked: int
@@ -50,7 +51,7 @@ class EnforcedKey(NamedTuple):
 
 
 LAST_COLUMNS = EnforcedKey._fields[EnforcedKey._fields.index("has_plan") :]
-"""The fields with which a line of the guard's file ends."""
+"""The fields of `EnforcedKey` that form the last columns of a line in the guard's key file."""
 
 
 class CallTotals(NamedTuple):
@@ -68,7 +69,7 @@ class CallTotals(NamedTuple):
 
 
 class UsageCount(NamedTuple):
-    """`units` is the cost of the calls under the policy."""
+    """An API key's usage of one method. `units` is the cost of the calls under the policy."""
 
     key: str
     method: str
@@ -78,11 +79,12 @@ class UsageCount(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsagePart:
-    """What one gateway has counted on one day, in UTC, for some keys and methods. Counts only grow, so a part can be copied
-    any number of times.
+    """What one gateway has counted on one day, in UTC, for some keys and methods. Counts only grow, so a part can be
+    copied any number of times.
 
-    `source` is unique in the cluster: `[notifications-]FILE-NUMBER[@POOL]`, with the id of the counter file. The pool is
-    there, and not in the counts, so that gateways of release 0.4.0 can store and share every part with calls."""
+    `source` is unique in the cluster: `[notifications-]FILE-NUMBER[@POOL]`, with the id of the counter file. The pool
+    is part of `source` rather than of the counts, so that gateways of release 0.4.0 can store and share every part with
+    calls."""
 
     day: date
     source: str

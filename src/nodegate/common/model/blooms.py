@@ -50,7 +50,8 @@ def entries_of(logs: Iterable[object]) -> frozenset[bytes]:
 
 
 def lacks_logs(bloom: int | None, logs: Iterable[object]) -> bool:
-    """Whether a block's bloom has more bits than these logs can have set. This needs no hashing, and so misses small gaps."""
+    """Whether a block's bloom has more bits set than these logs can account for, which means that logs are missing. The
+    test only counts bits, to avoid hashing, and so misses small gaps."""
     return bloom is not None and bloom.bit_count() > BITS_PER_ENTRY * len(entries_of(logs))
 
 

@@ -20,9 +20,10 @@ class CallOutcome(StrEnum):
     UNSUPPORTED = "unsupported"  # the node does not offer the method
     PRUNED = "pruned"  # the node says that it does not keep the data
     MISSING = "missing"  # the node lacks state, a block or receipts
-    INTERNAL = "internal"  # an internal error
+    INTERNAL = "internal"
     REFUSED = "refused"  # a provider refuses the key, or its plan is exhausted
-    INVALID = "invalid"  # a third party's response is none of its API's (`config/backend/screening.py`)
+    INVALID = "invalid"
+    """A third party's response does not conform to its API (`config/backend/screening.py`)."""
     TIMEOUT = "timeout"  # no complete response came in time (`config/backend/timeouts.py`)
 
     @property
@@ -32,14 +33,16 @@ class CallOutcome(StrEnum):
 
     @property
     def is_defect(self) -> bool:
-        """True for a fault that the node's configuration does not explain. Only these can get it ejected."""
+        """True for a fault that the node's configuration does not explain. Only such faults can get a node ejected."""
         return self.is_fault and self not in {CallOutcome.UNSUPPORTED, CallOutcome.PRUNED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallCount:
-    """A number of calls of `method` (or `batch`) with one outcome at a node. With `confirmed`, they are counted a second
-    time, as faults, because another node has succeeded with them."""
+    """A number of calls of `method` (or `batch`) with one outcome at a node.
+
+    An entry with `confirmed` repeats calls that were already counted: another node has since succeeded with them, which
+    proves that this node was at fault."""
 
     node_id: str
     method: str
@@ -62,11 +65,11 @@ class MethodStats:
 
 
 CallStats = Mapping[str, Mapping[str, MethodStats]]
-"""By node id and method."""
+"""Call statistics by node id and method."""
 
 
 class RetryReason(StrEnum):
-    """Why an attempt at a node was discarded. Those without a comment are as in `CallOutcome`."""
+    """Why an attempt at a node was discarded. Members without a comment mean the same as in `CallOutcome`."""
 
     FAILED = "failed"  # no response, or status 502 or 503
     BROKEN = "broken"  # the response broke off
@@ -94,7 +97,8 @@ class RescueCount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rescues:
-    """The rescued requests since the daemon started. A pool's include those of its former nodes."""
+    """The requests that a retry has rescued since the daemon started. A pool's counts include those of its former
+    nodes."""
 
     by_pool: Mapping[str, Mapping[RetryReason, int]] = field(default_factory=dict)
     by_node: Mapping[str, Mapping[RetryReason, int]] = field(default_factory=dict)

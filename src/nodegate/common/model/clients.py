@@ -8,16 +8,17 @@ from __future__ import annotations
 KEY_CLIENT_PREFIX = "key:"
 
 ALL_POLICIES = "*"
-"""Stands for the policy in the account of a key that has one rate limit for all pools."""
+"""The placeholder for the policy's name in the rate limit account of a key that has one limit for all pools."""
 
 DEFAULT_MAX_CONCURRENT = 2000
-"""A client's requests in flight, unless its policy sets a limit."""
+"""The limit on a client's requests in flight, unless its policy sets one."""
 
 MAX_SESSION_ADDRESSES = 100
-"""A key with more addresses within a minute has many users, who get consistency by address."""
+"""An API key that is used from more addresses than this within a minute counts as shared by many users. Consistent
+reads then apply to each address, not to the whole key."""
 
 MAX_CLIENT_ID_BYTES = 112
-"""The prefix, a name of 64 characters, a slash and an IPv6 address."""
+"""The length limit of a client id: room for `key:`, a name of 64 characters, a slash and an IPv6 address."""
 
 
 def is_key_client(client: str) -> bool:
@@ -25,9 +26,10 @@ def is_key_client(client: str) -> bool:
 
 
 def without_address(client: str) -> str:
-    """`key:NAME` for a user of that key; other ids are returned unchanged."""
+    """The id `key:NAME` for a client id `key:NAME/ADDRESS`; other ids are returned unchanged."""
     return client.partition("/")[0]
 
 
 MIN_VALID_SURPLUS = 20
-"""A client is mostly valid if it has at least this many more admitted requests than refused ones within a minute."""
+"""A client whose admitted requests exceed its refused ones by this number within a minute counts as mostly valid, and
+is not banned for malformed requests."""

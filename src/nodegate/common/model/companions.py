@@ -1,7 +1,7 @@
-"""Companions: the pool and the nodes through which a pool with `grpc = true` serves its nodes' second API. Pure.
+"""Companions: the derived pool and nodes through which a pool with `grpc = true` serves its nodes' gRPC API. Pure.
 
-Each API has its own health, lanes and policy, so each is a pool. But only the first is declared. See docs/guides/iota-grpc.md.
-"""
+Each API has its own health, lanes and policy, so each needs a pool. The operator declares only the JSON-RPC pool. See
+docs/guides/iota-grpc.md."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ PRIMARY_KIND = "rebased"
 COMPANION_KIND = "rebased-grpc"
 
 LABEL = "grpc"
-"""The node label with the port or the URL of its gRPC. It is no option, because releases up to 0.8.0 would then take the node
-out of service."""
+"""The node label with the port or the URL of the node's gRPC API. It is a label rather than an option, because releases
+up to 0.8.0 take a node with an unknown option out of service."""
 
 SUFFIX = ".grpc"
 MAX_NAME_CHARS = 63
@@ -30,7 +30,8 @@ def companion_name(name: str) -> str:
 
 
 def url_at_port(url: str, port: int) -> str:
-    """The URL of the gRPC at a port of the node with this `url`. Only a proxy serves both APIs at one port, and may have TLS."""
+    """The URL of the gRPC API at `port` of the node with this `url`. If the port is that of `url`, a proxy serves both
+    APIs, so the scheme is kept. Any other port is assumed to have no TLS."""
     host, own_port = url_host_port(url)
     if port == own_port:
         return urlsplit(url)._replace(path="", query="").geturl()

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 
 NO_BLOCK = "empty"
-"""In place of a hash: a beacon node's chain has skipped this slot."""
+"""The placeholder for a block hash at a slot that the beacon chain has skipped."""
 
 
 LOG_WINDOW_BLOCKS = 100
-"""Where a block has no logs, as most have on a quiet chain, a probe for old logs searches this many blocks."""
+"""The number of blocks that a probe for old logs searches if its block has no logs, as is usual on a quiet chain."""
 
 ARCHIVE_FEATURE = "archive"
 """The feature of a node that has the state of every block."""
@@ -28,7 +28,7 @@ class Check(StrEnum):
 
 
 WRONG_DATA_RULES = frozenset(str(check) for check in Check)
-"""The health rules of a node that returns other data than its pool."""
+"""The names of the health rules that fail a node whose data differs from its pool's."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +41,8 @@ class BlockRef:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mismatch:
-    """A failed check of one node. `decided`: the node is wrong; otherwise no majority shows which node is."""
+    """A failed check of one node. `decided` is True if the node is known to be wrong, and False if no majority shows
+    which node is."""
 
     check: Check
     text: str
@@ -51,7 +52,7 @@ class Mismatch:
 class BlockParameter(StrEnum):
     """What an EVM node does with the block parameter of a state read."""
 
-    HONOURED = "honoured"  # or there is no sign of the contrary
+    HONOURED = "honoured"  # also assumed while nothing shows otherwise
     RECENT_ONLY = "ignored for old blocks"  # it returns the latest state in place of pruned state
     IGNORED = "ignored"  # it always returns the latest state
 
@@ -94,7 +95,8 @@ class Consensus:
     state_indexes: Mapping[str, bool] = field(default_factory=dict)
 
     def has_state_index(self, node_id: str, probed: bool | None) -> bool | None:
-        """Whether a node's indexes of current state are complete. It must fail neither the comparison nor its probe's test."""
+        """Whether a node's indexes of current state are complete; None if unknown. `probed` is the result of the node's
+        own probe. The indexes are incomplete if either that probe or the comparison with other nodes says so."""
         return False if probed is False else self.state_indexes.get(node_id, probed)
 
     def ignores_block(self, node_id: str) -> bool:
@@ -125,16 +127,17 @@ class BlockReport:
     finalized: BlockRef | None = None
     samples: Mapping[int, BlockSample] = field(default_factory=dict)
     is_conclusive: bool = False
-    """The blocks are final, and each was read by its height. So a different hash needs no second look."""
+    """Whether the blocks are final, and each was read by its height. A different hash then needs no recheck."""
     forged: frozenset[int] = frozenset()
     """The heights at which other nodes' blocks prove that this node has altered a header."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpotCheck:
-    """The blocks whose data is compared: the logs and a receipt of `activity`, and a balance at `state`. A recheck
-    adds `indexed`, an earlier block whose data the nodes have returned: a late index cannot explain its loss.
-    `heads` are those that the round has just read, by node id."""
+    """The blocks whose data is compared between nodes: the logs and a receipt of `activity`, and a balance at `state`.
+
+    A recheck adds `indexed`, an earlier block whose data the nodes have already returned. If that data is missing, slow
+    indexing cannot be the cause. `heads` are the heads that this round has just read, by node id."""
 
     activity: BlockSample
     state: BlockSample
@@ -144,7 +147,7 @@ class SpotCheck:
 
     @property
     def newest(self) -> BlockRef:
-        """The block that descends from the others."""
+        """The higher of the `activity` and `state` blocks, which descends from the others."""
         return max(self.activity.block, self.state.block, key=lambda block: block.height)
 
     def block_for(self, check: Check) -> BlockRef:
@@ -162,7 +165,7 @@ class Plausibility(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LatestState:
-    """A node's `head`, and the digest of a balance there."""
+    """A node's `head`, and the digest of an account's balance at that block."""
 
     head: BlockRef
     digest: str

@@ -1,4 +1,5 @@
-"""What each node of a pool keeps, and the rule for whose empty, short or "not found" result counts. Pure."""
+"""The data that each node of a pool keeps, and the rule for when an empty, short or "not found" result is final.
+Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +9,8 @@ from enum import Enum, StrEnum, auto
 from typing import NamedTuple
 
 LAST_RANK = 3
-"""Nodes below the first three ranks are not told apart, so that their pruning changes nothing."""
+"""The worst rank in `Holdings`. All nodes below the first three ranks share it, so that their pruning causes no
+updates."""
 
 
 class Data(StrEnum):
@@ -23,11 +25,11 @@ class Data(StrEnum):
 
 
 class Claim(StrEnum):
-    """For whose clients a node's holdings count."""
+    """How far a node's claim to have data is believed, which decides whose requests are routed by it."""
 
-    TRUSTED = auto()  # for all, even while the node is down
-    CONFIRMED = auto()  # for all; it is a third party in service, and its claim is declared or confirmed
-    UNCONFIRMED = auto()  # only for its own
+    TRUSTED = auto()  # applies to all clients, even while the node is down
+    CONFIRMED = auto()  # applies to all: a serving third party whose claim is declared or confirmed
+    UNCONFIRMED = auto()  # applies only to the clients that the node serves anyway
 
 
 class Availability(Enum):
@@ -39,11 +41,12 @@ class Availability(Enum):
 
 
 class Need(NamedTuple):
-    """The data on which it depends whether a result is complete."""
+    """The types of data that a node must have for its result of a call to be complete."""
 
     data: tuple[Data, ...] = ()
     listed_from: Data | None = None
-    """The index from which the result comes. A node with less of it is no help, because its list would be shorter."""
+    """The index from which the result is listed. A node with a shorter index is no help, because its list would be
+    shorter too."""
 
 
 HISTORY = Need((Data.INDEXES, Data.BLOCKS, Data.OBJECTS))
@@ -52,9 +55,9 @@ STATE_INDEX = Need((Data.STATE,))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holdings:
-    """A node's rank in its pool for each kind of `Data`. The default is an unknown node's.
+    """A node's rank in its pool for each type of `Data`. The defaults describe an unknown node.
 
-    A lower rank has more. The best trusted node has rank 0, so only a third party can have a negative one."""
+    A lower rank means more data. The best trusted node has rank 0, so only a third party can have a negative one."""
 
     indexes: int = LAST_RANK
     blocks: int = LAST_RANK
@@ -64,34 +67,37 @@ class Holdings:
     blobs: int = LAST_RANK
     claim: Claim = Claim.TRUSTED
     features: frozenset[str] = frozenset()
-    """Those of the node's features that say nothing about its history."""
+    """The node's features, except those that describe its history."""
 
     def rank(self, data: Data) -> int:
         return int(getattr(self, data))
 
     @property
     def ranks(self) -> tuple[int, int, int]:
-        """Orders nodes by their history, best first. Indexes count most, because their gaps cannot be seen."""
+        """A sort key that puts the node with the most history first. Indexes count most, because a gap in them is not
+        visible in a result."""
         return self.indexes, self.blocks, self.objects
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shortfall:
-    """What a pool cannot serve."""
+    """The data that a pool cannot serve."""
 
     down: tuple[str, ...] = ()
-    """The trusted nodes that are down, and alone have some data. Calls that may need it are refused."""
+    """The trusted nodes that are down and are the only ones with some data. Calls that may need that data are
+    refused."""
     lacks: tuple[str, ...] = ()
-    """The old data that no node has, in words."""
+    """Descriptions of the old data that no node has."""
     lacks_state: bool = False
     """No node's indexes of current state are complete, and the policy allows a method that needs them."""
 
 
 def availability(need: Need, asked: Collection[str], pool: Mapping[str, Holdings]) -> Availability:
-    """Whether the `asked` nodes together have what a call needs. An empty, short or "not found" result counts only then.
+    """Whether the `asked` nodes together have the data that a call needs. Only then is an empty, short or "not found"
+    result final.
 
-    Nodes are measured against their `pool`: what none of its nodes has, none of them lacks. The pool includes the
-    trusted nodes that are down, and is empty while all nodes have the same."""
+    Nodes are measured against their `pool`: data that no node of the pool has does not count as lacking. `pool`
+    includes the trusted nodes that are down, and is empty while all nodes have the same data."""
     if not nodes_with_more(need, asked, pool):
         return Availability.HAS
     if any(node in pool for node in asked):
@@ -114,7 +120,8 @@ def nodes_with_more(need: Need, asked: Collection[str], pool: Mapping[str, Holdi
 
 
 def nodes_that_have(need: Need, pool: Mapping[str, Holdings]) -> set[str]:
-    """The nodes whose results count. The rule is applied once for each distinct value, because a pool may be large."""
+    """The nodes that have the needed data, so that their results are final. Nodes with equal holdings are evaluated
+    only once, because a pool may be large."""
     examples = {own: node for node, own in pool.items()}
     distinct = {node: own for own, node in examples.items()}
     having = {

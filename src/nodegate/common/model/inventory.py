@@ -15,17 +15,19 @@ from nodegate.common.spelling import says_no, says_third_party
 Scalar = str | int | float | bool
 
 FEATURES_OPTION = "features"
-"""The option, of every kind, that declares features which a node does not report."""
+"""The node option that declares features which a node does not report. Every kind accepts it."""
 
 OWNER_LABEL = "volunteer"
-"""Third parties' nodes with the same value have one owner. Labels are used because all releases in a cluster read them."""
+"""The label that names the owner of a third party's node. It is a label because gateways of all releases can read
+those."""
 
 PROBATION_LABEL = "probation"
 PROBATION_PASSED = "passed"
-"""With this value of that label, a third party's node is *established*. Without it, the node is on probation."""
+"""The value of `PROBATION_LABEL` that makes a third party's node *established*. Without it, the node is on
+probation."""
 
 WEBSOCKET_URL = "websocket_url"
-"""The node option with a second URL, which may contain the key too."""
+"""The node option with a separate URL for WebSockets, which may contain the node's key too."""
 
 
 class Intent(StrEnum):
@@ -43,7 +45,7 @@ class Source(StrEnum):
     FILE = "file"
     SERVICE = "service"  # a service that others registered in Consul
     DISCOVERED = "discovered"  # listed by one of `[[sources]]`
-    COMPANION = "companion"  # another node's second API
+    COMPANION = "companion"  # derived from another node, to serve its gRPC API
 
 
 class Ownership(StrEnum):
@@ -107,11 +109,13 @@ class Node:
 
     @property
     def effective_ownership(self) -> Ownership | None:
-        """As stated, or as the record implies. None is unknown: a credential fits an own node as well as a provider.
-        The operator has chosen such a node in either case, so it is no third party's."""
+        """The stated ownership, or else the one that the record implies.
+
+        None means unknown: a node with a key may be an own node or a provider's. The operator has chosen it in either
+        case, so it is not a third party's."""
         if self.ownership is not None:
             return self.ownership
-        if self.address is not None and self.source is Source.REGISTRY:  # as the registration page writes it
+        if self.address is not None and self.source is Source.REGISTRY:  # as the registration page stores it
             return Ownership.THIRD_PARTY
         if self.has_third_party_labels:
             return Ownership.THIRD_PARTY
@@ -123,7 +127,8 @@ class Node:
 
     @property
     def has_third_party_labels(self) -> bool:
-        """In TOML, an `ownership` below the table of labels becomes a label, so that counts too."""
+        """Whether the labels mark the node as a third party's. A label `ownership` counts too, because in TOML that key
+        becomes a label if it is written below the table of labels."""
         labels = self.labels
         return (
             (OWNER_LABEL in labels and not says_no(labels[OWNER_LABEL]))
@@ -133,8 +138,8 @@ class Node:
 
     @property
     def is_provider(self) -> bool:
-        """True if it needs the precautions for a provider, which may bill calls and must not identify clients. They are
-        also taken in doubt, so this is no basis for trust or exclusion."""
+        """Whether the node is treated as a provider's, which may bill calls and must not be able to identify clients.
+        This is also True in doubtful cases, so it must not decide on trust or exclusion."""
         if self.ownership in {Ownership.OWN, Ownership.PROVIDER}:
             return self.ownership is Ownership.PROVIDER
         return self.key is not None or self.provider is not None
@@ -145,7 +150,8 @@ class Node:
 
     @property
     def paid_plan(self) -> Provider | None:
-        """The limits for whose sake the gateway checks the node less. A volunteer's capacity is no such reason."""
+        """The provider limits that make the gateway check the node less often; None if there are none. A volunteer's
+        rate limit alone does not count."""
         if self.provider is not None and self.provider.has_only_rate and self.is_third_party:
             return None
         return self.provider
@@ -216,7 +222,7 @@ class Retention(NamedTuple):
 
 
 ALL_BLOCKS = 2**53
-"""As `Retention.old`: only some nodes serve reads at a fixed block, however new it is."""
+"""The value of `Retention.old` that restricts all reads at a fixed block, however new, to some of the nodes."""
 
 _FULL_HISTORY = Retention()
 

@@ -24,7 +24,7 @@ HISTORY_LANE = "history"
 """The lane of the least-pruned nodes, for data that a client's sticky node has pruned."""
 
 LONGEST_HISTORY = "longest history"
-"""The feature required for that lane. Nodes do not report it: it is derived by comparing them."""
+"""The feature that `HISTORY_LANE` requires. Nodes do not report it: it is derived by comparing them."""
 
 ARCHIVE_LANE = "archive"
 """The lane of calls that read historical state, which only archive nodes have."""
@@ -40,7 +40,7 @@ OLD_BLOCKS = "old blocks"
 OLD_RECEIPTS = "old receipts"
 
 HISTORY_FEATURES = {ARCHIVE_LANE: OLD_STATE, BLOCKS_LANE: OLD_BLOCKS, RECEIPTS_LANE: OLD_RECEIPTS}
-"""The feature required for each of these lanes, derived by probing and comparing the nodes."""
+"""The feature that each lane for old data requires. It is derived by probing and comparing the nodes."""
 
 SUBSCRIPTIONS_LANE = "subscriptions"
 """The lane of calls that the relay serves instead of a node (`nodegate.haproxy.config.relay.subscriptions`)."""
@@ -54,34 +54,42 @@ ISSUER_LANE = "issuer"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaneConfig:
-    """A lane's backend: concurrent requests per node (None: the node's limit) and the queue timeout in seconds (None:
-    the pool's). Any node can serve `stateless` calls, whatever its chain state. With `once`, calls are never retried.
-    Nodes with `feature` are members; unless `feature_only`, all are if none has it. With `history`, only those among
-    them that have most of it. "Not found" for a `historic` method is retried on the least-pruned nodes. `methods` are
-    the lane's methods; empty if it takes any."""
+    """The configuration of a lane's backend.
+
+    - `concurrency`: concurrent requests per node; None for the node's limit.
+    - `queue_timeout`: in seconds; None for the pool's.
+    - `stateless`: any node can serve the calls, whatever its chain state.
+    - `once`: calls are never retried.
+    - `feature`: only nodes with this feature are members. If none has it, all nodes are, unless `feature_only` is set.
+    - `history`: of those nodes, only the ones with the most of this type of history are members.
+    - `historic`: the methods whose "not found" is retried on the least-pruned nodes.
+    - `methods`: the lane's methods; empty if it takes any."""
 
     concurrency: int | None
     queue_timeout: float | None
     stateless: bool = False
     ordered: bool = True
-    """A client's transactions wait for its node, however long the queue is."""
+    """Whether a client's calls wait for its sticky node however long the queue is, so that transactions stay in
+    order."""
     once: bool = False
     feature: str | None = None
     feature_only: bool = False
     history: str | None = None
     finds_transactions: bool = False
-    """Among the nodes with most old state, only those with the longest index of transactions are members."""
+    """Whether the members are limited to the nodes with the longest transaction index, among those with the most old
+    state."""
     historic: tuple[str, ...] = ()
     partial: tuple[str, ...] = ()
-    """Those of them whose results may have gaps that only the relay sees."""
+    """The `historic` methods whose results may have gaps that only the relay detects."""
     paged: tuple[str, ...] = ()
-    """Those of these that return a page of a list."""
+    """The `partial` methods that return one page of a list."""
     dated: tuple[tuple[str, str], ...] = ()
-    """Those of the `partial` methods whose result may be pruned if it lacks a field, each with that field."""
+    """Pairs of a `partial` method and a field of its result. If the field is missing, the node may have pruned the
+    data."""
     state_indexed: tuple[str, ...] = ()
-    """Those of the `historic` methods whose results come from the indexes of current state."""
+    """The `historic` methods whose results come from the indexes of current state."""
     oldest_first: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    """Methods, each with the words in a body that send the request to the least-pruned nodes."""
+    """Pairs of a method and the words in a request body that send the request to the least-pruned nodes."""
     methods: tuple[str, ...] = ()
     retry_statuses: tuple[tuple[str, tuple[int, ...]], ...] = ()
     """Methods, each with the HTTP statuses after which it is retried on the other nodes."""
@@ -94,7 +102,7 @@ class LaneConfig:
 
 
 Lanes = Mapping[str, Mapping[str, LaneConfig]]
-"""By pool and lane."""
+"""Lane configurations by pool and lane."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,7 +114,7 @@ class Topology:
     traffic: Mapping[str, Traffic]
     lanes: Lanes
     policy_names: Mapping[str, str]
-    """By pool; pools without a policy are absent."""
+    """The name of each pool's policy. Pools without a policy are absent."""
     service_pools: frozenset[str]
     """The pools that service routes lead to."""
     named: frozenset[str]
@@ -120,12 +128,14 @@ class Topology:
 BACKEND_PREFIX = "pool_"
 
 TRUSTED_SUFFIX = "::trusted"
-"""Ends the name of a lane's second backend, which has only its trusted nodes (`haproxy.config.backend.credentials`)."""
+"""The name suffix of a lane's second backend, which has only the trusted nodes
+(`haproxy.config.backend.credentials`)."""
 
 
 @lru_cache(maxsize=16_384)
 def backend_name(pool: str, lane: str = MAIN_LANE) -> str:
-    """`pool_POOL` for the main lane, else `pool_POOL:LANE`. Pool names have no colon, so these cannot collide."""
+    """The name of a lane's backend: `pool_POOL` for the main lane, else `pool_POOL:LANE`. Pool names have no colon, so
+    these cannot collide."""
     if lane == MAIN_LANE:
         return BACKEND_PREFIX + pool
     return f"{BACKEND_PREFIX}{pool}:{lane}"

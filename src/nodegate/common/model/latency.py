@@ -1,4 +1,4 @@
-"""What real traffic shows of a node's latency."""
+"""Node latency, as measured on clients' requests."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 
 class ClientVotes(NamedTuple):
-    """What a node's recent `clients` experience with one class of calls.
+    """The latency that a node's recent clients see for one class of calls. `clients` is their number.
 
     `delays` has an entry for each client that gets slow responses: the seconds by which its last one exceeded that
     method's usual time in the pool."""
@@ -17,4 +17,5 @@ class ClientVotes(NamedTuple):
 
 
 Votes = Mapping[str, Mapping[str, ClientVotes]]
-"""By node id and class. A class outside its usual lane counts separately, as `CLASS/LANE`: old data takes longer."""
+"""`ClientVotes` by node id and class of calls. Calls outside their class's usual lane count separately, as
+`CLASS/LANE`, because old data takes longer."""

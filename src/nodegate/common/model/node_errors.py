@@ -40,7 +40,7 @@ class Classification:
 
     outcome: CallOutcome
     error_class: ErrorClass | None = None
-    """None if the response is no JSON-RPC error, and its status has no class."""
+    """The error's class; None if the response is no JSON-RPC error, and its HTTP status has no class."""
     entry: int | None = None
     """The index of the entry that matches, in the policy's `errors`."""
     limit: int | None = None
@@ -48,22 +48,24 @@ class Classification:
     suggested_blocks: int | None = None
     """The length of the block range that the error suggests."""
     is_throttling: bool = False
-    """From a provider, the response pauses it."""
+    """Whether the response starts a cooldown if it comes from a provider."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CodedError:
-    """An entry of the common table that has codes, for pools whose responses the guard does not read."""
+    """An entry of the common error table that matches by error code. HAProxy applies these in pools whose responses the
+    guard does not read."""
 
     codes: tuple[int, ...]
     messages: tuple[str, ...]
-    """Patterns whose only special character is `*`; empty for any message."""
+    """Patterns for the error's message, whose only special character is `*`; empty for any message."""
     is_throttling: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnmatchedError:
-    """An error that a node has returned, and that has no entry of its own. `message` and `data` are patterns."""
+    """An error that a node has returned, and that no specific entry of the error table matches. `message` and `data`
+    are patterns."""
 
     node_id: str
     code: int | None
@@ -86,7 +88,8 @@ MAX_UNMATCHED = 2000
 def with_occurrences(
     known: UnmatchedErrors, counts: Mapping[UnmatchedError, int], now: Instant
 ) -> UnmatchedErrors:
-    """Add `counts`. Beyond the bounds the rarest errors go, so that texts which a client makes up displace no others."""
+    """Add `counts` to the `known` errors. Over the size limits, the rarest errors are dropped, so that messages which a
+    client provokes cannot displace frequent ones."""
     merged = dict(known)
     for error, count in counts.items():
         earlier = 0

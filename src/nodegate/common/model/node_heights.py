@@ -19,8 +19,8 @@ class ProbedHead:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeHeight:
-    """A node that may get requests. It is `preferred` unless it is a backup or deprioritised. It `has_backends` if
-    several nodes may respond at its address, as at a provider's."""
+    """The height of a node that may get requests. The node is `preferred` unless it is a backup or deprioritised.
+    `has_backends` means that several nodes may respond at its address, as at a provider."""
 
     server: Server
     height: int

@@ -1,4 +1,4 @@
-"""How trusted nodes fare with the calls that prefer them (`prefer_trusted`)."""
+"""The outcomes of preferred calls, which go to a trusted node first (`prefer_trusted`)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class FailedCall:
     client: str
     """A hash of the client's address. A few clients may share one."""
     witness: str | None
-    """The node that has then served the call promptly; None if the call could not be repeated."""
+    """The node that then served the call promptly; None if the call could not be retried."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +37,7 @@ class OverdueCall:
     node_id: str
     call_class: str
     client: str
-    """As in `FailedCall`."""
+    """A hash of the client's address. A few clients may share one."""
 
 
 PreferredOutcome = ServedCalls | FailedCall | OverdueCall
@@ -45,7 +45,7 @@ PreferredOutcome = ServedCalls | FailedCall | OverdueCall
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LostPreference:
-    """A trusted node's current or recent loss of the preference for one class of calls."""
+    """A period, current or recent, in which a trusted node is not preferred for one class of calls."""
 
     node_id: str
     pool: str
@@ -61,8 +61,8 @@ class LostPreference:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Strain:
-    """A trusted node has lately failed or stalled some preferred calls of one class. `until` this time, overdue calls
-    leave it at once, and those that could not leave avoid it."""
+    """A trusted node that has recently failed or stalled some preferred calls of one class. Before the time `until`,
+    overdue calls move to another node at once, and calls that could not be moved avoid this node from the start."""
 
     node_id: str
     pool: str

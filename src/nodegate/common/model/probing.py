@@ -13,10 +13,10 @@ from nodegate.common.model.responses import Responses
 from nodegate.common.model.times import Instant, Seconds
 
 HISTORY_FEATURE = "history"
-"""Of a node that has, or can fetch, what others have pruned."""
+"""The feature of a node that has, or can fetch, data that others have pruned."""
 
 INDEXES_FEATURE = "indexes"
-"""Of a node that can find things by their owner or sender, in kinds whose nodes may lack that."""
+"""The feature of a node that can look up data by owner or sender, in kinds where not every node can."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,11 +129,11 @@ class Reading:
     websocket: str | None = None
     """The `IP:PORT` of the node's WebSocket endpoint, if it is not the node's URL."""
     websocket_final_slash: bool = False
-    """Like `final_slash`, for the path of that endpoint."""
+    """Whether the path of the WebSocket URL ends with a slash, and the node has responded at exactly that path."""
     unsettled: int | None = None
     epoch: int | None = None
     epoch_due: Instant | None = None
-    """The chain's time before which `epoch` does not end."""
+    """The earliest chain time at which `epoch` can end."""
     rested: Seconds | None = None
     hashes: tuple[str, ...] = ()
     may_have_more: bool = False
@@ -145,7 +145,7 @@ class Reading:
     """Whether the node's indexes of current state (IOTA: balances, coins, owned objects, stakes and dynamic fields)
     include objects that have not changed for a long time. None if that is unknown."""
     state: Reach | None = None
-    """How far back the node has state, in kinds that take samples of it. It takes precedence over `pruned`."""
+    """How far back the node keeps state, for kinds whose probes sample it. It takes precedence over `pruned`."""
     transactions: Reach | None = None
     """How far back the node finds transactions by their hashes."""
     blobs: Reach | None = None
@@ -171,16 +171,17 @@ class Observation:
 
     @property
     def reading(self) -> Reading | None:
-        """None if the probe failed."""
+        """The probe's reading; None if the probe failed."""
         return self.outcome if isinstance(self.outcome, Reading) else None
 
     @property
     def last_reading(self) -> Reading | None:
-        """For what a failed probe does not change, such as the history that a node lacks."""
+        """This probe's reading, or the previous one if the probe failed. Use it for facts that a failure does not
+        change, such as the history that a node lacks."""
         return self.reading or self.earlier_reading
 
     def after(self, earlier: Observation | None) -> Observation:
-        """This observation, with what its failed calls would otherwise erase from the `earlier` one."""
+        """Return this observation, with the values that its failed calls left unknown taken from the `earlier` one."""
         if earlier is None or (known := earlier.last_reading) is None:
             return self
         if self.round_trip is None and earlier.round_trip is not None:
@@ -245,23 +246,24 @@ class Traffic:
     headers: frozenset[str] = frozenset()
     tells_server: bool = False
     rewrites_host: bool = False
-    """All nodes take the second trip through HAProxy, which sets their Host headers (`binary.needs_second_trip`)."""
+    """Whether requests to all nodes pass through HAProxy a second time, to get their Host headers
+    (`binary.needs_second_trip`)."""
     metered: bool = False
     paid: bool = False
     """Some node has a `Node.paid_plan`."""
     third_parties: bool = False
-    """The pool has or expects some."""
+    """Whether the pool has or expects third parties' nodes."""
     audited: bool = False
-    """Their responses are sampled."""
+    """Whether third parties' responses are sampled for audits."""
     audits_writes: bool = False
-    """That sample has all responses of the lane `write`."""
+    """Whether the audit sample includes all responses of the lane `write`."""
     responses: Responses | None = field(default_factory=Responses)
     """What a third party may return; None if the kind has no API of its own."""
     chosen_nodes: frozenset[str] = frozenset()
-    """In a pool with `third_parties`, the ids of the other nodes."""
+    """The ids of the own nodes and providers, in a pool with `third_parties`."""
     beacon_errors: bool = False
     coded_errors: tuple[CodedError, ...] = ()
-    """For providers in a pool without an error table."""
+    """The errors that HAProxy recognises in providers' responses if the pool has no error table."""
 
     @property
     def api_paths(self) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""How far back a node keeps one type of data, if only samples show it, and how such nodes compare. Pure."""
+"""How far back a node keeps one type of data, as estimated from samples, and how nodes compare in that. Pure."""
 
 from __future__ import annotations
 
@@ -6,19 +6,20 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 TOLERANCE_BLOCKS = 20
-"""With a hundredth of what they keep, the blocks by which two nodes with the same settings may differ."""
+"""Two nodes with the same pruning settings may differ by this many blocks, plus 1 % of the blocks that they keep."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reach:
-    """The bounds of a node's data, as depths below its head. So they stay valid while the node prunes, lags or is down.
+    """How far back a node keeps data. The bounds are depths below its head, so they stay valid while the node prunes,
+    lags or is down.
 
-    The default is that of a node about which no sample has shown anything."""
+    The defaults describe a node about which nothing is known."""
 
     kept: int = 0
     """The greatest depth at which the node has had the data."""
     lost: int | None = None
-    """The least depth at which it has lacked the data; None if it has lacked nothing."""
+    """The least depth at which the node has lacked the data; None if it has lacked nothing."""
     is_final: bool = True
     """False while further samples may narrow the bounds."""
     is_stated: bool = False
@@ -26,7 +27,7 @@ class Reach:
 
     @classmethod
     def since(cls, first: int, head: int) -> Reach:
-        """That of a node at `head` whose data is stated to begin at block `first`."""
+        """The reach of a node at `head` whose data is stated to begin at block `first`."""
         if first <= 1:
             return cls(kept=max(1, head), is_stated=True)
         kept = max(0, head - first)
@@ -55,7 +56,7 @@ class Reach:
 def newer_reach(latest: Reach | None, earlier: Reach | None) -> Reach | None:
     """The `latest` reach, unless it is unfinished or inconclusive, and the `earlier` one was not.
 
-    A missing one replaces nothing, because the probes that a gateway of 0.8.0 shares have none."""
+    A `latest` of None keeps the earlier reach, because the probes that a gateway of 0.8.0 shares have none."""
     if latest is None or (_is_settled(earlier) and not _is_settled(latest)):
         return earlier
     return latest
@@ -66,9 +67,11 @@ def _is_settled(reach: Reach | None) -> bool:
 
 
 def starts_of(reaches: Mapping[str, Reach], head: int) -> dict[str, int]:
-    """The block at which each node's data begins. Nodes that no sample distinguishes all get that of the best among them.
+    """The block at which each node's data begins. Nodes that the samples cannot distinguish all get the earliest start
+    among them.
 
-    Unknown nodes are left out. But if all that is known are stated limits, the nodes without one count as complete."""
+    Nodes with an unknown reach are left out. But if every known reach is a stated limit, the nodes that state none
+    count as complete."""
     known = {node: reach for node, reach in reaches.items() if reach.is_known}
     has_only_limits = bool(known) and all(reach.is_stated and reach.lost for reach in known.values())
     starts = dict.fromkeys(reaches if has_only_limits else (), 0)

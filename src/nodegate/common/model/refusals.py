@@ -10,7 +10,7 @@ INVALID_PARAMS = -32602
 INTERNAL_ERROR = -32603
 
 PARSE_ERROR, SERVER_ERROR, LIMIT_EXCEEDED = -32700, -32000, -32005
-"""Codes of JSON-RPC 2.0 and EIP-1474."""
+"""Error codes of JSON-RPC 2.0 and EIP-1474."""
 
 
 class GatewayResponse(NamedTuple):
@@ -22,5 +22,5 @@ class GatewayResponse(NamedTuple):
 
     @property
     def line(self) -> str:
-        """The value of the rule's entry in the map of messages."""
+        """The response as a value of HAProxy's map of refusal messages."""
         return f"{self.status}|{self.retry_after}|{self.text}"

@@ -8,16 +8,16 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resources:
-    """The defaults describe a machine on which nothing has to be reduced."""
+    """A process's limits on memory, CPU and open files. With the defaults, no limit restricts the gateway's sizing."""
 
     memory: int = 2**40
-    """Bytes."""
+    """The memory limit in bytes."""
     cores: int = 1
-    """Those that it may run on."""
+    """The number of cores that the process may run on."""
     cpu_quota: float = math.inf
-    """The CPU time that it gets on all of them together, in cores."""
+    """The CPU time that the process gets on all cores together, in cores."""
     open_files: int | None = None
-    """Its hard limit; None if it may raise that."""
+    """The hard limit on open files; None if the process may raise it."""
 
     @property
     def usable_cores(self) -> int:

@@ -138,4 +138,5 @@ class Running:
     max_connections: int = 0
     votes: Votes = field(default_factory=dict)
     alias_key: str | None = field(default=None, repr=False)
-    unreachable_gateways: frozenset[str] = frozenset()  # those whose checks for forwarding fail
+    unreachable_gateways: frozenset[str] = frozenset()
+    """The peer gateways that fail HAProxy's health checks for forwarding."""

@@ -6,41 +6,45 @@ from collections.abc import Iterable
 from urllib.parse import quote
 
 STANDBY = "standby"
-"""The pools that have nodes on standby (`nodegate.haproxy.config.backend.affinity`)."""
+"""The map of the pools that have nodes on standby (`nodegate.haproxy.config.backend.affinity`)."""
 
 ISSUERS = "issuers"
 """The map from a token's issuer name and pool to the server."""
 
 HOLDINGS = "holdings"
-"""The pools in which some nodes lack what others have (`nodegate.haproxy.config.retries.history`)."""
+"""The map of the pools in which some nodes lack data that others have (`nodegate.haproxy.config.retries.history`)."""
 
 SERVED = "served"
 UNSERVED = "unserved"
-"""The values of its key `POOL`: whether a node with all of the pool's history is up."""
+"""The values of the key `POOL` in the map `HOLDINGS`: whether a node with all of the pool's history is up."""
 
 HAS_HISTORY = "history"
 HAS_STATE = "state"
-"""The words in the value of its key `SERVER/POOL`: the node has all of the pool's history, or of its indexes of state."""
+"""The words in the value of the key `SERVER/POOL` in the map `HOLDINGS`: the node has all of the pool's history, or
+complete indexes of current state."""
 
 RECEIPTS_FALLBACK = ":receipts"
-"""Suffix of its key `POOL`: the value is a lane whose nodes have all receipts and logs, but not the longest index of
-transactions (`nodegate.haproxy.config.retries.pruned`)."""
+"""Suffix of the key `POOL` in the map `HOLDINGS`. The value is a lane whose nodes have all receipts and logs, but not
+the longest index of transactions (`nodegate.haproxy.config.retries.pruned`)."""
 
 FALLBACK_FIRST = ":fallback-first"
-"""Suffix of its key `POOL`: the entry exists if calls start in that lane even while a node with the longest index is up."""
+"""Suffix of the key `POOL` in the map `HOLDINGS`. The entry exists if calls start in the `RECEIPTS_FALLBACK` lane even
+while a node with the longest transaction index is up."""
 
 LONGER_INDEXES = ":longer-indexes"
-"""Suffix of its key `POOL`: the value has the ids of nodes that find older transactions than the nodes with the most
-blocks, separated by commas."""
+"""Suffix of the key `POOL` in the map `HOLDINGS`. The value has the ids of nodes that find older transactions than the
+nodes with the most blocks, separated by commas."""
 
 UNSCREENED = "unscreened"
-"""The ids of the own nodes and providers in pools with third parties (`nodegate.haproxy.config.backend.screening`)."""
+"""The map with the ids of the own nodes and providers in pools with third parties
+(`nodegate.haproxy.config.backend.screening`)."""
 
 METHOD_SERVERS = "="
-"""In `SECRETS`, `=POOL/METHOD` has the servers that serve a method which several others do not."""
+"""Key prefix in the map `SECRETS`: `=POOL/METHOD` lists the servers that serve a method which several others do not."""
 
 SECRETS = "provider_secrets"
-"""The map of nodes by id (`Upstream`), and of their headers by `header_key`. Support bundles skip it by file name."""
+"""The map with each node's upstream settings by id (`Upstream`), and its headers by `header_key`. It holds secrets, so
+support bundles skip it by file name."""
 
 REWRITE_HOST_SUFFIX = ":0"
 """Suffix of the node id in the Host header for the rewriting frontend. No node has port 0, so it cannot collide."""
@@ -51,10 +55,10 @@ VERIFIED = "verified"
 """Transports to nodes; a pool with its own CA uses `verified:POOL`."""
 
 WHOLE_PATH = "whole"
-"""The node's path replaces the whole request path."""
+"""A value in a node's entry of the map `SECRETS`: the node's path replaces the whole request path."""
 
 HOST_ONLY = "host"
-"""In the place of `WHOLE_PATH`: the node needs only its own Host header."""
+"""A value in a node's entry of the map `SECRETS`: the node needs only its own Host header."""
 
 _STRIP_FIELD = 7
 """The index of the field that has `WHOLE_PATH` or `HOST_ONLY` (`rewriting.Upstream.STRIP`)."""
@@ -62,26 +66,28 @@ _STRIP_FIELD = 7
 NO_NAME = "."
 
 MAX_PATH_SEGMENTS = 8
-"""Maximum number of segments in the path of a pool's other nodes."""
+"""The maximum number of leading path segments that the rewriting frontend strips before it adds a node's own path."""
 
 TERMS = ":terms"
 QUOTA = ":quota"
-"""Key suffixes after `NODE/`: the provider's terms, and the call count at which traffic stops. Not valid header names."""
+"""Key suffixes after `NODE/`: the provider's terms, and the call count at which traffic stops. The colon keeps them
+from colliding with header names."""
 
 VOLUNTEER = ":volunteer"
-"""The entry that marks a third party's node with limits."""
+"""Key suffix after `NODE/`: the entry marks a third party's node that has limits."""
 
 GUARDED_POOL = ":pool"
 """Key suffix after `NODE/`: the pool of a provider's node, if it has a policy whose error table applies."""
 
 NO_POLICY = "."
-"""In the place of a policy's name, for pools without one."""
+"""The placeholder for a policy's name in pools without a policy."""
 
 MAX_ENTRY_BYTES = 7_000
-"""A map entry has to fit into one command on the runtime socket."""
+"""The size limit of a map entry, which has to fit into one command on HAProxy's runtime socket."""
 
 MASK_KEY = ":forms"
-"""Key suffix after `NODE/`: the strings to mask. Not a valid header name."""
+"""Key suffix after `NODE/`: the strings to mask in the node's responses. The colon keeps it from colliding with a
+header name."""
 
 
 def is_host_only(value: str) -> bool:
@@ -111,7 +117,7 @@ def issuer_key(issuer: str, pool: str) -> str:
 
 
 WEBSOCKET_ENTRY = ":websocket"
-"""Names the entry of a node's separate WebSocket URL, among those of its headers."""
+"""Key suffix after `NODE/`: the node's separate WebSocket URL."""
 
 
 def header_key(node: str, header: str) -> str:

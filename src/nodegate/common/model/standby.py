@@ -15,7 +15,7 @@ That is within the default `health.max_age`, so that it keeps its vote."""
 
 
 def may_serve(node: Node, health: NodeHealth | None) -> bool:
-    """True unless it is known to get no ordinary requests."""
+    """Whether a node may get ordinary requests. A node of unknown health may."""
     if node.intent is not Intent.SERVE or not node.weight or node.transactions_only:
         return False
     if health is None:
@@ -25,7 +25,7 @@ def may_serve(node: Node, health: NodeHealth | None) -> bool:
 
 
 def unused_backups(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> list[Node]:
-    """The nodes of a pool whose tier is behind all that serve, whether they are healthy or not."""
+    """The nodes of a pool, healthy or not, whose tier is higher than that of every serving node."""
     serving = [node for node in pool if may_serve(node, health.get(node.id))]
     if not serving:
         return []
@@ -36,14 +36,15 @@ def unused_backups(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> li
 
 
 def idle_providers(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> list[Node]:
-    """The nodes of a pool to which `with_standby_quota` applies now."""
+    """The providers in a pool's unused backup tiers, to which `with_standby_quota` applies."""
     if not any(node.tier > 1 and node.is_provider for node in pool):
         return []
     return [node for node in unused_backups(pool, health) if node.is_provider]
 
 
 def with_standby_quota(node: Node) -> Node:
-    """The node as probes and comparisons see it on standby. Clients' calls are never limited by this quota."""
+    """A copy of the node with at most `STANDBY_QUOTA`, so that probes and comparisons use it less while it is on
+    standby. Clients' calls are never limited by this quota."""
     limits = node.provider or Provider()
     quota = min(limits.requests_per_month or STANDBY_QUOTA, STANDBY_QUOTA)
     return replace(node, provider=replace(limits, requests_per_month=quota))

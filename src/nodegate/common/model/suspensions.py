@@ -9,8 +9,8 @@ from nodegate.common.model.times import Instant
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lie:
-    """The `witnesses` contradict the `response` of `node` to a client's `request`. The texts are excerpts in printable
-    ASCII, without anything about the client."""
+    """A false `response` of `node` to a client's `request`, which the `witnesses` contradict. The texts are excerpts in
+    printable ASCII, without anything about the client."""
 
     owner: str
     node: str
@@ -23,7 +23,8 @@ class Lie:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tally:
-    """Of an owner's audits, those that were `confirmed` and those that were `unverifiable`, with an `example` of these."""
+    """The numbers of an owner's audits that were `confirmed` and that were `unverifiable`. `example` describes an
+    unverifiable one."""
 
     confirmed: float = 0
     unverifiable: float = 0
@@ -34,7 +35,7 @@ class Tally:
         return self.unverifiable / (self.confirmed + self.unverifiable or 1)
 
     def plus(self, later: Tally, weight: float = 1.0) -> Tally:
-        """The sum, in which this tally has that `weight`."""
+        """Return the sum of `later` and this tally multiplied by `weight`."""
         return Tally(
             confirmed=weight * self.confirmed + later.confirmed,
             unverifiable=weight * self.unverifiable + later.unverifiable,
@@ -44,7 +45,7 @@ class Tally:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Suspension:
-    """The owner's nodes were drained because of this lie."""
+    """The suspension of an owner, whose nodes were drained because of `lie`."""
 
     at: Instant
     lie: Lie

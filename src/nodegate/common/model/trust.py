@@ -17,14 +17,14 @@ from nodegate.common.addresses import limit_key_of, url_host_port
 from nodegate.common.model.inventory import OWNER_LABEL, PROBATION_LABEL, PROBATION_PASSED, Intent, Node
 
 MIN_OWNERS = 2
-"""Independent owners that confirm a claim."""
+"""The number of independent owners that must agree to confirm a claim."""
 
 Value = TypeVar("Value", bound=Hashable)
 Item = TypeVar("Item")
 
 
 def owner_of(node: Node) -> str:
-    """Identifies a third party. Without a label, the nodes at one address have one owner."""
+    """The identity of a third party's owner. Without an owner label, nodes at the same address have the same owner."""
     if OWNER_LABEL in node.labels:
         return node.labels[OWNER_LABEL]
     if node.address is not None:
@@ -38,10 +38,11 @@ def is_on_probation(node: Node) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Trust:
-    """One pool's nodes, by id. The default is a pool without third parties, in which every node is trusted.
+    """The trusted nodes and voters of one pool, by node id. The defaults describe a pool without third parties, in
+    which every node is trusted.
 
-    `owners` has the owner of each third party's node, and `voters` are those of these nodes that have a vote.
-    `min_owners` of their owners confirm a claim."""
+    `owners` has the owner of each third party's node, and `voters` are the third parties' nodes that have a vote. A
+    claim is confirmed if the voters of `min_owners` owners make it."""
 
     trusted: frozenset[str] = frozenset()
     owners: Mapping[str, str] = field(default_factory=dict)
@@ -50,8 +51,10 @@ class Trust:
 
     @classmethod
     def of(cls, nodes: Collection[Node]) -> Trust:
-        """A new pool of volunteers has nobody else to ask, so all its owners vote until enough are established.
-        That depends on the declared nodes alone: an outage gives nobody a vote."""
+        """Determine who votes among a pool's `nodes`.
+
+        A new pool of volunteers has no other voters, so all its owners vote until enough are established. The result
+        depends only on the declared nodes, so an outage gives nobody a vote."""
         owners = {node.id: owner_of(node) for node in nodes if node.is_third_party}
         if not owners:
             return cls()
@@ -77,7 +80,7 @@ class Trust:
         return any(map(self.is_trusted, node_ids)) or len(self.by_owner(node_ids)) >= self.min_owners
 
     def by_owner(self, node_ids: Iterable[str]) -> dict[str, list[str]]:
-        """The third parties among these nodes that have a vote."""
+        """The voting third parties among these nodes, grouped by owner."""
         groups: dict[str, list[str]] = {}
         for name in node_ids:
             if name in self.voters:
@@ -85,7 +88,8 @@ class Trust:
         return groups
 
     def delegates(self, items: Mapping[str, Item], key: Callable[[Item], float]) -> dict[str, Item]:
-        """One of the nodes' `items` for each owner with a vote: its median by `key`. Empty with too few owners."""
+        """Pick one of the nodes' `items` for each voting owner: the median of its nodes' items by `key`. Empty if there
+        are fewer than `min_owners` owners."""
         groups = self.by_owner(items)
         if len(groups) < self.min_owners:
             return {}
@@ -107,8 +111,8 @@ class Trust:
         return max((*trusted, *by_owner[self.min_owners - 1 :]), default=None)
 
     def elect(self, values: Mapping[str, Value], asked: Collection[str] | None = None) -> Value | None:
-        """The value that prevails among the nodes' `values`; None if none does. `asked` also has the nodes that have
-        returned none. Owners can break a tie between trusted nodes, but never overrule them."""
+        """The value that wins the vote among the nodes' `values`; None if none does. `asked` also includes the nodes
+        that have returned no value. Owners can break a tie between trusted nodes, but never overrule them."""
         if asked is None:
             asked = values
         trusted = [name for name in asked if self.is_trusted(name)]

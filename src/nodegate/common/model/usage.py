@@ -103,7 +103,7 @@ class Usage:
 
 
 OWN_CALLS = "(own)"
-"""In place of a method: the calls of any method that the gateway itself has made."""
+"""The pseudo-method that counts the calls which the gateway itself has made, whatever their method."""
 
 
 def own_calls_key(node_id: str) -> str:
@@ -156,7 +156,7 @@ class Quota:
 
     @property
     def left(self) -> int:
-        """Never below 0, although a provider may have counted more."""
+        """The remaining calls. Never below 0, although the provider may have counted more than the limit."""
         return max(0, self.limit - self.spent)
 
 
@@ -181,7 +181,7 @@ def _month(day: int) -> tuple[int, int]:
 
 
 def next_month(day: int) -> int:
-    """When the month after that of `day` begins."""
+    """The start of the month after that of `day`, in seconds since the epoch. `day` counts days from the epoch."""
     year, month = _month(day)
     first = datetime(year + month // 12, month % 12 + 1, 1, tzinfo=UTC)
     return int(first.timestamp())

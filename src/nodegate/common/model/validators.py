@@ -6,21 +6,23 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 VALIDATORS_FEATURE = "validators"
-"""The feature of the lanes for registrations and block production. Nodes do not report it: see `validator_nodes`."""
+"""The feature of the lanes for registrations and block production. Nodes do not report it:
+`core.planner.validators.validator_nodes` selects the nodes that have it."""
 
 
 class RegistrationState(StrEnum):
     """Whether a node has the registrations that the gateway has stored."""
 
     CURRENT = "current"
-    PENDING = "pending"  # they are being sent, or will be when the node responds
+    PENDING = "pending"  # the registrations are being sent, or will be when the node responds
     FAILED = "failed"
-    EXCLUDED = "excluded"  # not a node for validators
+    EXCLUDED = "excluded"  # the node is not used for validators
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeRegistrations:
-    """`detail` says what is stored, or why the node does not have it."""
+    """The state of the validators' registrations at one node. `detail` says what is stored, or why the node does not
+    have it."""
 
     state: RegistrationState
     detail: str

@@ -13,7 +13,7 @@ _SCHEMES = ("redis", "rediss", "valkey", "valkeys")
 
 
 def _checked_server(url: SecretStr) -> SecretStr:
-    """The message must not repeat the URL, which may contain a password."""
+    """Validate the cache server's URL. The error does not quote the URL, which may contain a password."""
     try:
         parts = urlsplit(url.get_secret_value())
         database = parts.path.removeprefix("/")

@@ -18,7 +18,8 @@ RESTART_KEYS = (
 _PUBLIC_TABLES = frozenset(
     {"gateway", "probe", "health", "safety", "cluster", "dashboard", "portal", "remote_firewall"}
 )
-"""Tables without secrets. Any string of another one may hold a secret: URLs, headers, commands, plug-in options."""
+"""The tables that have no secrets, so that their values may be shown. A string in any other table may hold one: URLs,
+headers, commands, plug-in options."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,7 +47,7 @@ def section_in(field: FieldInfo) -> type[Section] | None:
 
 
 def checked_name(text: str) -> str:
-    """A node's or pool's name: it appears in HAProxy's configuration, in URLs and in metric labels."""
+    """Validate a node's or pool's name. It appears in HAProxy's configuration, in URLs and in metric labels."""
     if NAME.fullmatch(text) is None:
         raise ValueError(
             f"use 1 to 63 letters, digits, '.', '_' or '-', starting with a letter or digit, not {without_login(text)[:80]!r}"
@@ -104,7 +104,8 @@ def has_unencoded_login(url: str) -> bool:
 
 
 def check_login(url: str) -> None:
-    """Raises ValueError. It must precede any splitting of the URL, whose parts can no longer be redacted."""
+    """Raise ValueError if the URL's user name or password is not percent-encoded. Call this before splitting the URL,
+    because its parts cannot be redacted."""
     if has_unencoded_login(url):
         raise ValueError(
             f"{shown_url(url)!r} has a user name or password that is not valid in a URL; {_ENCODING_HINT}"

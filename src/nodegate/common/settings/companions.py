@@ -12,7 +12,8 @@ SERVICE_PATHS = (
     "/iota.grpc.v1.state_service.StateService",
     "/iota.grpc.v1.transaction_execution_service.TransactionExecutionService",
 )
-"""Calls are routed by path rather than content type, because a browser's preflight has none."""
+"""The path prefixes of IOTA's gRPC services. Calls are routed by path rather than content type, because a browser's
+preflight request has no content type."""
 
 _NOT_INHERITED = frozenset(
     {"grpc", "policy", "upstream_path", "upstream_host", "app", "cache_changing_state", "scaling"}
@@ -40,7 +41,7 @@ def with_companion_pools(settings: Settings) -> Settings:
 
 
 def companion_pools(settings: Settings) -> dict[str, str]:
-    """The companions' names, by those of their pools."""
+    """The name of the companion of each pool that has one, by pool name."""
     return {name: companion_name(name) for name, pool in settings.pools.items() if pool.grpc}
 
 
@@ -51,7 +52,8 @@ def portal_pools(settings: Settings) -> tuple[str, ...]:
 
 
 def serving_pool(settings: Settings, pool: str, kind: str) -> str:
-    """The pool in which a node serves that is declared in `pool`. One that has only gRPC serves in the companion."""
+    """The pool that serves a node of `kind` which is declared in `pool`. A gRPC-only node serves in the companion
+    pool."""
     if kind == COMPANION_KIND and settings.pool(pool).grpc:
         return companion_name(pool)
     return pool

@@ -1,4 +1,4 @@
-"""`[fabio]`: routing by Fabio's tags, and those of the HAProxy predecessor, on Consul services."""
+"""`[fabio]`: routing by tags on Consul services, in the formats of Fabio and of nodegate's predecessor."""
 
 from __future__ import annotations
 

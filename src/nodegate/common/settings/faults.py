@@ -150,7 +150,7 @@ def _gateways(settings: Settings, _: Document) -> Found:
 
 
 def _ages(settings: Settings, _: Document) -> Found:
-    """A probe result must not expire before the next one can arrive."""
+    """Errors in the probe timing: a result must not expire before the next one can arrive."""
     probe = settings.probe
     max_age = settings.health.max_age
     needed = probe.interval * (1 + probe.jitter) + probe.timeout
@@ -193,7 +193,8 @@ def _policies(settings: Settings, _: Document) -> Found:
 
 
 def _companions(settings: Settings, _: Document) -> Found:
-    """Only IOTA Rebased has a second API. Its policy takes over the rules of access from one policy of the first."""
+    """Errors in pools with `grpc = true`. Only IOTA Rebased has a gRPC API. All these pools need the same policy,
+    because the gRPC policy inherits its access rules from it."""
     companions = companion_pools(settings)
     policies = {name: settings.pool(name).policy or "default" for name in companions}
     guarded = [name for name, policy in policies.items() if policy != "off"]
@@ -221,7 +222,8 @@ def _companions(settings: Settings, _: Document) -> Found:
 
 
 def _keyless_pools(settings: Settings, _: Document) -> Found:
-    """An exception must name a declared pool. A mistyped one would open whichever pool later gets that name."""
+    """Errors in `gateway.keyless_pools`. Each entry must name a declared pool, because a mistyped one would open
+    whichever pool later gets that name."""
     gateway = settings.gateway
     if gateway.keyless_pools and not gateway.key_required:
         yield ("gateway", "keyless_pools"), "set gateway.key_required = true too: these are its exceptions"
@@ -330,7 +332,7 @@ def _check_key(certificate: Path, key: Path) -> None:
     try:
         _check_certificate(certificate)
     except UnusableFile:
-        return  # reported for the certificate
+        return  # the certificate's own check reports this
     try:
         read_chain(certificate, key)
     except UnusableFile as error:

@@ -12,7 +12,8 @@ MAX_LABELS = 16
 MAX_VALUE_CHARS = 63
 
 FIELD_PREFIX = "label_"
-"""Marks a label among other fields: a table's column, a key of Consul's metadata, a label of a metric."""
+"""The name prefix that distinguishes labels from other fields in a table's columns, Consul's metadata and a metric's
+labels."""
 
 _OTHER_SPACES = re.compile(r"[\u00a0\u2000-\u200a\u202f\u205f\u3000]")
 

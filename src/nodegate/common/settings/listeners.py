@@ -20,7 +20,8 @@ LISTEN_KEYS = {
 
 def fit_listeners(settings: Settings, families: Families, *, ipv6_fallback: bool = False) -> Settings:
     """The settings with each listen address as `Families.fitted` returns it."""
-    if is_ipv6(settings.cluster.address or ""):  # such a pod may have IPv4, but only for its own requests
+    # A pod with an IPv6 cluster address may have IPv4, but only for outgoing requests.
+    if is_ipv6(settings.cluster.address or ""):
         families = replace(families, is_ipv6_only=True)
     fitted = partial(families.fitted, ipv6_fallback=ipv6_fallback)
     for name, keys in LISTEN_KEYS.items():

@@ -17,7 +17,7 @@ from nodegate.common.settings.checks import Address, Section
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _MAILBOX = re.compile(rf"(?i:[a-z0-9.!#$%&'*+/=?^_`{{|}}~-]{{1,64}}@(?:{_LABEL}\.)*{_LABEL})")
 MAX_MAILBOX_BYTES = 254
-"""Bytes of an e-mail address (RFC 5321 bounds the path that holds it at 256)."""
+"""The length limit of an e-mail address. RFC 5321 allows 256 bytes, including the angle brackets."""
 
 
 def checked_mailbox(text: str) -> str:

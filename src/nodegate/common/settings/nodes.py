@@ -44,7 +44,7 @@ FILE_KEY_PREFIX = "file:"
 """Prefix of a node key that refers to a file."""
 
 _PUBLIC = frozenset({"chains", "bc"})
-"""Path segments that are followed by a chain id, which looks like a key."""
+"""The URL path segments after which a chain id follows. Such an id looks like a key, but is public."""
 
 _HEADER = re.compile(r"[A-Za-z0-9-]+")
 _VALUE = re.compile(r"[!-~]+(?: [!-~]+)*")
@@ -276,7 +276,7 @@ class NodeSettings(Section):
     def _is_used(cls, key: str | None, info: ValidationInfo) -> str | None:
         url = info.data.get("url")
         headers = info.data.get("headers")
-        if url is not None and headers is not None:  # otherwise they failed validation
+        if url is not None and headers is not None:  # a field is missing if it failed its own validation
             check_key_usage(url, headers, key)
         return key
 
@@ -287,7 +287,7 @@ class NodeSettings(Section):
 
 
 def default_id(url: str) -> str:
-    """`http://192.0.2.1:14265/x` → `192.0.2.1-14265`: readable, and stable for one address."""
+    """Derive a readable node id from a URL's host and port: `http://192.0.2.1:14265/x` becomes `192.0.2.1-14265`."""
     host, port = url_host_port(url)
     name = re.sub(r"[^A-Za-z0-9.-]+", "-", host).strip("-.")
     return f"{name}-{port}"[-63:].lstrip("-._")

@@ -1,6 +1,7 @@
-"""Ownership and owners as people write them. Pure.
+"""Recognises a node's ownership and owner in the many ways that people write them. Pure.
 
-A node without a statement is trusted. So whatever may be meant as one is never ignored: in doubt, the node is untrusted."""
+A node without a stated ownership is trusted. So nothing that may be meant as such a statement is ignored: in doubt, the
+node is untrusted."""
 
 from __future__ import annotations
 
@@ -14,7 +15,8 @@ from nodegate.common.settings.labels import FIELD_PREFIX
 from nodegate.common.spelling import FALSE_WORDS, folded, resembles, says_no, says_third_party, words_of
 
 IN_DOUBT = {"ownership": Ownership.THIRD_PARTY.value}
-"""The label for a node that may be a third party's. Unlike the field, it makes `status` ask for a statement, and yields to one."""
+"""The label that marks a node as possibly a third party's. Unlike the field `ownership`, it makes `nodegate status` ask
+the operator to state the ownership, and a stated ownership overrides it."""
 
 _OUTSIDERS = re.compile(
     r"""
@@ -29,7 +31,7 @@ _PREFIX = re.compile(r"^.*nodegate/?")
 
 
 def parse_ownership(text: str) -> Ownership:
-    """Raises ValueError."""
+    """Parse an ownership in any spelling. Raises ValueError for an unknown one."""
     if says_third_party(text):
         return Ownership.THIRD_PARTY
     try:
@@ -39,13 +41,14 @@ def parse_ownership(text: str) -> Ownership:
 
 
 def may_mean_outsider(text: str) -> bool:
-    """False for the teams and contracts that inventories of the operator's own machines have under `ownership`."""
+    """Whether an `ownership` value may denote a third party. False for the team and contract names that inventories of
+    the operator's own machines often have there."""
     words = words_of(text)
     return _OUTSIDERS.search(" ".join(words)) is not None or any(map(_resembles_third_party, (text, *words)))
 
 
 def is_ownership_key(name: str) -> bool:
-    """True for `ownership` with a typo or further words."""
+    """Whether a field name means `ownership`, possibly with a typo or further words."""
     word = _PREFIX.sub("", folded(name))
     return "ownership" in word or resembles(word, "ownership")
 
@@ -71,7 +74,7 @@ def suggests_third_party(name: str, value: object) -> bool:
 
 
 def affirms(name: str, text: str) -> bool:
-    """False if a field's value is a no, or if it counts something, as in `volunteers=3`."""
+    """Whether a field's value may mean yes. False for a no, and for a count such as `volunteers=3`."""
     word = text.strip().casefold()
     is_count = folded(name).endswith("s") and word.isdecimal()
     return not (says_no(text) or word in FALSE_WORDS or word == "n/a" or is_count)
@@ -87,8 +90,8 @@ def states_ownership(keys: Collection[str]) -> bool:
 
 
 def marks_third_party(pairs: Iterable[tuple[str, str]]) -> bool:
-    """True if a workload's labels, meta or tags declare a third party under another key than nodegate's. Other programs
-    read them too, so a team's name under `ownership` means nothing."""
+    """Whether a workload's labels, metadata or tags declare a third party under a key that is not nodegate's. Other
+    programs use such keys too, so a team's name under `ownership` does not count."""
     for name, text in pairs:
         bare = _PREFIX.sub("", folded(name)).removeprefix("label")
         is_stated = is_ownership_key(name) and _resembles_third_party(text)

@@ -27,7 +27,8 @@ _KUBERNETES_URL = re.compile(rf"{KUBERNETES}://({_LABEL})(?:/({_LABEL}))?/?")
 
 
 def _checked_registry_url(text: str) -> str:
-    """`sqlite`, kubernetes://NAMESPACE/NAME, gateways://HOST:PORT, or Consul's address as consul://HOST:PORT, 8500 where no port is given (TLS: 8501)."""
+    """Validate and normalise a registry URL: `sqlite`, kubernetes://NAMESPACE/NAME, gateways://HOST:PORT or
+    consul://HOST:PORT. Consul's default port is 8500, or 8501 with TLS."""
     if text == SQLITE or _KUBERNETES_URL.fullmatch(text):
         return text
     if "@" in text:
@@ -58,7 +59,7 @@ def _as_list(value: object) -> object:
     """Accept a string as a list: one address, or several separated by commas, as in a variable."""
     if not isinstance(value, str):
         return value
-    if "@" in value:  # a comma may be part of a password, whose pieces errors would repeat
+    if "@" in value:  # do not split a password at a comma: error messages would quote the pieces
         return [value]
     return [part.strip() for part in value.split(",") if part.strip()]
 

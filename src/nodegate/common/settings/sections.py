@@ -389,4 +389,5 @@ class Settings(Section):
 
 
 _DEFAULT_POOL = PoolSettings()
-"""Created once: every reconciliation needs it several times per pool."""
+"""The settings of a pool that is not configured. They are created once, because every reconciliation needs them several
+times per pool."""

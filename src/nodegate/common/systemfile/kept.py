@@ -1,6 +1,7 @@
-"""Private files whose content this process knows, and which it restores if they are damaged or deleted. All functions block.
+"""Self-healing private files: this process remembers their content, and restores them if they are damaged or deleted.
+All functions block.
 
-That suits files that are derived from other data, and those that only save what is in memory."""
+That suits files that are derived from other data, and files that only persist what is in memory."""
 
 from __future__ import annotations
 
@@ -21,12 +22,14 @@ class _Kept(NamedTuple):
 
 
 _files: dict[Path, _Kept] = {}
-"""One for the process, because the files outlast the parts that a reload replaces."""
+"""The remembered content of each file. It is global, because the files outlive the components that a reload
+replaces."""
 _lock = threading.Lock()
 
 
 def keep(path: Path, text: str | bytes, *, reserve: Purpose | None = None) -> bool:
-    """Give `path` this content from now on. Returns False if it had it already. Raises as `write_private`."""
+    """Write `text` to `path`, and remember it for `restore`. Returns False if the file had this content already. Raises
+    as `write_private`."""
     content = text.encode() if isinstance(text, str) else text
     with _lock:
         is_written = _write_unless_equal(path, content, reserve)
@@ -37,7 +40,7 @@ def keep(path: Path, text: str | bytes, *, reserve: Purpose | None = None) -> bo
 
 
 def release(path: Path) -> None:
-    """Stop keeping `path`, before it is deleted or renamed."""
+    """Forget the content of `path`, so that `restore` ignores it. Call this before deleting or renaming the file."""
     with _lock:
         _files.pop(path, None)
 

@@ -15,11 +15,11 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.systemfile.reserve import NO_SPACE, Purpose, directory_lock, replace_with_spare
 
 DAMAGED = ".damaged-"
-"""In the name of a file that was set aside, between its former name and a number."""
+"""The infix in the name of a corrupt file that was set aside: `NAME.damaged-NUMBER`."""
 MAX_DAMAGED_COPIES = 3
 
 DRAFT_LIFETIME = 3600.0
-"""Seconds after which no process is still writing a draft."""
+"""Seconds after which a temporary file of `write_private` counts as abandoned."""
 _DRAFT = re.compile(r"\..+\.[0-9]+-[0-9]+")
 
 Fingerprint = tuple[int, int, int, int]
@@ -44,10 +44,11 @@ def read_private(path: Path, *, errors: str = "strict") -> str | None:
 def write_private(
     path: Path, text: str | bytes, *, owner: tuple[int, int] | None = None, reserve: Purpose | None = None
 ) -> None:
-    """Replace `path` atomically, optionally owned by (uid, gid). On a full disk, use that part of the `reserve`.
-    Raises Unavailable or DiskFull on failure; the old file stays."""
+    """Replace `path` atomically, optionally owned by (uid, gid). On a full disk, a spare file from the pool `reserve`
+    is used. Raises Unavailable or DiskFull on failure; the old file stays."""
     content = text.encode() if isinstance(text, str) else text
-    draft = path.with_name(f".{path.name}.{os.getpid()}-{threading.get_ident()}")  # two may write at once
+    # Unique for each concurrent writer.
+    draft = path.with_name(f".{path.name}.{os.getpid()}-{threading.get_ident()}")
     try:
         handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         with os.fdopen(handle, "wb") as file:
@@ -68,7 +69,7 @@ def write_private(
 
 
 def delete_drafts(directory: Path, now: float) -> None:
-    """Delete what `write_private` has left behind in processes that were killed. Raises OSError."""
+    """Delete the temporary files that `write_private` has left behind in processes that were killed. Raises OSError."""
     for path in directory.glob(".*"):
         with suppress(FileNotFoundError):
             if _DRAFT.fullmatch(path.name) and now - path.stat().st_mtime > DRAFT_LIFETIME:
@@ -127,8 +128,8 @@ def owner_name(path: Path) -> str:
 
 
 class TokenFile:
-    """A token file, created if missing or damaged, and reloaded as soon as it changes. If it cannot be written, the token is
-    known to nobody else. Raises Unavailable if the file is unreadable."""
+    """A token file, created if missing or damaged, and reloaded as soon as it changes. If a new token cannot be
+    written, only this process knows it. Raises Unavailable if the file is unreadable."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -158,13 +159,13 @@ class TokenFile:
                 self._token = read_token(self.path) or self._token
                 self._seen = seen
         except (OSError, Unavailable):
-            pass  # to revoke a token, write a new one
+            pass  # the last token stays valid; only writing a new one revokes it
         return self._token
 
 
 def read_token(path: Path) -> str:
-    """The token in the file, "" if there is none, or if it has zeros in it, as a crash leaves them. Raises Unavailable
-    when it cannot be read."""
+    """Read the token in a file. Returns "" if there is none, or if the file has NUL bytes, as after a crash. Raises
+    Unavailable if it cannot be read."""
     token = (read_private(path) or "").strip()
     return "" if "\0" in token else token
 

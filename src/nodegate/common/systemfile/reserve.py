@@ -19,7 +19,7 @@ NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 MIN_FREE_BYTES = 2**20
 MIN_FREE_INODES = 64
-"""With less than either of these, a disk counts as full."""
+"""A disk counts as full with fewer free inodes than this, or fewer free bytes than `MIN_FREE_BYTES`."""
 
 START_INODES = 32
 """Inodes for the sockets, pipes, logs and WALs that a start of the gateway creates."""
@@ -27,20 +27,21 @@ SPARE_INODES = 6 * START_INODES
 
 _INODES = "inodes"
 _MAX_DEPTH = 3
-"""Levels between a state directory and its deepest file."""
+"""The maximum depth of a file below its state directory."""
 
 
 class Purpose(StrEnum):
     """The pools of spare files. They are separate, so that flapping nodes cannot use up the space for a revocation."""
 
     SERVING = "serving"
-    """The files from which HAProxy and the relay work."""
+    """Spare files for the configuration and data that HAProxy and the relay need."""
     CHANGES = "changes"
-    """An operator's changes."""
+    """Spare files for saving an operator's changes."""
 
 
 def shortage(directory: Path, more_bytes: int = 0) -> str | None:
-    """What the disk of `directory` has run out of, or would with `more_bytes`; None if it has free space. Raises OSError."""
+    """What the disk of `directory` has run out of, or would after writing `more_bytes`: "space", "inodes" or None.
+    Raises OSError."""
     disk = os.statvfs(directory)
     if disk.f_blocks and disk.f_bavail * disk.f_frsize < MIN_FREE_BYTES + more_bytes:
         return "space"
@@ -70,8 +71,8 @@ def refill(state: Path, sizes: Mapping[Purpose, Mapping[str, int]]) -> None:
 
 
 def release_inodes(path: Path, count: int = START_INODES) -> None:
-    """Free inodes until the disk has `count`, for files that cannot reuse one, such as sockets. `path` is in the state
-    directory."""
+    """Delete spare inodes until the disk has `count` free ones. That is for files that cannot reuse a spare file, such
+    as sockets. `path` is any path in the state directory."""
     with suppress(OSError):
         if (folder := _folder_for(path)) is not None and (disk := os.statvfs(folder)).f_files:
             missing = max(0, count - disk.f_favail)
@@ -85,7 +86,7 @@ def replace_with_spare(path: Path, content: bytes, purpose: Purpose) -> bool:
         return False
     pool = folder / purpose
     with suppress(OSError), directory_lock(pool):
-        # The oldest of equal ones comes first, because a reader may still have a file open that was just replaced.
+        # Among spares of equal size, use the oldest: a reader may still have a recently replaced file open.
         spares = sorted((_capacity(each), each.stat().st_ctime_ns, each) for each in pool.iterdir())
         for capacity, _, spare in spares:
             if capacity >= max(1, len(content)):
@@ -112,7 +113,8 @@ def _exchange(spare: Path, path: Path) -> None:
 
 
 def _capacity(spare: Path) -> int:
-    """The bytes that a spare file can take. One with a second name is in use: a crash has interrupted its exchange."""
+    """The allocated bytes of a spare file. One with a second hard link counts as 0: a crash has interrupted its
+    exchange, and it is still in use."""
     try:
         status = spare.stat()
     except FileNotFoundError:

@@ -22,8 +22,9 @@ _CAPABILITIES = re.compile(r"^CapEff:\s+(\w+)$", re.MULTILINE)
 
 
 def resources_of(pid: int, proc: Path = Path("/proc")) -> Resources:
-    """Raises OSError if the process is gone, or belongs to another user."""
-    memberships = _text(proc / f"{pid}/cgroup") or _text(proc / "self/cgroup")  # `hidepid` may hide it
+    """The resource limits of a process. Raises OSError if the process is gone, or belongs to another user."""
+    # `hidepid` may hide other processes.
+    memberships = _text(proc / f"{pid}/cgroup") or _text(proc / "self/cgroup")
     groups = list(_cgroups(memberships, _text(proc / "self/mountinfo")))
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     memory_limits = (_text(group / name) for group in groups for name in _MEMORY_FILES)
@@ -78,7 +79,7 @@ def _file_limit(pid: int, status: str) -> int | None:
 
 
 def _text(path: Path) -> str:
-    """Empty if the file cannot be read."""
+    """The stripped content of a file; empty if it cannot be read."""
     try:
         return path.read_text(errors="replace").strip()
     except OSError:

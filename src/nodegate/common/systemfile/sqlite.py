@@ -125,7 +125,7 @@ class SqliteFile:
     def _leave_wal(self) -> Exception | None:
         """Convert the file to a rollback journal, for lack of space for its WAL. Returns the error if that failed."""
         self.close()
-        reserve.release_inodes(self._path, 1)  # SQLite creates the WAL's file even to leave it
+        reserve.release_inodes(self._path, 1)  # SQLite creates the WAL file even for leaving WAL mode
         try:
             with self._alone(_READ_WRITE) as db:
                 _verify(db, self._form)
@@ -143,13 +143,14 @@ class SqliteFile:
             yield db
 
     def finish(self) -> None:
-        """Close the file for good. On a full disk it gets a rollback journal, because nobody could open its WAL again."""
+        """Close the file for the last time. On a full disk it is converted to a rollback journal, because reopening a
+        WAL needs free space."""
         was_open = self._db is not None
         self.close()
         if was_open and self._form.has_reserve:
             with suppress(OSError):
                 if self._journal.has_room():
-                    self._journal.allocate()  # SQLite has deleted the WAL
+                    self._journal.allocate()  # SQLite deleted the reserved WAL file on closing
                 else:
                     self._leave_wal()
 
@@ -171,7 +172,7 @@ class SqliteFile:
             return open_database(str(self._path), self._form)
         with locked(self._path.parent.resolve(strict=True)):  # another process may be creating it
             if self._path.exists() and self._is_missing_or_empty():
-                set_aside(self._path)  # it has lost its content, which must not go unnoticed
+                set_aside(self._path)  # an emptied file means data loss, which must not go unnoticed
             os.close(os.open(self._path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))
             try:
                 return open_database(str(self._path), self._form)
@@ -201,14 +202,15 @@ class SqliteStore:
         self._written = asyncio.Event()  # replaced, not cleared, so that every waiter of the old one wakes
 
     async def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
-        """As `SqliteFile.transact`."""
+        """Run `SqliteFile.transact` in the store's thread."""
         result = await self._run(lambda: self._file.transact(work, write=write))
         if write:
             self._announce()
         return result
 
     async def next_index(self, index: Callable[[sqlite3.Connection], int], after: int, every: float) -> int:
-        """Wait until `index` differs from `after`: at once for own writes, within `every` seconds for others."""
+        """Wait until the result of `index` differs from `after`, and return it. This store's writes are noticed at
+        once, and those of other processes within `every` seconds."""
         while True:
             written = self._written
             found = await self.transact(index, write=False)

@@ -22,9 +22,10 @@ MAX_WAL_BYTES = 4 * 2**20
 RESERVED_JOURNAL_BYTES = 2**19
 """The space that is allocated for the rollback journal: enough for a transaction that changes 120 pages."""
 RESERVED_WAL_BYTES = 2**18
-"""The space that is allocated for the WAL: enough for 60 changed pages. It is freed by the fallback, so it is small."""
+"""The space that is allocated for the WAL: enough for 60 changed pages. It is kept small, because the fallback to a
+rollback journal releases it."""
 RESERVED_PAGES = 32
-"""The free pages that a database with a reserve has at least, and into which it grows on a full disk."""
+"""The minimum number of free pages in a database with a reserve. On a full disk, new data goes into them."""
 CHECKPOINT_TIMEOUT_MS = 50
 """How long the checkpoint after a commit waits for other connections. It should get the write lock, because SQLite
 before 3.51.3 can corrupt a database if a checkpoint coincides with another connection's commit."""
@@ -50,7 +51,7 @@ class Journal:
         return reserve.shortage(self._path.parent, 2 * RESERVED_JOURNAL_BYTES) is None
 
     def enter_wal(self, db: sqlite3.Connection) -> bool:
-        """Convert a file that has a rollback journal, if the disk has room. Returns True if it tried."""
+        """Switch a database from a rollback journal to a WAL, if the disk has free space. Returns True if it tried."""
         if _is_wal(db) or not self.has_room():
             return False
         # Another program's reader prevents the conversion. The next transaction tries again.
@@ -135,7 +136,7 @@ def _is_wal(db: sqlite3.Connection) -> bool:
 
 
 def _add_free_pages(db: sqlite3.Connection) -> None:
-    # Pages that are freed in the transaction that has added them might never be allocated.
+    # Use two transactions: pages that one transaction adds and frees again might never be allocated on disk.
     size = 2 * RESERVED_PAGES * pragma(db, "page_size")
     db.execute(f"PRAGMA max_page_count = {_MAX_PAGES}")
     db.execute(f"CREATE TABLE IF NOT EXISTS reserve AS SELECT zeroblob({size})")
@@ -155,7 +156,7 @@ def _allocate_beyond_end(handle: int, size: int) -> None:
 
 @contextmanager
 def _opened(journal: Path) -> Iterator[int]:
-    """Open a journal for allocating space. SQLite holds no lock on it that closing it would drop."""
+    """Open a journal file to allocate space. Closing it is safe, because SQLite holds no POSIX locks on journals."""
     handle = os.open(journal, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:
         if (owner := owner_for(journal)) is not None:

@@ -14,13 +14,14 @@ from typing import BinaryIO
 from nodegate.common.errors import BadDocument
 
 MAX_FILE_BYTES = 64_000_000
-"""A list of 100,000 nodes takes a third of this; a log file named by mistake must not exhaust memory."""
+"""The size limit of an operator's file. A list of 100,000 nodes takes a third of it; a log file named by mistake must
+not exhaust memory."""
 
 STANDARD_INPUT = Path("-")
 
 _BOMS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 _LINE_END = re.compile(r"\r*\n\ufeff*")
-"""Also matches the byte-order marks inside concatenated files."""
+"""A line ending, with any byte-order marks that follow it in concatenated files."""
 
 
 class UnusableFile(ValueError):
@@ -114,5 +115,6 @@ def read_bytes(path: Path) -> bytes:
 
 @lru_cache(maxsize=1)
 def _read_stdin(stream: BinaryIO) -> bytes:
-    """Cached: standard input can be read only once, but a document is read for its values and again for its lines."""
+    """Read standard input. The result is cached, because the stream can be read only once, but a document is read for
+    its values and again for its lines."""
     return stream.read(MAX_FILE_BYTES + 1)
