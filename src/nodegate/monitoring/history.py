@@ -35,13 +35,14 @@ MAX_NODES = 10_000
 MAX_POOLS = 100
 """Pools with series of their own, the first ones by name."""
 MAX_SERIES = 200
-"""Maximum series besides the nodes'. Operators' declarations bound rules and pools; this guards against mistakes."""
+"""The maximum number of series, apart from the nodes'. The configuration already bounds the number of rules and pools;
+this limit guards against mistakes."""
 MAX_EVENTS = 1_000
 
 REQUESTS = "requests"
 """Requests per second that went to nodes."""
 ERRORS = "errors"
-"""Of these, per second, those with a failed connection, a broken response, a hedge, or a retry for a node's fault."""
+"""The `REQUESTS` per second that had a failed connection, a broken response, a hedge, or a retry for a node's fault."""
 RESCUED = "rescued"
 """Requests per second that succeeded after a discarded attempt; `rescued/REASON` for each reason."""
 REFUSALS = "refusals"
@@ -52,9 +53,9 @@ SESSIONS = "sessions"
 LATENCY = "latency"
 """`latency/p50`, `latency/p90`, `latency/p99`: seconds from request to response, from a sample of the access log."""
 NODES = "nodes"
-"""`nodes/up`, `nodes/degraded`, `nodes/down`, `nodes/unknown`."""
+"""Node counts by status: `nodes/up`, `nodes/degraded`, `nodes/down`, `nodes/unknown`."""
 HEIGHT = "height"
-"""`height/POOL`: the pool's quorum height; for `node_series` the node's own."""
+"""`height/POOL` is the pool's quorum height. In `node_series`, the series is the node's own height."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,7 +67,7 @@ class Point:
 
 
 class Ring:
-    """The means of the last `span` seconds in steps of `step` seconds."""
+    """A ring buffer with a series' mean for each step of `step` seconds, over the last `span` seconds."""
 
     __slots__ = ("_count", "_means", "_slot", "_step", "_sum")
 

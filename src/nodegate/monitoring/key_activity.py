@@ -34,16 +34,16 @@ from nodegate.core.views.why import SLOW_MS, UPGRADED
 from nodegate.monitoring.telemetry.access_log import without_repeated_failures
 
 MAX_REQUESTS = 20
-"""Requests in each of a record's three lists."""
+"""The length of each of a record's three lists: refused, failed and slow requests."""
 MAX_RECORDS = 10_000
-"""Pairs of key and pool."""
+"""The maximum number of records. There is one for each pair of key and pool."""
 MIN_IDLE_SECONDS = 3600
 """With `MAX_RECORDS` in use, a new record replaces only one that has had no request for this long."""
 
 STEPS: dict[Period, tuple[int, int]] = {"hour": (120, 30), "day": (3600, 24)}
 """By period: the seconds of a step, and the number of steps."""
 
-# A step's counters. A served request is in a bucket of the latency histogram, unless it is a stream.
+# The columns of a step's counters. A served request counts in a bucket of the latency histogram, unless it is a stream.
 _REFUSED = 0
 _FAILED = 1
 _STREAMS = 2
@@ -51,20 +51,21 @@ _HISTOGRAM = 3
 _COLUMNS = _HISTOGRAM + len(LATENCY_BOUNDS_MS)
 
 _SLOW = _COLUMNS
-"""Names the list of slow requests, as `_REFUSED` and `_FAILED` name theirs."""
+"""The id of the list of slow requests. `_REFUSED` and `_FAILED` are the ids of the other two lists."""
 
 _MAX_COUNT = 2**32 - 1
 
 
 def _field(name: str, value: str) -> str:
-    """Skip to a field. Client input has its quotes escaped, so it cannot pass for one."""
+    """A regex that skips to the JSON field `name` and matches its `value`. Client input has its quotes escaped, so it
+    cannot pass for a field."""
     return f'(?:[^,]*+,)+? ?"{name}": ?{value}'
 
 
 _LINE = re.compile(
     "".join(
         (
-            r'\{"time": ?"(.{16})',  # to the minute
+            r'\{"time": ?"(.{16})',  # the timestamp, up to the minute
             _field("pool", '"([^"]*)"'),
             _field("key", '"([^"]*)"'),
             _field("verdict", '"([^"]*)"'),
@@ -74,7 +75,8 @@ _LINE = re.compile(
         )
     ).encode()
 )
-"""The fields that are counted, in the log's order. Parsing every line as JSON would take several times as long."""
+"""Matches the counted fields of a log line, in the log's order. Parsing every line as JSON would take several times as
+long."""
 
 _HAS_KEY = re.compile(rb'"key": ?"(?!-")')
 
@@ -112,7 +114,7 @@ def _add_line(found: Digest, line: bytes, *fields: bytes) -> None:
     elif verdict == b"failed" or status >= 500:
         column = _FAILED
         found.requests[key, pool, _FAILED].append(line)
-    elif status == UPGRADED or last_stage == b"D":  # it lasted until one side closed it
+    elif status == UPGRADED or last_stage == b"D":  # a stream, which lasted until one side closed it
         column = _STREAMS
     else:
         column = min(_HISTOGRAM + bisect_right(LATENCY_BOUNDS_MS, total_ms), _COLUMNS - 1)

@@ -48,7 +48,8 @@ class NodeTraffic:
         requests, http_errors, rpc_errors = (
             now - before for now, before in zip(_totals(snapshot), self._samples[0], strict=True)
         )
-        # One response can be an error of both sorts, and one request can fail at several attempts to connect.
+        # Take the larger error count rather than the sum, because one response can be both an HTTP and an RPC error.
+        # Cap it, because one request can fail at several connection attempts.
         return {
             node_id: Traffic(count, min(count, max(http_errors[node_id], rpc_errors[node_id])))
             for node_id, count in requests.items()

@@ -16,8 +16,8 @@ from nodegate.common.ports import Clock
 
 MIN_RETRY_DELAY = 1.0
 MAX_RETRY_DELAY = 300.0
-"""Seconds between attempts, doubling from one second to five minutes: a short outage delays little, and a receiver that
-is down for days costs little."""
+"""The upper bound of the delay between attempts, in seconds. The delay doubles from `MIN_RETRY_DELAY`, so that a short
+outage delays little, and a receiver that is down for days costs little."""
 POLL_INTERVAL = 5.0
 """Seconds after which an idle outbox is polled even without a wake-up."""
 
@@ -54,7 +54,7 @@ class Outbox(ABC, Generic[M]):
     """Consecutive failed messages after which the whole queue backs off."""
 
     def __init__(self, name: str, clock: Clock) -> None:
-        """`name` is for the log."""
+        """`name` identifies the receiver in log messages."""
         self._name = name
         self._clock = clock
         self._wake = asyncio.Event()
@@ -73,7 +73,8 @@ class Outbox(ABC, Generic[M]):
 
     @abstractmethod
     async def send(self, message: M) -> None:
-        """Raises NodegateError if it was not accepted; it is then retried, except after Refused."""
+        """Deliver one message. Raises NodegateError if it was not accepted; it is then retried, except after
+        Refused."""
 
     @abstractmethod
     async def sent(self, message: M) -> None:
@@ -81,7 +82,7 @@ class Outbox(ABC, Generic[M]):
 
     @abstractmethod
     async def refused(self, message: M, why: str) -> None:
-        """Record a permanent rejection, and whether the receiver `works` or `fails`."""
+        """Record a permanent rejection. Call `works` or `fails` to say what it means for the receiver."""
 
     @abstractmethod
     async def postpone(self, message: M, why: str, until: Instant) -> None:
@@ -126,7 +127,6 @@ class Outbox(ABC, Generic[M]):
         try:
             await self.send(message)
         except Refused as error:
-            # Trying again would not help.
             self.log.error("%s refuses a message, which is dropped: %s", self._name, error)
             self.dropped += 1
             await self.refused(message, str(error))

@@ -34,7 +34,7 @@ def _row(row: type[Row], source: object, **others: Any) -> Row:
 
 
 def events_document(events: Iterable[Event], *, last: int) -> EventsDocument:
-    """The events response; a follower requests those after `last` next."""
+    """The API document for `events`. A client that follows the log requests the events after `last` next."""
     rows = tuple(_row(EventRow, event, at=iso(event.at) or "") for event in events)
     return EventsDocument(events=rows, last=last)
 

@@ -24,7 +24,7 @@ class Bans(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class AuditedBans:
-    """Methods are as in `inner`."""
+    """Wraps `inner`, and writes an audit entry for each ban and unban."""
 
     inner: Bans
     alerting: Alerting

@@ -118,7 +118,7 @@ def attributed(change: Event, node: Node, *, clustered: bool) -> Event:
     actor = None
     if clustered:
         actor = peer()
-    # Only the registry can drain a node or put it back, wherever the node is declared.
+    # Draining a node or putting it back is a change in the registry, even if the node is declared elsewhere.
     if change.kind is not Kind.INTENT or node.intent is Intent.REMOVE:
         actor = _SOURCE_ACTORS.get(node.source, actor)
     return replace(change, actor=actor)
@@ -132,7 +132,8 @@ _SOURCE_ACTORS = {
 
 
 def _changed_fields(old: Node, new: Node) -> list[str]:
-    """All but the intent. A literal key keeps its reference when it is replaced."""
+    """The names of the fields that differ, except the intent. Replacing a literal key does not change its reference in
+    `key`, so the secrets are compared too."""
     rekeyed = old.version != new.version and old.secret.value != new.secret.value
     return [
         name
@@ -142,7 +143,8 @@ def _changed_fields(old: Node, new: Node) -> list[str]:
 
 
 def _shown(node: Node) -> dict[str, Any]:
-    """All fields. URLs and headers may hold a key that was not declared as one."""
+    """All fields of a node for the audit log. URLs, headers and options are redacted, because they may hold a key that
+    was not declared as one."""
     document = {name: getattr(node, name) for name in FIELDS} | document_of(node)
     return document | {
         "url": without_secrets(node.url),

@@ -8,7 +8,8 @@ from nodegate.common.model import Instant
 from nodegate.monitoring.telemetry.events import Event, Kind
 
 CLAIM_TTL = 30.0
-"""Seconds. A claim stays unused if its change failed, or was undone before detection saw it."""
+"""Seconds after which an unused claim expires. A claim stays unused if its change failed, or was undone before
+detection saw it."""
 
 
 class Claims:

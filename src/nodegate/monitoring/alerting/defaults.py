@@ -22,25 +22,25 @@ _MINUTE = Seconds(60.0)
 _CRITICAL = Severity.CRITICAL
 
 DEFAULT_RULES: tuple[Rule, ...] = (
-    # InstanceDown: 1m.
+    # The IRI playbook's alert InstanceDown: down for a minute.
     Rule(name="node-down", on=("node-down", "node-unknown"), hold=_MINUTE, severity=_CRITICAL,
          mutes=("node-lag", "node-lag-critical", "few-neighbours", "many-neighbours", "many-neighbours-critical",
                 "node-still", "node-no-height", "withheld")),
-    # Latest minus solid milestone: more than 5 for an hour, more than 10 for an hour.
+    # IRI playbook: the solid milestone lags by more than 5, or more than 10, for an hour.
     Rule(name="node-lag", on=("node-lag",), above=5, hold=_HOUR, node_kinds=("iri",)),
     Rule(name="node-lag-critical", on=("node-lag",), above=10, hold=_HOUR, node_kinds=("iri",),
          severity=_CRITICAL, mutes=("node-lag",)),
-    # Neighbours: fewer than 2 for a minute; more than 11, and more than 15, for an hour.
+    # IRI playbook: fewer than 2 neighbours for a minute; more than 11, or more than 15, for an hour.
     Rule(name="few-neighbours", on=("node-neighbours",), below=2, hold=_MINUTE, node_kinds=("iri",)),
     Rule(name="many-neighbours", on=("node-neighbours",), above=11, hold=_HOUR, node_kinds=("iri",)),
     Rule(name="many-neighbours-critical", on=("node-neighbours",), above=15, hold=_HOUR, node_kinds=("iri",),
          severity=_CRITICAL, mutes=("many-neighbours",)),
-    # No increase of the solid milestone within 30 minutes, for a minute more.
+    # IRI playbook: the solid milestone has not risen within 30 minutes, for a minute more.
     Rule(name="node-still", on=("node-still",), above=1800, hold=_MINUTE, severity=_CRITICAL),
-    # No milestone metric: 2m.
+    # IRI playbook: no milestone metric for two minutes.
     Rule(name="node-no-height", on=("node-no-height",), hold=Seconds(120.0), node_kinds=("iri", "evm"),
          severity=_CRITICAL),
-    # From here on nodegate's own; `nodegate render prometheus` has the same conditions.
+    # The remaining rules are nodegate's own. `nodegate render prometheus` has the same conditions.
     Rule(name="node-quota", on=("node-quota",), above=0.8),
     Rule(name="pool-empty", on=("pool-empty",), hold=Seconds(5.0), severity=_CRITICAL,
          mutes=("node-down", "node-lag", "node-lag-critical", "node-still", "node-no-height", "withheld")),
@@ -75,7 +75,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="policy-faults", on=("policy-faults",)),
     Rule(name="peer-lost", on=("peer-lost",), hold=Seconds(30.0)),
     Rule(name="scaling-failed", on=("scaling-failed",), clear=Seconds(600.0)),
-    # `nodegate neighbours watch` at a node reports each dead neighbour; hours of silence are one alert.
+    # `nodegate neighbours watch` at a node reports each dead neighbour. Repeated reports form one alert.
     Rule(name="neighbour-dead", on=("neighbour-dead",), clear=Seconds(600.0)),
     Rule(name="channel-failed", on=("channel-failed",), hold=Seconds(300.0)),
     Rule(name="key-quota-warning", on=("key-quota-warning",), clear=Seconds(600.0)),

@@ -60,7 +60,7 @@ def evaluate(
     after = sharing.assign_notifiers(after, others, channels, now)
     due = due_notices(rules, after, (*silences, *others.all_silences), now)
     due, waiting = sharing.defer_to_peers(due, memory.waiting, others, now)
-    # An alert without channels stays unnotified, for the first channel that is configured later.
+    # An alert without channels is not marked as notified, so that a channel that is configured later gets it.
     due = tuple(one if channels[one.rule.name] else replace(one, firing=()) for one in due)
     due = sharing.without_notified(due, others, channels)
     after = mark_notified(after, due, now)

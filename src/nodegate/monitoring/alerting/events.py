@@ -28,7 +28,7 @@ Reported = Mapping[tuple[str, str], str]
 """(topic, subject) → the state that was reported last."""
 
 MIN_NEIGHBOURS = 2
-"""A node with fewer neighbours is reported: the playbook's threshold."""
+"""A node with fewer neighbours than this causes an event. The threshold is the IRI playbook's."""
 GONE = ""
 """The state of a subject that no longer exists: its entry is removed."""
 
@@ -90,7 +90,8 @@ class _ChangeDetector(NamedTuple):
     now: Instant
 
     def states(self, found: Iterable[State], over: Kind | None = None) -> Iterator[StateChange]:
-        """Changes among these states; `over` is the event for reported states of its topic that have disappeared."""
+        """The changes among the `found` states. `over` is the event to report for each earlier state of its topic that
+        has disappeared."""
         present = set()
         for state in found:
             if isinstance(state.name, Kind):
@@ -105,7 +106,7 @@ class _ChangeDetector(NamedTuple):
             new = event(self.now, kind, subject, _END_MESSAGES[kind].format(name=subject.partition("/")[2]))
             if kind is Kind.UNBANNED:
                 new = replace(new, actor=AUTOMATIC)
-            # Earlier releases also stored the end of a state.
+            # A state stored by an earlier release may be the end itself, which was reported then.
             was_reported = self.reported[kind.topic, subject] == kind.value
             yield StateChange(kind.topic, subject, GONE, None if was_reported else new)
 
@@ -145,7 +146,8 @@ class _ChangeDetector(NamedTuple):
                 new = None
                 if not first:
                     new = added_event(node, self.now)
-                if new is not None and ("declared", subject) not in self.reported:  # not just moved
+                # Only a new node gets an actor, not one that has moved to another pool.
+                if new is not None and ("declared", subject) not in self.reported:
                     new = attributed(new, node, clustered=clustered)
                 yield StateChange("declared", subject, pool, new)
             intent = node.intent.value

@@ -18,11 +18,13 @@ from nodegate.monitoring.telemetry.events import Severity
 MAX_LISTED_ALERTS = 50
 """Maximum alerts per document; `more` counts the others. A mail of 10,000 lines helps nobody."""
 MAX_DETAILED_ALERTS = 5
-"""Alerts shown with the next command, link and silence command; the others get only their reason."""
+"""The number of alerts that a notice shows with a next command, a link and a silence command. The others get only their
+reason."""
 
 BREAK = "\u200b"
 _ACTIVE = re.compile(r"@(?=\w)|:(?=//)|<(?=\S)|\](?=[(\[:])|\bwww(?=\.)", re.IGNORECASE)
-"""`@channel`, `http://…`, Slack's `<!channel>`, Markdown's `[text](link)`, and `www.…`."""
+"""Matches the syntax that chat and mail clients turn into mentions or links: `@channel`, `http://…`, Slack's
+`<!channel>`, Markdown's `[text](link)`, and `www.…`."""
 
 Document = Mapping[str, Any]
 
@@ -35,7 +37,8 @@ def documents(
     pools: Mapping[str, PoolState] | None = None,
     pages: str = "",
 ) -> tuple[dict[str, Any], ...]:
-    """One document for firing alerts, one for resolved. `pools` supplies the impact; `pages`: dashboard URL or ""."""
+    """Render a notice as up to two documents: one for its firing alerts, and one for its resolved alerts. `pools`
+    supplies the impact on clients, and `pages` is the dashboard's URL or ""."""
     found = []
     for status, alerts in (("firing", notice.firing), ("resolved", notice.ended)):
         if alerts:

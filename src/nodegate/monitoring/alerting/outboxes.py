@@ -20,7 +20,8 @@ DELIVERY_TIMEOUT = 900.0
 
 
 class ChannelOutbox(Outbox[Delivery]):
-    """One channel's queue: at most `queue` `deliveries`, by id, each kept for at most `keep` seconds."""
+    """One channel's queue. `deliveries` has at most `queue` entries, by id, and each is kept for at most `keep`
+    seconds."""
 
     def __init__(
         self, name: str, channel: Channel, store: EventStore, clock: Clock, *, keep: Seconds, queue: int
@@ -73,7 +74,8 @@ class ChannelOutbox(Outbox[Delivery]):
         await self._change({message.id: None})
 
     async def refused(self, message: Delivery, why: str) -> None:
-        """The channel fails until its next delivery: the operator has chosen a receiver that loses alerts."""
+        """Drop an alert that the receiver has rejected permanently. The channel counts as failing until its next
+        delivery, so that the operator learns of the loss."""
         self.fails(f"an alert was dropped: {why}")
         await self.sent(message)
 

@@ -10,7 +10,7 @@ from nodegate.monitoring.alerting.rules import Alert
 
 
 class Remedy(NamedTuple):
-    """`command` has `{name}` where the subject's name belongs."""
+    """Advice for an alert, and the command to run next. `{name}` in `command` stands for the subject's name."""
 
     advice: str
     command: str
@@ -67,7 +67,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "banned": Remedy("Lift the ban if the client is yours.", "nodegate clients"),
     "registered": Remedy("Approve or reject the node.", "nodegate registrations list"),
 }  # fmt: skip
-"""By signal or event; `OTHER` for all others."""
+"""Remedies by signal or event. `OTHER` applies to the rest."""
 OTHER = Remedy("See what happened before.", _EVENTS)
 
 

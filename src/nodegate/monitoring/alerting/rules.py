@@ -21,7 +21,8 @@ CLEAR_DELAY = Seconds(30.0)
 """Seconds without the condition before an alert ends, so that a flapping one is reported once."""
 GROUP_WINDOW = Seconds(10.0)
 REPEAT_INTERVAL = Seconds(86_400.0)
-"""Once a day: one notice for one cause, and a reminder that does not wake anybody every hour."""
+"""The default time between reminders of a firing alert: a day, so that a known problem does not wake anybody every
+hour."""
 
 RESOLVING_EVENTS: Mapping[str, str] = {"unbanned": "banned"}
 """Events that resolve another event's alerts immediately, without waiting for `clear`."""
@@ -31,10 +32,10 @@ FAULT_EVENTS = frozenset(
 )
 """Events that report different faults or quotas under one subject: only their messages distinguish them."""
 MAX_FAULT_TEXT_CHARS = 2000
-"""Length of an alert that lists faults; the oldest ones are cut off."""
+"""The length limit of an alert's text that lists faults. The oldest faults are cut off."""
 
 Key = tuple[str, str]
-"""(rule, subject)"""
+"""An alert's identity: (rule, subject)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -180,7 +181,8 @@ def update_alerts(
 def _with_signals(
     by_name: Mapping[str, Iterable[Rule]], alerts: Alerts, signals: Iterable[Signal], now: Instant
 ) -> tuple[dict[Key, Alert], dict[Key, Alert]]:
-    """The earlier alerts not resolved by a signal, and those whose condition holds. `by_name`: rules by signal."""
+    """Apply the `signals` to the alerts. Returns the earlier alerts, updated for the events that resolve them, and the
+    alerts whose condition holds now. `by_name` has the rules by signal name."""
     before = dict(alerts)
     after = dict[Key, Alert]()
     for signal in signals:
@@ -239,7 +241,8 @@ def _with_fault(alert: Alert, fault: str) -> Alert:
 
 
 def _condition_began(rule: Rule, signal: Signal, now: Instant) -> Instant:
-    """A signal's own start counts only for rules without a threshold: the time of a crossing is unknown."""
+    """When the rule's condition began to hold. The signal's own start counts only for rules without a threshold,
+    because the time at which a threshold was crossed is unknown."""
     if signal.since is None or rule.above is not None or rule.below is not None:
         return now
     return min(now, signal.since)
@@ -285,7 +288,7 @@ def muted(rules: Iterable[Rule], alerts: Alerts, *, notified_only: bool = False)
 
 
 def _muting_only_covered(rule: Rule, rules: Mapping[str, Rule]) -> Rule:
-    """Restrict the rule to muting rules whose channels are a subset of its own."""
+    """A copy of `rule` that mutes only the rules whose channels are a subset of its own."""
 
     def covers(name: str) -> bool:
         other = rules.get(name)
@@ -295,8 +298,8 @@ def _muting_only_covered(rule: Rule, rules: Mapping[str, Rule]) -> Rule:
 
 
 def _without_covered(rules: Mapping[str, Rule], alerts: dict[Key, Alert]) -> dict[Key, Alert]:
-    """Drop resolved alerts that are muted: the muting alert reports the resolution on all their channels. One that was
-    silenced, or resolved before it was sent, covers nothing."""
+    """Drop resolved alerts that are muted, because the muting alert reports the resolution on all their channels. This
+    applies only if the muting alert was notified, not if it was silenced or resolved before being sent."""
     quiet = muted([_muting_only_covered(rule, rules) for rule in rules.values()], alerts, notified_only=True)
     return {
         key: alert

@@ -42,7 +42,8 @@ log = logging.getLogger("nodegate.alerts")
 EVALUATION_INTERVAL = 1.0
 """Seconds between two evaluations of all rules, in small fleets; events are stored as soon as they happen."""
 IDLE_FACTOR = 30.0
-"""After an evaluation, wait at least this many times its duration: 10,000 nodes must not cost a tenth of a core."""
+"""After an evaluation, wait at least this many times its CPU time, so that even 10,000 nodes cost only a few percent of
+a core."""
 MAX_PENDING_EVENTS = 10_000
 """Maximum events buffered while the event log is unwritable; see `_most_important`."""
 
@@ -116,7 +117,8 @@ class Alerting:
         self._wake.set()
 
     def _in_system_time(self, event: Event) -> Event:
-        """Events are dated by the daemon's clock or by the system's. While those differ, the nearer one was used."""
+        """Convert an event's time to system time. Events are dated by the daemon's clock or by the system's; while the
+        two differ, the one nearer to the event's time is assumed."""
         error = clock_error(self._clock)
         if abs(event.at - self._clock.now()) < abs(error) / 2:
             return replace(event, at=Instant(event.at - error))
@@ -136,12 +138,13 @@ class Alerting:
         return replace(self.facts, failing=self.outboxes.failing())
 
     def _detect_changes(self, *, forced: bool) -> None:
-        """Find new events; unless `forced`, not more often than its share of CPU time allows."""
+        """Find new events. Unless `forced`, this is skipped if the last run was too recent for its CPU cost
+        (`IDLE_FACTOR`)."""
         if self._reported is None or self._snapshot is None:
             return
         if time.monotonic() < self._next_detection and not forced:
             return
-        began = time.thread_time()  # CPU time: on a busy machine this must not happen more rarely
+        began = time.thread_time()  # CPU time, so that a busy machine does not make detection rarer
         changes = detect_changes(self._reported, self._snapshot, self.current_facts, self._clock.now())
         if changes:
             self._reported = apply_changes(self._reported, changes)
@@ -303,7 +306,8 @@ class Alerting:
 
     async def events(self, query: Query, within: Seconds = Seconds(0.0)) -> EventsDocument:  # noqa: B008 -- a number
         """Events as a document; waits up to `within` seconds for the first one. Raises Unavailable."""
-        newest = 0 if query.first else await self._store.newest()  # before the read: nothing falls between
+        # Read before the query, so that no event is missed in between.
+        newest = 0 if query.first else await self._store.newest()
         found = await self._store.wait(query, within)
         return api_documents.events_document(found, last=max(newest, found[-1].id if found else query.after))
 
@@ -379,13 +383,14 @@ class Alerting:
         results = tuple(await asyncio.gather(*tests))
         for result in results:
             outbox = self.outboxes.by_channel[result.channel]
-            if result.ok and not outbox.waiting:  # no retry would show that it works again
+            if result.ok and not outbox.waiting:  # nothing is queued whose delivery would clear the failure
                 outbox.works()
         return TestsDocument(results=results)
 
 
 def _most_important(events: list[Event]) -> list[Event]:
-    """At most `MAX_PENDING_EVENTS`, in order. The oldest are dropped first, but audit entries that are not automatic last."""
+    """Trim `events` to `MAX_PENDING_EVENTS`, keeping their order. The oldest are dropped first, but audit entries of
+    manual changes are dropped last."""
     if len(events) <= MAX_PENDING_EVENTS:
         return events
     manual = [each.actor is not None and each.actor.type is not ActorType.AUTOMATIC for each in events]

@@ -21,7 +21,8 @@ from nodegate.common.settings.alerts import ALERT_EVENTS
 from nodegate.monitoring.alerting.rules import Alert, Alerts, Key, Notice, Silence
 
 FAILOVER_DELAY = Seconds(20.0)
-"""Seconds that each gateway gets before the next one notifies: its next probe may be 10 s away, and its mark takes 4 s."""
+"""Seconds that each gateway gets to notify an alert before the next one does. Its next probe may be 10 s away, and its
+mark takes 4 s to reach the peers."""
 RESOLUTION_TTL = Seconds(86_400.0)
 """Seconds that a notified resolution stays published. A gateway that was away longer may notify it again."""
 MAX_RESOLUTIONS = 1000
@@ -48,7 +49,8 @@ class Record:
     silences: tuple[Silence, ...] = ()
 
     def shifted(self, seconds: float) -> Record:
-        """The record with later times. It is published in system time, from which a daemon's clock may differ."""
+        """The record with its times moved by `seconds`. Records are published in system time, from which a daemon's
+        clock may differ."""
         return replace(
             self,
             over={digest: Instant(at + seconds) for digest, at in self.over.items()},
@@ -59,7 +61,8 @@ class Record:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerAlerts:
     """The peers' records. `notified` has the live peers' marks by name, `resolved` the latest resolution time by mark,
-    and `silences` those of all peers by name. `rank` returns how many gateways are ahead of this one, `me`, for a rule."""
+    and `silences` those of all peers by name. `me` is this gateway's name, and `rank` returns how many gateways are
+    ahead of it for a rule."""
 
     me: str = ""
     notified: Mapping[str, Set[str]] = field(default_factory=dict)
@@ -78,7 +81,8 @@ class PeerAlerts:
 
 
 def mark(key: Key, channel: str) -> str:
-    """A short digest of an alert and a channel, so that a gateway with different channels notifies too."""
+    """A short digest that identifies an alert on one channel. It includes the channel, so that a gateway with other
+    channels still notifies those."""
     return blake2b("\0".join((*key, channel)).encode(errors="replace"), digest_size=6).hexdigest()
 
 
@@ -200,7 +204,7 @@ def _assign_notifier(alert: Alert, others: PeerAlerts, channels: Sequence[str], 
             return _without_peer_channels(alert, by_channel, others.me, now)
         if alert.told_by not in others.notified:  # that peer is gone: we send the resolution
             return replace(alert, told_by="")
-        # Resolved for that peer. If it still fires here, it must be notified again.
+        # The peer has withdrawn its mark, so the alert resolved there. If it still fires here, notify it again.
         if alert.ended_at is not None:
             return None
         return replace(alert, told_by="", told_at=None)

@@ -39,7 +39,7 @@ NODE_STATES: Mapping[str, str] = {
     "node-no-height": "without a height",
     "node-quota": "about to exhaust a quota",
 }
-"""The phrase for each node signal, to follow the nodes' names."""
+"""For each node signal, the phrase that follows the nodes' names in a message, as in "eu-1 stalled"."""
 
 
 def signals(snapshot: Snapshot, facts: AlertFacts, now: Instant, wanted: Set[str]) -> Iterator[Signal]:
@@ -84,7 +84,7 @@ def _nodes(snapshot: Snapshot, now: Instant, wanted: Set[str]) -> Iterator[Signa
             continue
         subject = f"node/{node.id}"
         status = health.status.value
-        if f"node-{status}" in wanted:  # there is none for `up`
+        if f"node-{status}" in wanted:  # the status `up` has no signal
             why = "; ".join(health.reasons)
             text = f"{node.id} is {status}"
             if why:
@@ -116,7 +116,8 @@ Measured = tuple[float, str] | None
 
 
 def _lag(state: _NodeState) -> Measured:
-    """Latest minus latest solid milestone, as the playbook counts; otherwise the lag behind the pool."""
+    """A node's lag: behind its own known tip (IRI: latest minus latest solid milestone) or behind its pool, whichever
+    is greater."""
     lag = state.health.lag
     reading = state.reading
     if reading is not None and reading.claimed_tip is not None and reading.height is not None:
@@ -179,7 +180,7 @@ MEASURED = frozenset(_MEASURES) - {"node-quota"}
 
 def signal_of(one: Event) -> Signal:
     pool = one.data.get("pool")
-    # The event describes what nodegate did about it; a notice must begin with what was wrong.
+    # A restart event says what nodegate did, but a notice must begin with what was wrong.
     if one.kind is Kind.HAPROXY_RESTARTED:
         text = f"HAProxy did not respond: {one.text}"
     else:

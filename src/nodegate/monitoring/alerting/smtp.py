@@ -102,7 +102,7 @@ async def send(
         is_final = after_data and is_permanent(error.code, error.message, after_data=True)
         raise _smtp_error(settings, error.code, error.message, to, is_final=is_final) from error
     except aiosmtplib.SMTPNotSupported as error:
-        failure = Unavailable if to.isascii() else Refused  # the sender's address can be corrected
+        failure = Unavailable if to.isascii() else Refused  # only a non-ASCII sender can be corrected
         raise failure(
             f"mail server {settings.server} accepts no addresses with characters beyond ASCII (SMTPUTF8)"
         ) from error
@@ -135,7 +135,7 @@ def is_permanent(code: int, output: str, *, after_data: bool = False) -> bool:
     if status in _BAD_RECIPIENT_CODES | _SIZE_CODES:
         return True
     if status in _MAILBOX_CODES:
-        return not after_data  # then the mailbox may be the sender's
+        return not after_data  # after DATA, the reply may be about the sender's mailbox
     if status == (4, 1):  # Exchange Online's reply for an unknown mailbox
         return "recipient address rejected" in words
     return status in _VAGUE_CODES and not _ABOUT_SETUP.search(words) and bool(_ABOUT_RECIPIENT.search(words))

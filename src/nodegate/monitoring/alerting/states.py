@@ -32,16 +32,17 @@ STALL_BLOCK_TIMES = 20
 the whole network should not page anybody."""
 MIN_STALL_SECONDS = 60.0
 MAX_STALL_SECONDS = 1800.0
-"""Seconds: the playbook calls a node stuck if its milestone did not rise for 30 minutes. Also the limit while a pool's
-block time is unknown."""
+"""The upper bound of a pool's stall limit, and the limit while its block time is unknown. The IRI playbook calls a node
+stuck after 30 minutes without a new milestone."""
 CERTIFICATE_DAYS = 14.0
-"""Days before expiry at which a certificate is reported: ACME clients renew 30 days before, so renewal has failed."""
+"""Days before expiry at which a certificate is reported. ACME clients renew 30 days before expiry, so by then renewal
+has failed."""
 
 
 class Signal(NamedTuple):
-    """One value for alert rules. `name` is a key of `nodegate.common.settings.alerts.SIGNALS`, or an event's kind; `since`
-    is when the state began, if known. `recovers` means that it is about to end, and that `text` describes the recovery.
-    `summary` is for anonymous readers, where `text` quotes a node or another server."""
+    """One value for alert rules. `name` is a key of `nodegate.common.settings.alerts.SIGNALS`, or an event's kind;
+    `since` is when the state began, if known. `recovers` means that it is about to end, and that `text` describes the
+    recovery. `summary` replaces `text` for anonymous readers if `text` quotes a node or another server."""
 
     name: str
     subject: str
@@ -86,7 +87,7 @@ class State(NamedTuple):
 
 
 def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
-    """The registry, other sources of nodes, and HAProxy."""
+    """States of the registry, the other sources of nodes, and HAProxy."""
     inventory = snapshot.inventory
     if snapshot.registry_error is None:
         yield State(Kind.REGISTRY_BACK, "registry", "the registry can be read again")

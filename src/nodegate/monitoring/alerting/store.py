@@ -50,10 +50,11 @@ _TABLES = """
     );
     CREATE INDEX outbox_by_channel ON outbox (channel, id);
 """
-# NORMAL: a power failure may lose the last events, but cannot damage the file.
+# With `synchronous="NORMAL"`, a power failure may lose the last events, but cannot damage the file.
 _FORM = DatabaseSpec(name="event log", application=0x6E6F6465, schema=1, tables=_TABLES, synchronous="NORMAL")
 
-# Additions to schema 1. They leave its number alone, because older versions can still use the file after a downgrade.
+# Columns and an index that extend schema 1. The schema's number is unchanged, so that older releases can still use the
+# file after a downgrade.
 _ACTOR_COLUMNS = ("actor", "actor_name", "actor_via", "actor_address")
 _ACTOR_INDEX = "CREATE INDEX events_by_actor ON events (actor, id);"
 ANY_ACTOR = "any"
@@ -84,7 +85,8 @@ class EventFile(SqliteFile):
         try:
             return _migrate(super()._connect())
         except sqlite3.DatabaseError as error:
-            if isinstance(error, sqlite3.OperationalError):  # locked, full, not permitted: no damage
+            # A locked, full or unwritable file is not damaged.
+            if isinstance(error, sqlite3.OperationalError):
                 raise
             self._set_aside(str(error))
             return _migrate(super()._connect())
@@ -139,7 +141,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 EVENTS_PER_TRIM = 500
-"""Events between two removals of those that are too many or too old."""
+"""The number of events that are stored between two deletions of old and excess events."""
 EVENT_COLUMNS = f"id, at, kind, severity, subject, text, data, {', '.join(_ACTOR_COLUMNS)}"
 DELIVERY_COLUMNS = "id, channel, made_at, payload, next_at, tries, error"
 MAX_ROWS = 10_000
@@ -175,7 +177,8 @@ class Delivery:
 
 
 class EventStore(SqliteStore):
-    """The file at `path`. Events expire by `clock`, or without one by the time of the newest. All methods raise Unavailable."""
+    """The event database at `path`. Events expire by the time of `clock`, or without one by the time of the newest
+    event. All methods raise Unavailable."""
 
     _file: EventFile
 
@@ -346,7 +349,7 @@ def _newest(db: sqlite3.Connection) -> int:
 
 
 def _insert(db: sqlite3.Connection, event: Event) -> Event:
-    # A node may send half a surrogate pair.
+    # Text from a node may contain a lone surrogate, which SQLite cannot store.
     text = readable(event.text)
     subject = readable(event.subject)
     data = json.dumps(dict(event.data), default=str)

@@ -54,7 +54,7 @@ MAX_NAMED_SUBJECTS = 3
 MAX_TEXT_CHARS = 160
 """Maximum length of an alert's text in a title; quoted responses may be much longer."""
 _STATUSES = ("node-down", "node-degraded", "node-unknown")
-"""Signals whose text adds only the reason to the node's state."""
+"""The signals of a node's status. A title shows only the status for them, without the reason in the alert's text."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

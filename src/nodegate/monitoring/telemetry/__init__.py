@@ -1,4 +1,4 @@
 """All metrics and events of nodegate, by name, in one place.
 
-Label cardinality is bounded: operators declare pools and kinds, policies name methods, and all others are fixed sets.
-No metric has a node or a client in its labels; the admin API has those figures."""
+Label cardinality is bounded: operators declare pools, kinds and nodes, policies name methods, and only a fixed number
+of API keys get a label. No metric has a client's address in its labels; the admin API has those figures."""

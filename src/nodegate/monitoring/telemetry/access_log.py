@@ -21,11 +21,11 @@ NAME = "access.log"
 MAX_ROTATED_FILES = 9
 """Maximum number of rotated files to look for."""
 CHUNK_BYTES = 1_048_576
-"""Bytes read at once. 300 MB backwards take about a tenth of a second from the page cache."""
+"""Bytes read at once. Searching 300 MB backwards takes about a tenth of a second from the page cache."""
 MAX_SEARCH_BYTES = 64 * CHUNK_BYTES
 """Bytes at the end of the log that are searched for a client's requests."""
 _SUCCESS = re.compile(rb'"verdict": ?"served".*?"status": ?[123]')
-"""Matches the line of a successful request. Client input has its quotes escaped, so it cannot match."""
+"""Matches the line of a successful request. Client input has its quotes escaped, so it cannot imitate these fields."""
 _HAS_TRIED = re.compile(rb'"tried": ?"[^"]*=')
 _ID = re.compile(rb'"id": ?"([^"]*)"')
 MAX_LINE_BYTES = 262_144
@@ -43,8 +43,8 @@ def log_files(directory: Path) -> tuple[Path, ...]:
 
 
 def find_lines(directory: Path, wanted: str) -> tuple[AccessLine, ...]:
-    """The lines of the request with that id, newest first: several for a split batch. If there is none, the newest lines
-    of the trace that `wanted` names. In that order, because clients choose trace ids.
+    """The lines of the request with the id `wanted`, newest first; a split batch has several. If there are none, the
+    newest lines of the trace with that id. Request ids take precedence, because clients choose trace ids.
 
     Raises NotFound, saying how far back the log goes; Unavailable if the log is missing or unreadable."""
     files = _existing(directory)
@@ -77,7 +77,8 @@ def newest(
     all_attempts: bool = False,
 ) -> Iterator[AccessLine]:
     """The lines with `text` in the last `size` bytes of the log, newest first; with `errors_only`, only requests that
-    were refused, failed, or got a status of 400 or above. Failures that were repeated need `all_attempts`. Raises Unavailable."""
+    were refused, failed, or got a status of 400 or above. Failed attempts that were retried are included only with
+    `all_attempts`. Raises Unavailable."""
     needle = text.encode("utf-8", "replace")
     chunks = max(1, size // CHUNK_BYTES)
     for path in _existing(directory):
@@ -91,8 +92,9 @@ def newest(
 
 
 def without_repeated_failures(lines: Sequence[bytes]) -> Sequence[bytes]:
-    """Leave out the unsuccessful attempts that another of the `lines` has repeated, because no client saw them.
-    Parsing is slow, so it is limited to the requests that have such lines."""
+    """Drop the lines of failed attempts that were retried in another of the `lines`, because no client saw them.
+
+    Parsing is slow, so only the lines of retried requests are parsed."""
     retried = {index for index, raw in enumerate(lines) if _HAS_TRIED.search(raw)}
     if not retried:
         return lines
@@ -181,10 +183,11 @@ class LogFollower:
     """Reads every line of the access log once, from its oldest file on, and across rotations."""
 
     MAX_CHUNKS = 16
-    """Chunks per call: some 35,000 requests."""
+    """The chunks that one call of `read` returns at most: about 35,000 requests."""
 
     _HEAD_BYTES = 80
-    """The start of a file, with the time and id of a request, identifies it. Its name changes, and inodes are reused."""
+    """The number of leading bytes that identify a log file; they hold a request's time and id. Names change at
+    rotation, and inodes are reused."""
 
     def __init__(self) -> None:
         self._offsets: dict[bytes, int] = {}
@@ -207,7 +210,7 @@ class LogFollower:
                 is_last = len(data) < CHUNK_BYTES
                 length = data.rfind(b"\n") + 1
                 if not length and not is_last:
-                    length = CHUNK_BYTES  # no line is that long
+                    length = CHUNK_BYTES  # skip a chunk without a line break: no valid line is that long
                 if length:
                     self._offsets[head] += length
                     yield data[:length]

@@ -37,7 +37,7 @@ class CallCollector(Collector):
 
 def _rescues(snapshot: Snapshot) -> Iterator[Family]:
     rescues = snapshot.rescues
-    # With zeros, because Prometheus does not see a series' first value as an increase.
+    # Export zeros too, because Prometheus does not count a series' first value as an increase.
     yield family(
         "nodegate_rescued_total",
         {

@@ -23,7 +23,7 @@ class Severity(StrEnum):
 
     @property
     def rank(self) -> int:
-        """0 to 2, for comparisons."""
+        """The severity as a number from 0 (info) to 2 (critical), for comparisons."""
         return list(Severity).index(self)
 
 
@@ -40,7 +40,7 @@ class Kind(StrEnum):
     topic: str
 
     def __new__(cls, value: str, severity: Severity = _I, topic: str = "") -> Kind:
-        """The first value is the member's name in settings and in the log."""
+        """Create a member. `value` is the kind's name in settings and in the event log."""
         kind = str.__new__(cls, value)
         kind._value_ = value
         kind.severity = severity

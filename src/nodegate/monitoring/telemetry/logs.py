@@ -23,7 +23,8 @@ ROOT = "nodegate"
 _PLAIN = re.compile(r"[A-Za-z0-9._:/@+%-]+")
 
 MAX_SMALL_POOL_NODES = 20
-"""In larger pools, the first result of each node is logged only at debug level: the pool's summary has the counts."""
+"""In pools with more nodes than this, each node's first status is logged only at debug level, because the pool's
+summary has the counts."""
 MAX_FIRST_FAILURES = 3
 """Per reconciliation, this many unhealthy first results in a large pool are still logged, to show their reasons."""
 
@@ -32,12 +33,13 @@ log = logging.getLogger("nodegate.daemon")
 
 
 class LogEvent(StrEnum):
-    """Every event that nodegate records with fields; other log lines are plain sentences."""
+    """Every event that nodegate logs with fields; other log lines are plain sentences. A member's comment lists its
+    fields after the colon."""
 
     VERDICT = "verdict"  # a node's status changed: node, pool, was, now, reasons
     POOL = "pool"  # a summary at startup, and after a pool's nodes have changed: pool
-    CHANGE = "change"  # a change was handed to HAProxy, at debug level: what, why
-    WITHHELD = "withheld"  # a safety check withholds changes to a backend: the first one, count, rule, why
+    CHANGE = "change"  # a change was handed to HAProxy (debug level): why
+    WITHHELD = "withheld"  # a safety check withholds changes to a backend: count, rule, why
     REFUSED = "refused"  # HAProxy rejected a change
     REGISTRY = "registry"  # the registry was lost or came back
     HAPROXY = "haproxy"  # the link to HAProxy was lost or came back
@@ -216,7 +218,7 @@ def _pools_changed_by(plan: Plan) -> set[str]:
 
 
 def _summarise(row: PoolRow) -> str:
-    """`pool main (evm): 3 of 5 nodes serve, 1 on standby, 1 down, at height 1,234`."""
+    """Describe a pool, as in `pool main (evm): 3 of 5 nodes serve, 1 on standby, 1 down, at height 1,234`."""
     counts = {"on standby": row.standby, "degraded": row.degraded, "down": row.down, "unknown": row.unknown}
     parts = [f"{row.serving:,} of {row.nodes:,} nodes serve"]
     parts += [f"{count:,} {state}" for state, count in counts.items() if count]
@@ -229,8 +231,8 @@ def _summarise(row: PoolRow) -> str:
 
 
 def _log_withheld(before: Snapshot, after: Snapshot) -> None:
-    """Log one line per backend and rule, and again when the set of withheld changes differs: it may cover all nodes of
-    a large pool, and differ at every reconciliation."""
+    """Log withheld changes with one line per backend and rule, whenever that set of changes differs. One line per
+    change would be too many: they may cover all nodes of a large pool, and differ at every reconciliation."""
     known = _withheld(before.plan)
     for group, items in _withheld(after.plan).items():
         if items.keys() == known.get(group, {}).keys():
@@ -251,7 +253,7 @@ def _log_withheld(before: Snapshot, after: Snapshot) -> None:
 
 
 def _withheld(plan: Plan) -> dict[tuple[str, str], dict[str, Withheld]]:
-    """The withheld changes by backend and rule, each by what it would do."""
+    """The withheld changes by backend and rule, and then by their description."""
     groups: dict[tuple[str, str], dict[str, Withheld]] = {}
     for item in plan.withheld:
         backend = ""

@@ -85,7 +85,7 @@ class _Unusable(Channel):
 
 
 def channels_of(settings: Settings, environ: Environment = _inherited) -> dict[str, Channel]:
-    """All channels by name. `environ` is for commands."""
+    """Create the configured channels, by name. `environ` supplies the environment of `command` channels."""
     return {name: _channel_of(one, settings.mail, environ) for name, one in settings.alerts.channels.items()}
 
 

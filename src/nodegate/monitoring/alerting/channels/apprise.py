@@ -58,7 +58,7 @@ def _load(url: str) -> Apprise:
     """An Apprise instance with this one service. Raises Unavailable for an unsupported URL."""
     from apprise import Apprise, AppriseAsset
 
-    # Our error already has its message; its own log would repeat that at each attempt.
+    # Silence apprise's logger: our error includes its message, which the logger would repeat at each attempt.
     logging.getLogger("apprise").propagate = False
     services = Apprise(asset=AppriseAsset(app_id="nodegate", app_desc="nodegate"))
     if not services.add(url):

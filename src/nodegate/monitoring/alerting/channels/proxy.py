@@ -14,7 +14,7 @@ from nodegate.common.addresses import WILDCARDS, is_address, is_loopback, url_po
 from nodegate.core.dominance import PRIVATE_NETWORKS
 
 LOOKUP_TIMEOUT = 2.0
-"""Seconds. Behind a proxy, there may be no reply for public names."""
+"""Seconds allowed for resolving the receiver's name. Behind a proxy, DNS may not respond for public names."""
 
 
 async def proxy_for(url: str) -> str | None:

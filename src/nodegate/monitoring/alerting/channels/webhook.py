@@ -49,12 +49,13 @@ class WebhookChannel(Channel):
         try:
             await self._post(url, body, headers, proxy)
         except Unavailable as error:
-            # Without a TLS tunnel, a status may be the proxy's own. But a proxy that refuses asks for no retry.
+            # Without a TLS tunnel, an error status may come from the proxy. One with `Retry-After` is taken to be the
+            # receiver's, because a proxy that refuses a request sends none.
             is_tunnelled = urlsplit(url).scheme == "https"
             is_from_receiver = isinstance(error, TryLater) and (is_tunnelled or error.retry_after > 0)
             if proxy is None or is_from_receiver:
                 raise
-            # The variable may be meant for other programs.
+            # Try without the proxy, because the proxy variable may be meant for other programs.
             try:
                 await self._post(url, body, headers, None)
             except TryLater:
