@@ -67,7 +67,7 @@ _DATABASES = {
     policy_history.PREFIX: "policy-history.db",
     suspensions.PREFIX: suspensions.FILE,
 }
-"""A single gateway's files for these prefixes."""
+"""The database file in which a single gateway keeps each of these prefixes."""
 MAX_LISTED = 10
 
 
@@ -105,7 +105,8 @@ class Changes:
 
 
 def _keeping_distrust(source: Contents, target: Contents) -> Contents:
-    """Either registry may be the outdated one, so a node is trusted only as far as both trust it."""
+    """The source's contents, with the target's decisions against third parties applied. Either registry may be the
+    outdated one, so a node is trusted only as far as both trust it."""
     suspended = suspended_owners(target.values.keys() - source.values.keys())
     kept = list(keep_distrust(source.nodes.values(), target.nodes.values(), suspended, labels=False))
     nodes = {**source.nodes, **{node.id: node for node, _ in kept}}
@@ -113,7 +114,8 @@ def _keeping_distrust(source: Contents, target: Contents) -> Contents:
 
 
 def changes_for(source: Contents, target: Contents) -> Changes:
-    """Pure. Raises Malformed for an invalid policy record."""
+    """The writes that give the `target` the contents of the `source`. Pure. Raises Malformed for an invalid policy
+    record."""
     nodes = []
     conflicts = []
     for name, node in source.nodes.items():
@@ -149,7 +151,8 @@ def _is_later_restriction(key: str, target: bytes | None, source: bytes | None) 
 
 
 def _meaning(key: str, value: bytes | None) -> object:
-    """The value without its author and time; None for the shipped policy, as for no value."""
+    """The part of a stored value that is compared: for a policy, its document without author and time. None stands for
+    no value, and for the shipped policy."""
     if value and key.startswith(POLICIES):
         return read_record(PolicyRecord, key, value).toml
     return formats.parse_record(key, value) or value
@@ -218,7 +221,8 @@ class _Store:
         return Contents(nodes=nodes, values=values, services=len(inventory.nodes) - len(nodes))
 
     async def write(self, changes: Changes) -> None:
-        """Nodes come last, so that a gateway that already uses the target never serves them without the policies."""
+        """Apply the changes. Nodes come last, so that a gateway that already uses the target never serves them without
+        their policies."""
         if self.keys is None:
             await self._write_files(changes.values)
         else:

@@ -23,7 +23,7 @@ from nodegate.core.key_limits import LIMITS
 PREFIX = "nodegate/api-keys/"
 PLANS_PREFIX = "nodegate/key-plans/"
 
-# The settings that released gateways know. These sets never change.
+# The key settings that each earlier release knows. These sets never change.
 _KNOWN_TO_0_4 = frozenset(
     {"note", "expires_at", "per_10s", "per_1m", "calls_per_day", "calls_per_month", "pools", "methods", "origins", "quorum"}
 )  # fmt: skip
@@ -40,9 +40,10 @@ _Record = TypeVar("_Record", KeyRecord, PlanRecord)
 
 
 def encode(record: KeyRecord | PlanRecord) -> bytes:
-    """Defaults are left out: Kubernetes has little room for 50,000 keys."""
+    """Serialise a key or plan. Default values are omitted, so that 50,000 keys fit into a Kubernetes registry."""
     document = {"format": record.format} | record.model_dump(mode="json", exclude_defaults=True)
-    # These three fields are written even with their defaults, because readers recognise the writer's release by them.
+    # `keeps_unknown`, `trusted_only` and `overrides` are written even with their defaults, because readers recognise
+    # the writer's release by them.
     if record.revision > 1:
         document["keeps_unknown"] = True
         document["settings"]["trusted_only"] = record.settings.trusted_only
@@ -59,7 +60,7 @@ class _ImpliedQuotas(KeyRecord):
 
 
 def decode_key(value: bytes) -> KeyRecord:
-    """Raises ValidationError."""
+    """Parse a stored key, without the `implied` quotas that exist only for release 0.4.0. Raises ValidationError."""
     record = KeyRecord.model_validate_json(value)
     if "implied" not in record.model_fields_set:
         return record
@@ -79,14 +80,16 @@ def parse_record(key: str, value: bytes | None) -> KeyRecord | PlanRecord | None
 
 
 def restricts(later: KeyRecord | PlanRecord | None, earlier: KeyRecord | PlanRecord | None) -> bool:
-    """`KeyRecord.restricts` or `PlanRecord.restricts`, for two results of `parse_record`."""
+    """Whether the `later` version of a key or plan takes away access that the `earlier` one gave. False unless both are
+    keys, or both are plans."""
     if isinstance(later, KeyRecord) and isinstance(earlier, KeyRecord):
         return later.restricts(earlier)
     return isinstance(later, PlanRecord) and isinstance(earlier, PlanRecord) and later.restricts(earlier)
 
 
 def with_dropped_fields(known: _Record, stored: _Record) -> _Record:
-    """`stored`, or a further version of it if a release up to 0.8.0 has made it from `known` and dropped fields."""
+    """Restore the fields that a release up to 0.8.0 has dropped when it changed `known` into `stored`. Returns a new
+    revision of `stored`, or `stored` itself if nothing was dropped."""
     known_to_writer = _known_to_writer(stored)
     if known_to_writer is None or stored.created_at != known.created_at:
         return stored

@@ -20,12 +20,14 @@ from nodegate.gateway.api_keys.usage import Period, UsageStore
 from nodegate.haproxy.runtime.key_files import KeyFiles
 
 SHUTDOWN_TIMEOUT = 2.0
-"""Seconds for sharing the last usage."""
+"""Seconds allowed at shutdown for sharing the remaining usage with the cluster."""
 
 
 class UsageMeter:
-    """Keeps the usage in `database`. `shared` is the cluster's store, if there is one; `SharedUsage` explains `shared_days`.
-    `changed` is called when `others` has changed. The methods raise Unavailable."""
+    """Collects this gateway's usage of API keys into `database`, and exchanges it with the cluster.
+
+    `shared` is the cluster's store, if there is one, and `shared_days` limits the days that it keeps. `changed` is
+    called when `others` has changed. The methods raise Unavailable."""
 
     def __init__(
         self,
@@ -49,7 +51,8 @@ class UsageMeter:
         self._shared_day: date | None = None
         self._peer_days: Mapping[str, date] = {}
         self.others: tuple[date, Mapping[str, CallTotals]] = self._today, {}
-        """A day, and the usage by key that this gateway's counter file for that day does not include."""
+        """A day, and each key's usage apart from this gateway's counter file for that day. The guard adds its own
+        counts to this."""
 
     @property
     def _today(self) -> date:
@@ -82,18 +85,18 @@ class UsageMeter:
             self._changed()
 
     async def totals(self) -> Mapping[str, CallTotals]:
-        """What counts against each key's quotas now."""
+        """Collect the counters, and return the usage that counts against each key's quotas."""
         await self.collect()
         return await self.collected_totals()
 
     async def collected_totals(self) -> Mapping[str, CallTotals]:
-        """The same, as of the last `collect`."""
+        """The usage that counts against each key's quotas, as of the last `collect`."""
         return await self._usage.totals(self._today)
 
     async def report(
         self, since: date, until: date, key: str | None, by: Sequence[Dimension]
     ) -> UsageDocument:
-        """The usage of one key or all. Also raises Unsafe, if it has too many rows."""
+        """Report the usage of one key or all. Raises Unavailable, and Unsafe if the report has too many rows."""
         await self.collect()
         today = self._today
         period = Period.split(since, until, today, by_day="day" in by)
@@ -119,7 +122,7 @@ class UsageMeter:
         return UsageDocument(since=since, until=until, by=tuple(by), rows=rows, incomplete=incomplete)
 
     async def share_progress(self) -> None:
-        """Tell the cluster up to which day it has this gateway's usage, and read the same of the others."""
+        """Publish up to which day this gateway has shared its usage, and read the same date of the other gateways."""
         if self._progress is None or self.shared is None:
             return
         today = self._today
@@ -127,7 +130,8 @@ class UsageMeter:
             await self._flush()
             self._shared_day = today
         days = await self._progress.sync(today)
-        # A warning must not end before this gateway has copied what the other has caught up on.
+        # When another gateway's date advances, copy its newly shared days first. Otherwise a report would lose its
+        # warning while it is still incomplete.
         if advanced := [day for name, day in self._peer_days.items() if days.get(name) != day]:
             first = max(min(advanced), self.shared.first_day(today))
             for age in range((today - first).days + 1):
@@ -146,7 +150,8 @@ class UsageMeter:
         await self._usage.forget_before(first_retained_day(day_of(retention_time(self._clock))))
 
     async def close(self) -> None:
-        """Share the last usage, since a container's state directory may not outlive it. Never raises."""
+        """Share the remaining usage, since a container's state directory may not outlive it, and close the database.
+        Never raises."""
         if self.shared is not None:
             with suppress(NodegateError, TimeoutError):
                 async with asyncio.timeout(SHUTDOWN_TIMEOUT):

@@ -1,8 +1,7 @@
-"""Events about quotas and expiry, each emitted once in a cluster.
+"""Events about API keys' quotas and expiry, each emitted once in a cluster.
 
-One value in the store has the marks of the emitted notices. A gateway adds its marks by compare-and-set before it emits
-anything, so neither another gateway nor a restart repeats an event.
-"""
+One value in the store has a mark (a short id) for each emitted notice. A gateway adds its marks by compare-and-set
+before it emits anything, so neither another gateway nor a restart repeats an event."""
 
 from __future__ import annotations
 
@@ -31,7 +30,7 @@ CHECK_INTERVAL = 2.0
 IDLE_FACTOR = 50
 """After a check, wait at least this many times its CPU time, which grows with the number of keys."""
 MAX_MARKS = 30_000
-"""They take 330 kB, and a value in Consul may have 512."""
+"""The maximum number of marks in the stored value. This many take 330 kB, and Consul allows 512 kB per value."""
 
 _NO_CALLS = CallTotals()
 
@@ -44,7 +43,8 @@ class _Sent(BaseModel):
 
 
 class KeyNotices:
-    """`totals` returns a recent day, and all keys' usage on it and in its month; None until that is known."""
+    """Emits the events about quotas and expiry. `totals` returns a recent day with all keys' usage on that day and in
+    its month, or None until that is known."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class KeyNotices:
         self.fault: str | None = None
 
     async def run(self, peers: Peers | None) -> None:
-        """Runs until cancelled."""
+        """Check for due notices and emit them, until cancelled."""
         while True:
             await asyncio.sleep(max(CHECK_INTERVAL, IDLE_FACTOR * self._check_seconds))
             with suppress(NodegateError):  # the stores report their faults, and the next round tries again
@@ -71,7 +71,8 @@ class KeyNotices:
                     await self.send_due()
 
     async def send_due(self) -> None:
-        """Raises Conflict if another gateway does the same, and Unavailable."""
+        """Mark the due notices in the store, and emit them. Raises Conflict if another gateway does so at the same
+        time, and Unavailable."""
         store = self._keys.backing
         entry = await store.get(KEY)
         sent = _Sent()

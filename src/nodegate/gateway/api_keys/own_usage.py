@@ -29,7 +29,8 @@ Read = Callable[[str], Awaitable[OwnUsage]]
 
 
 class OwnUsageServer:
-    """Listens on the Unix socket at `path`. `read` takes a key's name, and raises NodegateError."""
+    """Serves a key's usage over HTTP on the Unix socket at `path`. `read` takes a key's name, and may raise
+    NodegateError."""
 
     def __init__(self, path: Path, read: Read) -> None:
         self._path = path
@@ -37,7 +38,7 @@ class OwnUsageServer:
         self.fault: str | None = None
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Serve until cancelled, and retry while the socket cannot be opened."""
         while True:
             try:
                 make_private(self._path.parent)
@@ -63,7 +64,7 @@ async def _response(read: Read, name: str) -> bytes:
     try:
         status = HTTPStatus.OK
         body = (await read(name)).model_dump_json(indent=2)
-    except NodegateError:  # its message is for operators
+    except NodegateError:  # the error's message is not meant for clients
         status = HTTPStatus.SERVICE_UNAVAILABLE
         body = json.dumps({"error": "the usage is not available at the moment"})
     content = f"{body}\n".encode()

@@ -22,7 +22,8 @@ UPKEEP_INTERVAL = 2.0
 
 
 class PlanService:
-    """`context.KeyPlans`. `publish` gives the keys to the guard, and `check_pools` raises BadDocument for an unknown pool."""
+    """The operations on plans (`context.KeyPlans`). `publish` gives the keys to the guard, and `check_pools` raises
+    BadDocument for an unknown pool."""
 
     def __init__(
         self,
@@ -38,7 +39,8 @@ class PlanService:
         self._publish = publish
         self._check_pools = check_pools
         self.assigning = asyncio.Lock()
-        """Held while a key may get a plan, so that this gateway does not delete it meanwhile."""
+        """A lock that is held while a plan is assigned to a key, so that this gateway does not delete the plan
+        meanwhile."""
 
     async def rows(self) -> Sequence[KeyPlanRow]:
         await self._keys.load()
@@ -76,7 +78,8 @@ class PlanService:
         return await self._change(name, "changed", apply)
 
     async def delete(self, name: str) -> KeyPlanRow:
-        """The store cannot check the keys and delete the plan in one step, so they are checked before and after."""
+        """Delete a plan that no key uses. The store cannot check the keys and delete in one step, so they are checked
+        before and after."""
 
         def apply(old: PlanRecord | None) -> PlanRecord:
             plan = self._require(name, old)
@@ -91,7 +94,8 @@ class PlanService:
         return row
 
     async def require_assignable(self, name: str) -> None:
-        """Read the cluster's plans. Raises BadDocument if this is not among them, and NodegateError."""
+        """Check against the cluster's current plans that the plan `name` exists. Raises BadDocument if it does not, and
+        NodegateError."""
         await self._store.sync()
         try:
             self._require(name, self._store.records.get(name))
@@ -99,8 +103,10 @@ class PlanService:
             raise BadDocument.at("request", str(error), key="plan") from error
 
     async def keep_up(self, peers: Peers | None) -> None:
-        """Restore deleted plans that a key got at the same time, and refresh the keys' copies of their plans. In a cluster
-        that is one write for each key, so it is done only for a gateway that needs it. Runs until cancelled."""
+        """Maintain the links between keys and plans, until cancelled.
+
+        A plan that was deleted while another gateway assigned it is restored. The keys' copies of their plans' limits
+        are refreshed; in a cluster that takes one write per key, so it is done only while a gateway runs 0.4.0."""
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL)
             with suppress(NodegateError):  # the stores report their faults, and the next round tries again

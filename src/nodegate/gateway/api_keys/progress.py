@@ -1,8 +1,8 @@
-"""Up to which day each gateway has shared its usage, so that a report can name those whose calls it may lack.
+"""Tracks up to which day each gateway has shared its usage, so that a report can name the gateways whose calls it may
+lack.
 
-Membership cannot tell: it forgets an absent gateway long before the month is billed, and a daemon also leaves the cluster when its
-HAProxy keeps serving.
-"""
+Cluster membership is not enough for that: it forgets an absent gateway long before the month is billed, and a daemon
+may leave the cluster while its HAProxy keeps serving."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from nodegate.common.errors import Conflict
 from nodegate.common.ports import KeyValues, version_of
 
 KEY = "nodegate/key-usage/progress"
-"""A JSON object with a date for each gateway. The usage of all earlier days is complete."""
+"""The key of a JSON object with a date for each gateway. That gateway has shared its usage of all earlier days."""
 
 MAX_UNATTENDED = timedelta(31)
-"""How long an absent gateway's HAProxy is assumed to serve on. Without a limit, one lost machine would taint every later bill."""
+"""How long an absent gateway's HAProxy is assumed to keep serving. Without a limit, one lost machine would put a
+warning on every later report."""
 
 MAX_GATEWAYS = 1000
 MAX_ATTEMPTS = 5

@@ -1,9 +1,9 @@
-"""Named records in a key-value store: one value for each, so that concurrent changes of different records all count.
+"""Named records in a key-value store. Each has its own value, so that concurrent changes of different records do not
+conflict.
 
-In a cluster that store is the shared one, and each gateway keeps a copy. It starts from the copy, and shares records that
-the cluster has never had: those of a single gateway that joins it, and revocations that a restored backup lacks. What the store
-itself loses, `nodes.registry.recovery` writes back before this module reads it.
-"""
+In a cluster that store is the shared one, and each gateway keeps a local copy, from which it starts. It uploads the
+records that the cluster has never had: those of a single gateway that joins it, and revocations that a restored backup
+lacks. Data that the store itself loses is written back by `nodes.registry.recovery` before this module reads it."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ BATCH_INTERVAL = 0.1
 
 
 class RecordStore(ABC, Generic[R]):
-    """`local`, in `file`, has this gateway's records, and `shared` the cluster's, if any. `changed` is called when `records`
-    has changed."""
+    """A store of keys or plans. `local` (in `file`) has this gateway's records, and `shared` the cluster's, if any.
+    `changed` is called when `records` has changed."""
 
     prefix: str
     noun: str
@@ -68,7 +68,7 @@ class RecordStore(ABC, Generic[R]):
 
     @abstractmethod
     def _decode(self, value: bytes) -> R:
-        """Raises ValidationError."""
+        """Parse a stored value. Raises ValidationError."""
 
     @abstractmethod
     def _encode(self, record: R) -> bytes: ...
@@ -79,7 +79,8 @@ class RecordStore(ABC, Generic[R]):
 
     @abstractmethod
     def _peer_action(self, old: R | None, new: R) -> str | None:
-        """What another gateway has done; None if that needs no event."""
+        """The audit action, such as "revoked", for a change that another gateway has made; None if it needs no
+        event."""
 
     def _newest(self, own: R | None, stored: R) -> R:
         if own is None or own is stored:
@@ -94,7 +95,7 @@ class RecordStore(ABC, Generic[R]):
         return self._shared or self._local
 
     async def load(self) -> None:
-        """Read this gateway's records, unless that is done. Raises Unavailable."""
+        """Read this gateway's records, unless they are loaded already. Raises Unavailable."""
         if not self.loaded and self._file.exists():
             self._copied = self._read((await self._local.below(self.prefix)).entries)
             self.records = self._copied | self.records
@@ -115,7 +116,7 @@ class RecordStore(ABC, Generic[R]):
                 if entry is not None:
                     old = self._newest(old, self._parse(entry))
             except Malformed:
-                if old is None:  # otherwise the change repairs the value
+                if old is None:  # with a known record, the change overwrites the invalid value
                     raise
             new = update(old)
             if new == old:
@@ -169,7 +170,7 @@ class RecordStore(ABC, Generic[R]):
         theirs = self._read(entries)
         today = day_of(self._clock.now())
         async with self._lock:
-            with suppress(NodegateError):  # `_copy` reports it, and the cluster has the records
+            with suppress(NodegateError):  # `_copy` reports the error; the cluster's records suffice
                 await self.load()
             newest = {name: self._newest(self.records.get(name), record) for name, record in theirs.items()}
             with acting(peer()):
@@ -189,7 +190,7 @@ class RecordStore(ABC, Generic[R]):
     def _audit_peer(self, old: R | None, new: R) -> None:
         if old is new or old == new:
             return
-        if old is None and new.created_at < self._started_at:  # found on joining, which is no change
+        if old is None and new.created_at < self._started_at:  # an existing record, first seen on joining
             return
         if action := self._peer_action(old, new):
             self._audit(action, old, new)
@@ -223,7 +224,7 @@ class RecordStore(ABC, Generic[R]):
         return records
 
     def _parse(self, entry: Entry) -> R:
-        """Raises Malformed."""
+        """Parse an entry, or reuse the last result for the same value. Raises Malformed."""
         known = self._parsed.get(entry.key)
         if known is not None and known[0] == entry.value:
             return known[1]

@@ -51,7 +51,8 @@ _NO_CALLS = CallTotals()
 
 
 class ApiKeyService:
-    """`context.ApiKeys` for the HAProxy at `paths`. `shared` is the cluster's store, if there is one."""
+    """The operations on API keys (`context.ApiKeys`), for the HAProxy at `paths`. `shared` is the cluster's store, if
+    there is one."""
 
     def __init__(
         self, context: GatewayContext, paths: Paths, shared: KeyValues | None, peers: Peers | None = None
@@ -84,11 +85,13 @@ class ApiKeyService:
             self._store, lambda: self._recent_totals, self._clock, context.alerting.emit
         )
         self._own_usage = OwnUsageServer(paths.usage_socket, self.own_usage)
-        self._recent_totals: tuple[date, Mapping[str, CallTotals]] | None = None  # and their day
+        # The day of the last collection, and the usage by key as of then.
+        self._recent_totals: tuple[date, Mapping[str, CallTotals]] | None = None
         self._notes: tuple[str, ...] = ()
         self._published_plans: Mapping[str, PlanRecord] = {}
         self._publishing = asyncio.Lock()
-        self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when
+        # The keys against which open connections were last checked, and the time of that check.
+        self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None
         self._published: Mapping[str, KeyRecord] = {}
         self._pool_keys: Sequence[KeyRecord] = ()
         self._cleaned_on: date | None = None
@@ -157,7 +160,8 @@ class ApiKeyService:
         return self._row(name, (await self._totals()).get(name, _NO_CALLS))
 
     async def own_usage(self, name: str) -> OwnUsage:
-        """What the key's holder may read. It comes from memory, because any customer can ask."""
+        """A key's usage and limits, as its holder may read them. They come from memory, because any customer can
+        request them."""
         if self._recent_totals is None:
             raise Unavailable("the usage of API keys has not been read yet")
         day, totals = self._recent_totals
@@ -288,7 +292,8 @@ class ApiKeyService:
         *,
         plan: str | None = None,
     ) -> KeyRow:
-        """`plan` is the one that the change assigns."""
+        """Apply `update` to a key, and give the result to the guard. `plan` names the plan that the change assigns, if
+        any."""
         async with self.plans.assigning:
             if plan is not None:
                 await self.plans.require_assignable(plan)
@@ -357,11 +362,12 @@ class ApiKeyService:
             await self._attempt("the usage of API keys cannot be stored", self._collect)
             await self._attempt("API keys cannot be stored", self._store.check_file)
             await self._attempt("old usage of API keys cannot be deleted", self._clean_up)
-            with suppress(NodegateError):  # it is reported above, or by the reconciler
+            with suppress(NodegateError):  # the steps above or the reconciler report the cause
                 await self._close_exhausted_tunnels()
 
     async def _close_exhausted_tunnels(self) -> None:
-        """What passes through them is not counted, so they must end with the quota."""
+        """Close the WebSockets and event streams that keys with an exhausted quota have open directly to a node. Calls
+        in these tunnels are not counted, so the quota would not stop them."""
         if self._recent_totals is None:
             return
         _, totals = self._recent_totals
@@ -380,7 +386,8 @@ class ApiKeyService:
             self._cleaned_on = today
 
     async def _enforce_forever(self) -> None:
-        """Update the guard after each change, and close connections also when a secret expires."""
+        """Update the guard after each change of a key. Close the connections of keys that have lost access, by a change
+        or by expiry."""
         while True:
             self._wake.clear()
             await self._attempt("API keys cannot be updated", self._publish)
@@ -450,7 +457,7 @@ def _policy_row(name: str, key: ApiKey, totals: CallTotals) -> KeyRow:
 
 
 def _with_companions(key: EnforcedKey, companions: Mapping[str, str]) -> EnforcedKey:
-    """A key for a pool is valid for both of its APIs."""
+    """Add the companions of a key's pools, so that a key for a pool is valid for its gRPC API too."""
     added = [companions[pool] for pool in key.pools if pool in companions]
     if not added:
         return key

@@ -1,11 +1,12 @@
-"""The usage of API keys in a cluster's key-value store: each `UsagePart` is one value, under `nodegate/key-usage/DAY/SOURCE`.
+"""The usage of API keys in a cluster's key-value store: each `UsagePart` is one value, under
+`nodegate/key-usage/DAY/SOURCE`.
 
-Every gateway copies all parts, so its queries need no other gateway, and the usage of a gateway that is gone stays. A gateway
-writes the parts of which it has higher counts than the store: normally only its own, and all if the store has lost them.
+Every gateway copies all parts, so its queries need no other gateway, and the usage of a gateway that is gone stays. A
+gateway writes each part in which its counts are higher than the store's: normally only its own, and all if the store
+has lost them.
 
-The totals of each past month are shared in the same way, under `nodegate/key-usage/MONTH/NUMBER`. They outlive the days in a
-store whose capacity is too small for all.
-"""
+The totals of each past month are shared in the same way, under `nodegate/key-usage/MONTH/NUMBER`. They outlive the days
+in a store whose capacity is too small for all."""
 
 from __future__ import annotations
 
@@ -35,7 +36,7 @@ EXPIRED_DAYS = 62
 """How many days before the oldest retained one are searched for values to delete."""
 
 MAX_PART_BYTES = 4 * 2**20
-"""Uncompressed."""
+"""The size limit of one stored value after decompression."""
 
 MONTH_VALUES = 16
 """The number of values over which a month's totals are spread, by key. Part of the stored format."""
@@ -49,7 +50,8 @@ _MONTH_VALUE = TypeAdapter(tuple[Literal[3], list[MonthlyCount]])
 
 
 class SharedUsage:
-    """With `days`, the store has only that many days, up to today, and only monthly totals of the time before."""
+    """Exchanges usage with the cluster's store. With `days`, the store keeps only that many days up to today, and only
+    monthly totals for the time before."""
 
     def __init__(
         self, usage: UsageStore, shared: KeyValues, clock: Clock, *, days: int | None = None
@@ -64,12 +66,12 @@ class SharedUsage:
         self.fault: str | None = None
 
     def has_copied(self, since: date) -> bool:
-        """Whether this gateway has what the others have shared from that day on."""
+        """Whether this gateway has copied all usage that the others have shared from the day `since` on."""
         return self.fault is None and self._copied_since <= since
 
     async def follow(self, after_sync: Callable[[], Awaitable[None]]) -> None:
-        """Sync today and yesterday at each interval, and all other days and past months in turn: at first quickly, later
-        one of each per interval."""
+        """Sync the usage with the store until cancelled. Today and yesterday are synced at each interval. Older days
+        and past months follow in rotation: quickly in the first round, and then one of each per interval."""
         age = 2
         for turn in count():
             today = day_of(self._clock.now())
@@ -120,7 +122,7 @@ class SharedUsage:
                         self._known[key] = await self._shared.put(key, value, version=version), calls
 
     async def sync_month(self, month: date) -> None:
-        """Exchange the totals of the month with this day. Raises Unavailable."""
+        """Exchange the totals of the month that contains the date `month`. Raises Unavailable."""
         async with self._lock:
             await self._sync_month(month)
 
@@ -169,7 +171,7 @@ class SharedUsage:
 
 
 def _past_months(today: date) -> Iterator[date]:
-    """The first day of each month before this one, down to two that have expired."""
+    """The first day of each past month, newest first: all retained months, and two expired ones."""
     month = today.replace(day=1)
     while month > first_retained_day(today) - timedelta(32):
         month = (month - timedelta(1)).replace(day=1)

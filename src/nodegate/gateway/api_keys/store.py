@@ -21,7 +21,8 @@ _DERIVED_FIELDS = {"name", "source", "calls_today", "calls_this_month", "units_t
 
 
 class PlanStore(RecordStore[PlanRecord]):
-    """A deleted plan keeps its record, or other gateways would share their copies again."""
+    """The stored plans. A deleted plan keeps its record as a tombstone; otherwise other gateways would upload their
+    copies again."""
 
     prefix = PLANS_PREFIX
     noun = "plan"
@@ -56,8 +57,10 @@ def _plan_values(plan: PlanRecord | None) -> dict[str, object] | None:
 
 
 class KeyStore(RecordStore[KeyRecord]):
-    """`records` has the keys as they are stored, where the copy of a plan's limits may be outdated. `effective` applies
-    the current ones, so a change of a plan is a single write, and applies to all its keys at once."""
+    """The stored API keys.
+
+    `records` has the keys as they are stored, each with a copy of its plan's limits that may be outdated. `effective`
+    applies the current limits, so a change of a plan is a single write, and applies to all its keys at once."""
 
     prefix = PREFIX
     noun = "API key"
@@ -92,7 +95,7 @@ class KeyStore(RecordStore[KeyRecord]):
     async def change(
         self, name: str, action: str, update: Callable[[KeyRecord | None], KeyRecord]
     ) -> KeyRecord:
-        """A changed key also gets a current copy of its plan's limits."""
+        """As `RecordStore.change`; a changed key also gets a current copy of its plan's limits."""
 
         def with_current_copy(old: KeyRecord | None) -> KeyRecord:
             new = update(old)
@@ -105,8 +108,8 @@ class KeyStore(RecordStore[KeyRecord]):
         return [name for name, record in self.records.items() if self.effective(record) is not record]
 
     async def refresh_copies(self) -> None:
-        """Store the plans' current limits in their keys, for 0.4.0. The revisions stay, so that this never supersedes an
-        operator's change. Raises Unavailable."""
+        """Store the plans' current limits in their keys, for release 0.4.0, which knows no plans. The revisions stay,
+        so that this never supersedes an operator's change. Raises Unavailable."""
         if self._shared is None:
             async with self._lock:
                 refreshed = {name: self.effective(self.records[name]) for name in self.outdated()}
@@ -117,7 +120,7 @@ class KeyStore(RecordStore[KeyRecord]):
             entry = await self._shared.get(PREFIX + name)
             if entry is None:
                 continue
-            with suppress(Conflict, Malformed):  # `follow` deals with both
+            with suppress(Conflict, Malformed):  # `follow` picks up newer values and reports invalid ones
                 stored = self._parse(entry)
                 if (current := self.effective(stored)) is not stored:
                     await self._shared.put(entry.key, encode(current), version=entry.version)

@@ -11,7 +11,7 @@ from nodegate.monitoring.alerting.sharing import FAILOVER_DELAY
 
 
 class Peers(Protocol):
-    """What the API keys need of `gateway.cluster`."""
+    """The view of the cluster that the API key services need; `gateway.cluster` implements it."""
 
     me: str
 
@@ -22,14 +22,14 @@ class Peers(Protocol):
         """The other gateways that are down and have not left the cluster, and since when."""
 
     def rank(self, task: str) -> int:
-        """The number of live gateways ahead of this one."""
+        """The number of live gateways that are ahead of this one in the failover order for `task`."""
 
     def has_gateway_without_plans(self) -> bool:
         """True if another live gateway runs 0.4.0."""
 
 
 async def wait_for_turn(peers: Peers | None, task: str) -> None:
-    """Give the gateways ahead of this one the time to do the work. A leader alone would not do: it may be of a release
-    that does not know the task."""
+    """Sleep long enough for the gateways that rank ahead of this one to do `task`. Leaving it to a single leader would
+    not work, because the leader's release may not know the task."""
     if peers is not None:
         await asyncio.sleep(FAILOVER_DELAY * peers.rank(task))

@@ -25,9 +25,10 @@ from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteSt
 from nodegate.core.views.key_usage import Dimension, UsageRow
 
 MAX_ROWS = 400_000
-"""Per query: 10,000 keys on each day of a month, and a margin."""
+"""The row limit of one query: 10,000 keys on each day of a month, and a margin."""
 
-# The method '' has a key's calls of all methods. `parts.calls` is the sum of a part's counts, and so grows with each change.
+# Rows with the method '' count a key's calls of all methods. `parts.calls` is the sum of a part's counts, and so grows
+# with each change.
 _TABLES = """
     CREATE TABLE counts (
         day TEXT NOT NULL, source TEXT NOT NULL, key TEXT NOT NULL, method TEXT NOT NULL,
@@ -39,14 +40,15 @@ _TABLES = """
         day TEXT NOT NULL, source TEXT NOT NULL, calls INTEGER NOT NULL, PRIMARY KEY (day, source)
     ) WITHOUT ROWID;
 """
-# "nodu". FULL, because a counter file is deleted once it is stored here.
+# The application id is "nodu" in ASCII. Commits are fully synchronous (the default), because a counter file is deleted
+# once it is stored here.
 _FORM = DatabaseSpec(name="API key usage", application=0x6E6F6475, schema=1, tables=_TABLES)
 
 _POOL = "iif(instr({0}, '@'), substr({0}, instr({0}, '@') + 1), '')"
-"""The pool in a source; empty if it has none."""
+"""An SQL expression for the pool in a part's source; empty if the source names none."""
 
-# Triggers keep the sums of the days in `months`. Its `shared_` columns are the totals that the cluster has, which are higher
-# if this gateway lacks days.
+# Triggers keep the monthly sums of the daily counts in the table `months`. Its `shared_` columns are the cluster's
+# totals, which are higher if this gateway lacks some days.
 _MONTHS = f"""
     CREATE TABLE notifications (
         day TEXT NOT NULL, source TEXT NOT NULL, key TEXT NOT NULL, method TEXT NOT NULL,
@@ -116,14 +118,16 @@ _ROWS = TypeAdapter(tuple[UsageRow, ...])
 
 
 class Period(NamedTuple):
-    """A period as spans with their first and last day: one of whole `months`, if it has any, and those of other `days`."""
+    """A report's period, as (first day, last day) spans. `months` has at most one span of whole months, and `days` has
+    the spans that remain."""
 
     months: list[tuple[date, date]]
     days: list[tuple[date, date]]
 
     @classmethod
     def split(cls, since: date, until: date, today: date, *, by_day: bool) -> Self:
-        """The current month is whole from today on. Monthly totals are of no use to a report `by_day`."""
+        """Split the days from `since` to `until` into whole months and other days. The current month counts as whole if
+        the period reaches today. A report `by_day` uses no monthly totals."""
         if by_day or since > today:
             return cls([], [(since, until)])
         first = since if since.day == 1 else next_month(since)
@@ -153,13 +157,13 @@ class _UsageFile(SqliteFile):
 
 
 class UsageStore(SqliteStore):
-    """The file at `path`, which is created with the first usage. A month is given by any of its days. All methods raise
-    Unavailable."""
+    """The usage database at `path`, which is created with the first usage. A month is given by any of its days. All
+    methods raise Unavailable."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(_UsageFile(path, _FORM), "key-usage")
         self._path = path
-        # A day, and each key's calls and units in its month before that day.
+        # A cache: a day, and each key's calls and units in that month before that day.
         self._earlier: tuple[date, Mapping[str, tuple[int, int]]] | None = None
 
     async def merge(self, parts: Sequence[UsagePart]) -> None:
@@ -178,7 +182,7 @@ class UsageStore(SqliteStore):
             await self.transact(work)
 
     async def sums(self, day: date) -> dict[str, int]:
-        """The sum of each of the day's parts, by source."""
+        """The sum of the counts in each of a day's parts, by source."""
         return dict(await self._select(_SUMS, day, day))
 
     async def part(self, day: date, source: str) -> UsagePart:
@@ -187,7 +191,7 @@ class UsageStore(SqliteStore):
         return UsagePart(day=day, source=source, counts=counts)
 
     async def merge_month(self, month: date, counts: Sequence[MonthlyCount]) -> None:
-        """Store monthly totals that the cluster has. They never decrease either."""
+        """Store the cluster's totals for a month. Stored totals never decrease."""
         if counts:
             rows = ((_month_name(month), *count) for count in counts)
             await self.transact(lambda db: db.executemany(_MERGE_MONTH, rows))
@@ -242,11 +246,12 @@ class UsageStore(SqliteStore):
         return await self._run(lambda: _ROWS.validate_python(fields))
 
     async def calls_without_day(self, since: date, until: date, key: str | None) -> list[tuple[str, int]]:
-        """The months of a period whose totals have more calls than their days, and how many more."""
+        """The months of a period for which this gateway lacks daily counts, each with the number of calls that are only
+        in the monthly total."""
         return await self._select(_WITHOUT_DAY, _month_name(since), _month_name(until), key or "")
 
     async def forget_before(self, day: date) -> None:
-        """`day` is the first of a month."""
+        """Delete the usage before `day`, which must be the first of a month."""
 
         def work(db: sqlite3.Connection) -> None:
             for table in ("counts", "parts", "notifications"):
@@ -280,7 +285,7 @@ def _sum_by_key(db: sqlite3.Connection, since: date, until: date, without: str) 
 def _day_selects(by: Sequence[Dimension]) -> tuple[str, str]:
     """The queries for the calls and the notifications of some days. Without `day`, they have the columns of `_OF_MONTHS`."""
     day = "day," if "day" in by else ""
-    # The keys' totals are far fewer rows.
+    # Use the per-key totals (method '') where they suffice, because they have far fewer rows.
     methods = "method != ''" if "method" in by or "pool" in by else "method = ''"
     calls = _OF_DAYS.format(day=day, table="counts", numbers="calls, units, 0 AS notifications")
     return f"{calls} AND {methods}", _OF_DAYS.format(day=day, table="notifications", numbers="0, 0, calls")

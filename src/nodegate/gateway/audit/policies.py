@@ -18,7 +18,8 @@ MAX_LISTED_DIFFERENCES = 50
 
 @dataclass(eq=False)
 class AuditedPolicies(Policies):
-    """This gateway's policies. Entries list differences, not documents: those hold hashes of keys."""
+    """This gateway's policies, with an audit entry for each change. Entries list the differences, not the documents,
+    because documents hold hashes of API keys."""
 
     inner: Policies
     alerting: Alerting

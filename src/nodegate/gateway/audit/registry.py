@@ -18,8 +18,10 @@ from nodegate.nodes.registry.embedded.losses import Recoverable
 
 
 class AuditedRegistry:
-    """`ports.Registry` that attributes its writes to the current actor, and the differences between two reads to another
-    gateway or the node's source. Nodes that others add are left to event detection, which knows those of earlier runs."""
+    """A `ports.Registry` that writes audit entries.
+
+    Its own writes are attributed to the current actor, and the differences between two reads to another gateway or the
+    node's source. Nodes that others add are left to event detection, which also knows the nodes of earlier runs."""
 
     def __init__(self, inner: Recoverable, alerting: Alerting, clock: Clock) -> None:
         self._inner = inner

@@ -1,6 +1,6 @@
 """Audit entries of commands that change the state directory directly, even while no gateway runs.
 
-Only the daemon writes the event log. So a command leaves each entry in a file, which the daemon takes over."""
+Only the daemon writes the event log. So a command leaves each entry in a file, which the daemon moves into the log."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def spool(directory: Path, entry: Event) -> None:
 
 async def collect_forever(directory: Path, alerting: Alerting, sleep: Sleep = asyncio.sleep) -> None:
     while True:
-        if alerting.fault is None:  # a file is safer than the buffer for an unwritable event log
+        if alerting.fault is None:  # while the event log is unwritable, entries are safer in their files
             alerting.emit(*collect(directory))
         await sleep(POLL_INTERVAL)
 

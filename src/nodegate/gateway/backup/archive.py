@@ -46,7 +46,8 @@ MAX_MANIFEST_BYTES = 16 * 2**20
 _NOT_STATE = re.compile(
     rf"(?:cache|haproxy|{RESTORED_CONFIG})/.*|access\.log.*|lock|admin|config|(?:.*/)?\..*"
 )
-"""Caches, logs, files of running processes, and drafts. Everything else is state, so new files are never forgotten."""
+"""Matches the files that are not state: caches, logs, files of running processes, and temporary files. Everything else
+is state, so new files are never forgotten."""
 _DERIVED = re.compile(r".*\.db-(?:wal|shm|journal)|(?:backup|shared)-registry\.db|.*\.damaged-[0-9]+")
 """Files that belong to the current state, but that a backup does not need."""
 _ALIAS_KEY = Paths(directory=Path("haproxy")).alias_key.as_posix()
@@ -103,8 +104,8 @@ def create(state: StateDir, file: Path, extra: Mapping[str, bytes], *, created: 
 
 
 def _snapshot(directory: Path, target: Path) -> None:
-    """Copy the state as of one instant. Writers wait until each database has a read transaction. Those of a database without
-    a WAL also wait until it is copied, so the small ones come first."""
+    """Copy the state as of one instant. Writers are blocked until each database has a read transaction. Writers of a
+    database without a WAL are blocked until it is copied, so small databases are copied first."""
     names = [name for name in _state_files(directory) if not _DERIVED.fullmatch(name)]
     databases = [name for name in names if name.endswith(".db")]
     with ExitStack() as transactions:
@@ -115,7 +116,7 @@ def _snapshot(directory: Path, target: Path) -> None:
                 name: transactions.enter_context(_transaction(directory / name, "BEGIN"))
                 for name in databases
             }
-            for name in sorted(set(names) - set(databases)):  # all are replaced atomically
+            for name in sorted(set(names) - set(databases)):  # each of these is replaced atomically
                 _copy_if_present(directory / name, target / name)
         for name in sorted(databases, key=lambda name: (directory / name).stat().st_size):
             with closing(sqlite3.connect(_created(target / name))) as copy:
@@ -124,7 +125,7 @@ def _snapshot(directory: Path, target: Path) -> None:
 
 
 def _copy_if_present(source: Path, target: Path) -> None:
-    """The gateway may have deleted the file since it was listed, such as an audit entry that it has moved to the log."""
+    """Copy a file, unless the gateway has deleted it since it was listed, as it does with spooled audit entries."""
     try:
         original = source.open("rb")
     except FileNotFoundError:

@@ -1,8 +1,7 @@
 """Keeps a restore from giving back access that was taken away after the backup.
 
-Later revocations, credentials, bans and decisions about third parties are carried over into the extracted backup, from the
-state that it replaces and from the cluster's registry.
-What neither of them can vouch for becomes a warning."""
+Later revocations, credentials, bans and decisions about third parties are carried over into the extracted backup, from
+the state that it replaces and from the cluster's registry. Access that neither source can verify causes a warning."""
 
 from __future__ import annotations
 
@@ -37,7 +36,7 @@ EVENTS_FILE = "events.db"
 MAX_LISTED = 20
 
 _CREDENTIALS = (
-    # File, description, and the start of the subject of its audit entries.
+    # Each entry has the file's name, a description, and the subject prefix of its audit entries.
     ("token", "the admin token", "token/admin"),
     ("metrics-token", "the metrics token", "token/metrics"),
     (passwords.FILE, "the dashboard's passwords", "password/"),
@@ -46,10 +45,11 @@ _CREDENTIALS = (
 
 @dataclass(kw_only=True)
 class LaterRestrictions:
-    """Changes `backup`, the extracted state as of `created`. `previous` is the state that it will replace; that may be empty
-    or damaged, and is only read, through copies in the folder `scratch`.
+    """Applies later restrictions to `backup`, the extracted state as of `created`.
 
-    Afterwards, `kept` describes what was carried over, and `warnings` what may be open again."""
+    `previous` is the state that the backup will replace. It may be empty or damaged, and is read only through copies in
+    the folder `scratch`. Afterwards, `kept` describes what was carried over, and `warnings` which access may be open
+    again."""
 
     backup: StateDir
     previous: StateDir
@@ -60,8 +60,9 @@ class LaterRestrictions:
     warnings: list[str] = field(default_factory=list)
 
     async def carry_over(self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]) -> dict[str, bytes]:
-        """`saved` has the cluster's keys in the backup, and `registry` those of today. Returns `saved` with the later
-        restrictions. Raises OSError, and Unavailable if the backup cannot be changed."""
+        """Apply all later restrictions to the backup. `saved` has the cluster's keys as of the backup, and `registry`
+        the current ones. Returns `saved` with the restrictions. Raises OSError, and Unavailable if the backup cannot be
+        changed."""
         self.scratch.mkdir(mode=0o700)
         newer_keys = await self._carry_over_keys(saved, registry)
         await self._carry_over_credentials()
@@ -90,7 +91,8 @@ class LaterRestrictions:
     async def _carry_over_keys(
         self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]
     ) -> dict[str, bytes]:
-        """Return the records that replace the backup's, by key."""
+        """Carry over the API keys and plans that were restricted after the backup. Returns their records, by key in the
+        store."""
         local: Mapping[str, bytes] = {}
         try:
             self._copy(f"{KEYS_FILE}*")
@@ -133,7 +135,8 @@ class LaterRestrictions:
         return newer
 
     async def _carry_over_credentials(self) -> None:
-        """Only the audit log distinguishes a replaced token from the one that a new installation has generated."""
+        """Keep the tokens and passwords that were replaced after the backup. This relies on the audit log, because
+        nothing else distinguishes a replaced token from one that a new installation has generated."""
         changes = await self._credential_changes()
         reverted = []
         for name, description, subject in _CREDENTIALS:
@@ -144,7 +147,7 @@ class LaterRestrictions:
             entries = [entry for entry in changes if entry.subject.startswith(subject)]
             if entries and current.exists():
                 shutil.copy(current, restored)
-                spool.spool(self.backup.path, entries[-1])  # for the audit log, and so for the next restore
+                spool.spool(self.backup.path, entries[-1])  # the next restore needs it in the audit log
                 self.kept.append(description)
             elif restored.exists():
                 reverted.append(description)
@@ -158,7 +161,7 @@ class LaterRestrictions:
         kinds = (Kind.TOKEN_CHANGED.value, Kind.PASSWORD_CHANGED.value)
         entries: list[Event] = []
         store = EventStore(self.scratch / EVENTS_FILE, keep_events=MAX_ROWS, keep=Seconds(0))
-        with suppress(Unavailable, OSError):  # the credentials then get a warning
+        with suppress(Unavailable, OSError):  # without entries, the credentials get a warning
             self._copy(f"{EVENTS_FILE}*")
             entries += await store.events(Query(kinds=kinds, limit=MAX_ROWS))
         await store.close()
@@ -185,7 +188,8 @@ class LaterRestrictions:
             raise Unavailable(restored.fault)
 
     def _compare_policies(self) -> None:
-        """An older policy is often the purpose of a restore, so it only gets a warning."""
+        """Warn of each policy that differs from the backup's. The current one is not kept, because an older policy is
+        often the purpose of a restore."""
         for current in sorted(self.previous.policies.glob("*.toml")):
             if _content(current) != _content(self.backup.policies / current.name):
                 self.warnings.append(

@@ -1,4 +1,5 @@
-"""Keeps a restore from trusting a third party again: its later ownership, drain, suspension, rejection or ban stays."""
+"""Keeps a restore from trusting a third party again: changes of ownership, drains, suspensions, rejections and bans
+made after the backup are carried over."""
 
 from __future__ import annotations
 
@@ -28,7 +29,7 @@ S = TypeVar("S", bound=SqliteStore)
 
 FILES = (SQLITE_FILE, REPLICATED_FILE, copy.FILE, suspensions.FILE, queries.FILE)
 PREFIXES = (NODES_PREFIX, suspensions.PREFIX)
-"""What is read of the previous state, and of a cluster's registry."""
+"""The key prefixes that are read from the previous state, and from a cluster's registry."""
 
 _UNKNOWN = (
     "third parties may serve again even if they were suspended, drained or banned after the backup; "
@@ -37,7 +38,7 @@ _UNKNOWN = (
 
 
 def suspended_owners(keys: Collection[str]) -> set[str]:
-    """The owners that the keys of suspensions among `keys` name."""
+    """The owners that have a suspension record among the store's `keys`."""
     owners = set()
     for key in keys:
         if key.startswith(suspensions.PREFIX):
@@ -48,8 +49,8 @@ def suspended_owners(keys: Collection[str]) -> set[str]:
 
 @dataclass(kw_only=True)
 class LaterDistrust:
-    """Changes the extracted state in `backup`. `previous` has copies of the `FILES` that it will replace. The results
-    are as in `LaterRestrictions`."""
+    """Applies later decisions about third parties to the extracted state in `backup`. `previous` has copies of the
+    `FILES` that the backup will replace. `kept` describes what was carried over, and `warnings` what may be lost."""
 
     backup: Path
     previous: Path
@@ -106,7 +107,8 @@ class LaterDistrust:
             self.kept.append(what)
 
     async def _read_previous(self) -> dict[str, bytes]:
-        """Its nodes and suspensions, as a cluster's keys. A file that a move has left behind is older, and loses."""
+        """The previous state's nodes and suspensions, in the format of a cluster's keys. Newer files take precedence,
+        so that a file left behind by a registry move does not win."""
         files = [self.previous / name for name in FILES if name != queries.FILE]
         values: dict[str, bytes] = {}
         for file in sorted(filter(Path.exists, files), key=_changed_at):
@@ -119,7 +121,7 @@ class LaterDistrust:
                     values |= await copy.values_of(file, PREFIXES)
                 elif (
                     file.name == suspensions.FILE
-                ):  # the backup has it too, even if a move has left it behind
+                ):  # skip what the backup has too: a move may have left this file behind
                     saved = await self._keys(self.backup, file.name)
                     values |= dict((await self._keys(self.previous, file.name)).items() - saved.items())
                 else:
@@ -129,7 +131,8 @@ class LaterDistrust:
         return values
 
     async def _carry_over_registrations(self) -> set[str]:
-        """Return the ids of the nodes whose registrations end."""
+        """Carry over the registration page's later bans and ended registrations. Returns the ids of the nodes whose
+        registrations end."""
         if not (self.previous / queries.FILE).exists():
             return set()
         try:
@@ -180,12 +183,13 @@ def _nodes(values: Mapping[str, bytes]) -> list[Node]:
     nodes = []
     for key, value in values.items():
         if key.startswith(NODES_PREFIX):
-            with suppress(Malformed):  # no gateway serves it either
+            with suppress(Malformed):  # skip an invalid record, as the gateways do
                 nodes.append(read_stored(Entry(key=key, value=value, version=0)).node)
     return nodes
 
 
 def _record(node: Node, former: bytes | None) -> bytes:
-    """Consul's record also names the agent that has the node's service."""
+    """Serialise a node for the store. The Consul agent that holds the node's service is kept from the `former`
+    record."""
     agent = {name: value for name, value in json.loads(former or b"{}").items() if name == "agent"}
     return json.dumps(json.loads(write_record(node)) | agent).encode()

@@ -34,9 +34,11 @@ log = logging.getLogger("nodegate.cluster")
 RETRY_INTERVAL = Seconds(2.0)
 WATCH_TIMEOUT = Seconds(30.0)
 EXPIRED_BAN_TTL = 3600.0
-"""Seconds that a record is kept after its ban, and the one that it replaced, would have ended."""
+"""Seconds for which a ban's record is kept after the ban has ended. If it replaced a longer ban, that one's end
+counts."""
 UNBAN_TTL = 600.0
-"""Seconds during which a missed unban also lifts an automatic ban; later that is probably a new one."""
+"""Seconds for which an unban that this gateway has missed also lifts an automatic ban. After that, such a ban is
+probably a new one."""
 ROUNDING = 2.0
 """Seconds by which the end of one ban may differ between gateways."""
 
@@ -44,9 +46,9 @@ _PENDING = TypeAdapter(dict[str, BanRecord])
 
 
 def is_lifted(ban: Ban, record: BanRecord, now: Instant, *, is_new: bool) -> bool:
-    """True if the client's `record`, which holds no current ban, ends this gateway's `ban`. `is_new` means that the
-    record has not been applied here yet. Pure."""
-    if abs(ban.until - record.replaced) <= ROUNDING:  # also if an HAProxy peer has brought it back
+    """Whether a client's shared `record`, which holds no current ban, lifts this gateway's `ban`. `is_new` means that
+    the record has not been applied here yet. Pure."""
+    if abs(ban.until - record.replaced) <= ROUNDING:  # the replaced ban, even if a peer has brought it back
         return True
     return is_new and (not ban.automatic or (record.until <= 0 and now - record.at < UNBAN_TTL))
 
@@ -56,8 +58,8 @@ class SharedBans:
     """The admin API's firewall, with cluster-wide bans.
 
     `living` returns the live gateways. `incarnation` changes when HAProxy may have lost its tables. `file` keeps the
-    changes that are not in the registry yet across a restart. `audited` is `local` for the changes of other gateways'
-    operators."""
+    changes that are not in the registry yet across a restart. `audited` wraps `local` with audit entries, for changes
+    by other gateways' operators."""
 
     local: Firewall
     keys: KeyValues
@@ -72,7 +74,7 @@ class SharedBans:
     _listed: bool = False
     _pending: dict[str, BanRecord] = field(default_factory=dict)
     _written: set[str] = field(default_factory=set)
-    """Keys written since the current listing was requested, which may therefore be outdated."""
+    """The keys written since the current listing was requested. The listing may be outdated for them."""
     _saved: dict[str, BanRecord] = field(default_factory=dict)
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     _read_error: str | None = None

@@ -69,20 +69,23 @@ log = logging.getLogger("nodegate.cluster")
 
 SECRET_FILE = "cluster.secret"  # noqa: S105 -- the file's name
 NO_FINGERPRINT = "-"
-"""`Member.peers_tls` of a gateway with an operator's certificate, or without the secret so far."""
+"""The value of `Member.peers_tls` for a gateway that uses an operator's certificate, or does not have the cluster
+secret yet."""
 PARTITIONED_RANK = 15
 """Rank of a gateway that cannot reach the lease holder: it defers to the holder for a long but finite time."""
 STALLED_AFTER = 15.0
-"""Seconds without a reconciliation after which changes no longer reach HAProxy. An idle gateway has one every five."""
+"""Seconds without a reconciliation after which the daemon counts as stalled, so that changes no longer reach HAProxy.
+An idle gateway reconciles every five seconds."""
 
 
 @dataclass(eq=False, kw_only=True)
 class Cluster:
     """This gateway and its peers. Replaces the context's policies and firewall with cluster-wide ones.
 
-    `store` is the shared store, and `shared` has its keys if it is external. `add_observation` and `probe_soon` belong to
-    the prober. `own_usage` returns this gateway's quota usage and `own_alerts` its alert record; `chains` holds the chains of
-    its pools. `stage_policy` stores a document for a kind without a pool. `standings` is in this gateway's HAProxy."""
+    `store` is the shared store, and `shared` has its keys if it is external. `add_observation` and `probe_soon` belong
+    to the prober. `own_usage` returns this gateway's quota usage and `own_alerts` its alert record; `chains` holds the
+    chains of its pools. `stage_policy` stores a document for a kind without a pool. `standings` is the HAProxy table in
+    which gateways publish their `Standing`."""
 
     context: GatewayContext
     store: ConsulClient | ReplicatedKeys | KubernetesKeys
@@ -106,7 +109,7 @@ class Cluster:
         if self.shared is not None:
             self.shared.gateway = self.me
             self.shared.is_joining = lambda: not self.first_sync.done
-            if not self.first_sync.has_moved:  # waiting would interrupt the clients that it already serves
+            if not self.first_sync.has_moved:  # a moved gateway serves clients, so it must not wait
                 self._joining = Joining(
                     self.shared, lambda: self.live_gateways() - {self.me}, self._settings.join_wait
                 )
@@ -249,7 +252,8 @@ class Cluster:
             await self._joining.require_verified()
 
     def confirm(self) -> None:
-        """With `gateways://`: accept this gateway's copy as it is."""
+        """With `gateways://`: dismiss the reports of lost changes, and accept this gateway's copy of the keys as
+        complete."""
         self._lost.dismiss()
         if self._replica is not None:
             self._replica.confirm()
@@ -383,7 +387,8 @@ class Cluster:
             self.context.alerting.emit(event(self.context.clock.now(), Kind.CHANGE_AT_RISK, "gateway", text))
 
     async def _unconfirmed(self, subject: str) -> str | None:
-        """See `GatewayContext.unconfirmed`."""
+        """Wait for the other gateways to confirm a change of `subject`. Returns a warning that names those that did
+        not, or None. Implements `GatewayContext.unconfirmed`."""
         warning = unconfirmed_warning(await self._confirmations.unconfirmed(subject))
         if warning is not None:
             text = f"{subject} was changed, but {warning}"
@@ -392,7 +397,8 @@ class Cluster:
         return warning
 
     async def _enforced_rule(self, subject: str) -> Rule | None:
-        """See `Confirmations.enforced`."""
+        """The rule that this gateway enforces for `subject`; None if the subject does not apply here. Implements
+        `Confirmations.enforced`."""
         context = self.context
         match subject.split("/", 1):
             case ["key", name] if context.api_keys is not None:
@@ -493,7 +499,7 @@ class Cluster:
         self.shared_probes.retain(nodes.keys())
 
     def _row(self, member: Member, differs: tuple[str, ...]) -> GatewayRow:
-        """Describe a gateway. `differs` has the kinds whose policy is another there."""
+        """Describe a gateway. `differs` has the kinds whose policy there differs from this gateway's."""
         name = member.id
         disagrees = None
         if self.shared_probes is not None and name != self.me:

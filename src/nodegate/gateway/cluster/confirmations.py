@@ -56,7 +56,7 @@ class Record(BaseModel):
 
 
 def unconfirmed_warning(gateways: Sequence[Member]) -> str | None:
-    """A sentence that names these gateways; None if there are none. Pure."""
+    """A warning that these gateways have not confirmed a change; None if there are none. Pure."""
     if not gateways:
         return None
     names = ", ".join(each.id if each.alive else f"{each.id} (not alive)" for each in gateways)
@@ -133,7 +133,7 @@ class Confirmations:
     def _receive(self, values: Mapping[str, bytes]) -> None:
         others = {}
         for key, value in values.items():
-            with suppress(ValidationError):  # its gateway counts as unconfirmed
+            with suppress(ValidationError):  # an invalid record confirms nothing
                 others[unquote(key.removeprefix(PREFIX))] = Record.model_validate_json(value)
         others.pop(self.me, None)
         if others != self._others:
@@ -169,7 +169,7 @@ class Confirmations:
         return len(self._own.confirmed) < len(requests)
 
     async def _publish(self) -> None:
-        """Write this gateway's record if it has something new. What is obsolete is dropped with the next write."""
+        """Write this gateway's record if it has a new request or confirmation. Removals alone cause no write."""
         record = self._own.model_copy(deep=True)
         has_new_request = not record.requests.keys() <= self._written.requests.keys()
         if has_new_request or not record.confirmed <= self._written.confirmed:

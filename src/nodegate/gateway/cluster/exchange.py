@@ -105,8 +105,8 @@ class Exchange:
 
 
 async def shared_secret(file: Path | None, keys: KeyValues, cache: Path) -> bytes:
-    """Read the cluster secret from the operator's file; else from Consul, where the first gateway stores one; else from
-    `cache`, a local copy of Consul's. Raises Unavailable if none has it."""
+    """Read the cluster secret from the operator's file; else from the shared `keys`, where the first gateway stores
+    one; else from `cache`, a local copy of that. Raises Unavailable if none has it."""
     if file is not None:
         try:
             text = (await asyncio.to_thread(read_text, file)).strip()
@@ -121,7 +121,7 @@ async def shared_secret(file: Path | None, keys: KeyValues, cache: Path) -> byte
     try:
         while (entry := await keys.get(SECRET)) is None:
             with suppress(Conflict):  # another gateway was quicker
-                # After a data loss the other gateways still use the cached secret.
+                # Prefer the cached secret: if the registry has lost its copy, the other gateways still use it.
                 await keys.put(SECRET, cached or secrets.token_urlsafe(32).encode(), version=0)
     except NodegateError:
         if not cached:

@@ -1,6 +1,6 @@
-"""A gateway that has never had the cluster's state is not ready and serves no client.
+"""The first sync with the cluster. A gateway that has never had the cluster's state is not ready, and serves no client.
 
-A file in the state directory records that it has had it, so that later starts do not depend on the registry."""
+A file in the state directory records the first sync, so that later starts do not depend on the registry."""
 
 from __future__ import annotations
 
@@ -27,8 +27,10 @@ Fetch = Callable[[], Awaitable[None]]
 
 
 class FirstSync:
-    """`done` is True if the gateway in `directory` has had the state of a cluster on this type of registry.
-    `has_moved` is True if it has not, but has served from another registry until now."""
+    """Tracks whether the gateway in `directory` has received the cluster's state.
+
+    `done` is True if it has, from this type of registry. `has_moved` is True if it has not, but has so far served from
+    another registry."""
 
     def __init__(self, directory: Path, registry: RegistrySettings) -> None:
         self._file = directory / FILE
@@ -57,7 +59,7 @@ class FirstSync:
         return f"this gateway serves no clients without the cluster's state: {self._error}"
 
     async def attempt(self, fetch: Fetch) -> None:
-        """Try once, unless it is done."""
+        """Call `fetch` once, unless the first sync is done already."""
         if self.done:
             return
         try:
@@ -80,7 +82,8 @@ class FirstSync:
         await self.save()
 
     async def save(self) -> None:
-        """Write the file. This must precede the files by which `_has_old_copy` recognises an upgraded gateway."""
+        """Write the file. It must exist before the replica and the list of members do; otherwise `_has_old_copy` would
+        take a new gateway for an upgraded one."""
         document = {"format": FORMAT, "registry": self._type, "done": self.done}
         try:
             await asyncio.to_thread(write_private, self._file, json.dumps(document) + "\n")
@@ -96,7 +99,8 @@ class FirstSync:
 
 
 def _has_served(directory: Path, text: str | None) -> bool:
-    """True if the gateway has had the state of any registry. `text` is that of the file, if there is one."""
+    """Whether the gateway has had the state of any registry. `text` is the content of `FILE`, or None if that is
+    missing."""
     if text is None:
         return any((directory / name).exists() for name in (SQLITE_FILE, REPLICATED_FILE, CACHE_FILE))
     try:
@@ -106,6 +110,6 @@ def _has_served(directory: Path, text: str | None) -> bool:
 
 
 def _has_old_copy(directory: Path, registry: str) -> bool:
-    """True for a cluster member's directory from a release that did not write the file."""
+    """Whether the directory is that of a cluster member from a release that did not write `FILE`."""
     copy = {"gateways": REPLICATED_FILE, "consul": CACHE_FILE}.get(registry)
     return copy is not None and (directory / copy).exists() and (directory / MEMBERS_FILE).exists()

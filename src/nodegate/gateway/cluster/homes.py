@@ -1,4 +1,5 @@
-"""Reports this gateway's standing to the others, and keeps clients away from those that are dead or cut off."""
+"""Publishes this gateway's `Standing` to its peers, and stops forwarding clients to home gateways that are dead or cut
+off from the registry."""
 
 from __future__ import annotations
 
@@ -16,12 +17,14 @@ from nodegate.haproxy.runtime.standings import StandingsTable
 log = logging.getLogger("nodegate.cluster")
 
 HEARTBEAT_INTERVAL = 1.0
-"""Seconds."""
+"""Seconds between two heartbeats."""
 
 
 @dataclass(eq=False, kw_only=True)
 class Homes:
-    """For the gateway `me`, whose daemon `started` at that second. `members` returns the known gateways by name, and
+    """Exchanges heartbeats for the gateway `me`, and decides which peers get no forwarded clients.
+
+    `started` is the daemon's start time in epoch seconds. `members` returns the known gateways by name, and
     `incarnation` changes when HAProxy has a new worker."""
 
     table: StandingsTable
@@ -33,7 +36,7 @@ class Homes:
     clock: Clock
     _verdicts: dict[str, Verdict] = field(default_factory=dict)
     _released: object = None
-    """The worker and the excluded gateways when no connection led to them."""
+    """The HAProxy worker and the excluded gateways, as of the last time that nothing was still forwarded to those."""
 
     @property
     def excluded(self) -> frozenset[str]:
@@ -48,7 +51,8 @@ class Homes:
             await asyncio.sleep(HEARTBEAT_INTERVAL)
 
     async def update(self) -> None:
-        """One round. Raises NodegateError."""
+        """Read the peers' heartbeats, update the exclusions, and publish this gateway's heartbeat. Raises
+        NodegateError."""
         others = {name: member for name, member in self.members().items() if name != self.me}
         heartbeats, in_table = await self.table.read(self.me, others)
         own = self.standing()
@@ -68,7 +72,8 @@ class Homes:
             renews_lease=keeps_lease(own, heartbeats.values()),
             exclusions={name: name in excluded for name in excluded | in_table},
         )
-        # A new worker may have forwarded a WebSocket before it had the table.
+        # Close WebSockets to excluded gateways after a reload too: a new worker may have forwarded one before it
+        # received the table.
         state = self.incarnation(), excluded
         if state != self._released and (not excluded or await self.table.close_websockets(excluded)):
             self._released = state

@@ -1,4 +1,5 @@
-"""A new gateway has no copy with which to detect a data loss, so it waits until the other gateways have checked the registry."""
+"""Makes a new gateway wait until the other gateways have checked the registry for lost data. It has no copy of its own
+with which to detect a loss."""
 
 from __future__ import annotations
 
@@ -11,7 +12,8 @@ from nodegate.nodes.registry.recovery.checkpoints import Checkpoint
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 
 MAX_WAIT = 60.0
-"""Seconds to wait for a live gateway. It may have been downgraded to a release that does not respond."""
+"""Seconds to wait for a live gateway's check of the registry. That gateway may have been downgraded to a release that
+does no such check."""
 
 
 def reason_to_wait(
@@ -32,7 +34,8 @@ def reason_to_wait(
 
 @dataclass(eq=False)
 class Joining:
-    """`live` returns the names of the other live gateways. `join_wait` is the setting."""
+    """A new gateway's wait for its peers to verify the registry. `live` returns the names of the other live gateways,
+    and `join_wait` is `cluster.join_wait`."""
 
     keys: RecoveringKeys
     live: Callable[[], Set[str]]
@@ -47,7 +50,7 @@ class Joining:
                 self._asked_at = None
                 await self.keys.write_checkpoint()
         except NodegateError:
-            self._asked_at = None  # the others may not have reached the store either
+            self._asked_at = None  # restart the wait: the others may not have reached the store either
             raise
         now = asyncio.get_running_loop().time()
         if self._asked_at is None:

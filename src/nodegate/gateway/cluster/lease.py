@@ -30,7 +30,7 @@ def leases_path(namespace: str) -> str:
 
 
 def micro_time(utc: datetime) -> str:
-    """A time as Leases have it."""
+    """Format a time as Kubernetes' MicroTime, which Leases use."""
     return utc.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
@@ -103,7 +103,7 @@ class Lease:
             try:
                 self._observe(await api.request("POST", leases, mine), now())
                 return
-            except Refused:  # the Role allows only this name
+            except Refused:  # RBAC allows only requests that name this Lease
                 lease = await api.create(f"{leases}/{self._name}", LEASE_API, "Lease", {})
         self._observe(lease, now())
         if mine := desired_lease(lease, self._seen, self._me, now(), datetime.now(UTC)):

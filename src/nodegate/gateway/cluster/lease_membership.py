@@ -1,6 +1,7 @@
 """Membership in Kubernetes: each gateway holds one of a fixed set of Leases, with its metadata in an annotation.
 
-Clocks are hardly compared: a Lease expires when this process has seen no renewal for its duration."""
+A Lease expires when this process has seen no renewal for its duration. Clocks are compared only to recognise a
+long-abandoned Lease."""
 
 from __future__ import annotations
 
@@ -29,12 +30,14 @@ RENEW_INTERVAL = 2.0
 LEASE_DURATION = 10
 """Seconds without a renewal after which a gateway is dead."""
 ABANDONED_AFTER = 120.0
-"""Age in seconds, by its own timestamp, at which a Lease is expired on first sight. It exceeds the allowed clock skew."""
+"""A Lease whose `renewTime` is this many seconds old when it is first seen counts as expired at once. The value exceeds
+the allowed clock skew."""
 
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """A Lease at a resourceVersion, which expires at that time on the process's clock. `member` is None if it is free."""
+    """One of the membership Leases, at the resourceVersion `version`. `expires_at` is on the process's clock. `member`
+    is None if the Lease is free."""
 
     version: str
     member: Member | None

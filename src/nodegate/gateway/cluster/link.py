@@ -55,7 +55,7 @@ class Link:
         runner = web.AppRunner(app, access_log=None, handle_signals=False, shutdown_timeout=0.2)
         await runner.setup()
         host, port = split_host_port(self._address)
-        # None is both families. `*` has always meant that here, and asyncio would limit `::` to IPv6.
+        # None listens on both address families. `*` means both for this setting, and asyncio would limit `::` to IPv6.
         interface = None if host in {"*", "::"} else host
         try:
             site = web.TCPSite(runner, interface, port, reuse_address=True)
@@ -110,7 +110,8 @@ class Link:
 
 
 def is_cancelled() -> bool:
-    """Whether the current task was cancelled. A library may swallow that, and a task group never repeats it."""
+    """Whether the current task was cancelled. Loops must check this, because a library may swallow the CancelledError,
+    and a task group cancels only once."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
 
@@ -140,7 +141,7 @@ def _handler(handler: PeerHandler, secret: bytes) -> Callable[[web.Request], Awa
             return web.Response(
                 status=403, text="the signature is wrong: the gateways have different secrets"
             )
-        if abs(time.time() - float(timestamp)) > MAX_CLOCK_SKEW:  # it is signed, so it is a number
+        if abs(time.time() - float(timestamp)) > MAX_CLOCK_SKEW:  # a signed timestamp is a number
             return web.Response(status=403, text=f"the clocks differ by more than {MAX_CLOCK_SKEW:g} s")
         try:
             body, state = await handler(request.query)

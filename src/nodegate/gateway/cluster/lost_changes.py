@@ -44,7 +44,7 @@ def describe(change: LostChange) -> str | None:
         return None
     lost = _fields(change.lost)
     kept = _fields(change.kept)
-    if lost.get("node") and kept.get("node"):  # nodes have reported one client to two gateways
+    if lost.get("node") and kept.get("node"):  # two nodes have banned the same client
         return None
     if change.kept is None and lost.get("intent") == "remove":
         return None

@@ -162,8 +162,8 @@ def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> 
 
 
 def format_digests(digests: Mapping[str, str]) -> str:
-    """Digests by kind as one Meta value, because Consul allows only 64. If they are too many,
-    one digest stands for all."""
+    """Join digests by kind into one Meta value, because Consul allows only 64 such values. If the text is too long, a
+    single digest stands for all."""
     text = " ".join(f"{kind}={digest}" for kind, digest in sorted(digests.items()))
     if len(text) > MAX_META_BYTES:
         return f"*={sha256(text.encode()).hexdigest()[:8]}"
@@ -180,7 +180,7 @@ def differing_digests(own: str, other: str) -> tuple[str, ...]:
 
 def differing_policies(own: Member, other: Member, earlier_versions: Mapping[str, str]) -> tuple[str, ...]:
     """The kinds whose policies differ between two gateways. The same document is the same policy, whatever its version.
-    `earlier_versions` has the versions that the own documents had before an upgrade, by kind."""
+    `earlier_versions` has the versions that this gateway's documents had before an upgrade, by kind."""
     different_documents = differing_digests(own.documents, other.documents)
 
     def differs(kind: str, version: str) -> bool:
@@ -218,7 +218,7 @@ def expand_endpoint(endpoint: str, address: str) -> str:
 def to_json(known: Mapping[str, Member]) -> str:
     """The known members as JSON, for the state directory."""
     records = [asdict(each) for each in known.values()]
-    # Older releases refuse a member with an unknown field, but ignore one beside it.
+    # Newer fields are stored beside `member`, not in it: older releases refuse unknown fields there.
     members = [
         {
             "since": record.pop("since"),
@@ -353,7 +353,7 @@ def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
         cluster.check is None and (local or not is_loopback(admin_host))
     )
     stand_ins = dict.fromkeys(WILDCARDS, "127.0.0.1" if local else cluster.address or "")
-    if urlsplit(agent).hostname == "::1":  # there may be no 127.0.0.1
+    if urlsplit(agent).hostname == "::1":  # the machine may have no IPv4 loopback
         stand_ins["::"] = "::1"
     admin_host = stand_ins.get(admin_host, admin_host)
     listen_host = stand_ins.get(listen_host, listen_host)

@@ -32,22 +32,24 @@ RETRY_INTERVAL = 1.0
 START_TIMEOUT = 60.0
 """Seconds that a gateway without any state waits for an old gateway's."""
 SETTLE_TIME = 60.0
-"""Seconds without an old gateway after which the migration is done: longer than DNS caches a record."""
+"""Seconds without an old gateway after which the migration is done. This is longer than DNS caches a record."""
 
 SHARDS = tuple(shard for group in GROUPS if group is not KEY_USAGE for shard in group.shards)
-"""The migrated shards; gateways share the usage of API keys again by themselves. The last one marks the whole state."""
+"""The shards that are migrated. The usage of API keys is not, because the gateways share it again by themselves. The
+last shard's migration mark stands for the whole state."""
 assert SHARDS[-1] == OTHER.name
 
 
 @dataclass(eq=False)
 class Migration:
-    """`leases`, plus the `replication` with old gateways until the migration is done."""
+    """The membership during a migration: the Kubernetes `leases`, plus the `replication` with old gateways until the
+    migration is done."""
 
     leases: LeaseMembership
     replication: Replication
     clock: Clock
     _cursor: int = 0
-    """The replica's last change that is in Kubernetes."""
+    """The position of the replica's last change that has been copied to Kubernetes."""
     _exported: dict[str, Contents] = field(default_factory=dict)
     _error: str | None = None
 

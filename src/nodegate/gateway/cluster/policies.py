@@ -1,7 +1,7 @@
 """Cluster-wide policies: applied on one gateway, written to the shared keys, then applied by the others.
 
-Each gateway also stores the document on disk, to restart without Consul. One that cannot apply a document keeps the
-previous one, and reports the error locally and to its peers."""
+Each gateway also stores the document on disk, to restart without the registry. One that cannot apply a document keeps
+the previous one, and reports the error locally and to its peers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from nodegate.monitoring.telemetry.audit import acting
 log = logging.getLogger("nodegate.cluster")
 
 RETRY_INTERVAL = Seconds(2.0)
-"""Seconds before retrying Consul, or a document that HAProxy did not accept."""
+"""Seconds before retrying the registry, or a document that HAProxy did not accept."""
 WATCH_TIMEOUT = Seconds(30.0)
 PERMANENT_ERRORS = (BadDocument, Malformed, Conflict)
 """Errors that the same document always causes, so retrying is useless."""
@@ -75,12 +75,14 @@ class SharedPolicies(Policies):
         return self.local.in_use()
 
     async def enforced_document(self, kind: str) -> Document | None:
-        """As `operator`, but never a document that is still being applied, and that HAProxy may reject."""
+        """The operator's document for `kind`. Unlike `operator`, this waits while a document is being applied, because
+        HAProxy may still reject it."""
         async with self._lock:
             return self.operator(kind)
 
     async def sync(self, kinds: Collection[str] = ()) -> None:
-        """Apply the cluster's documents once. Raises Unavailable if that of one of these kinds is missing here."""
+        """Apply the cluster's documents once. Raises Unavailable if the document of one of the `kinds` could not be
+        applied here."""
         async with self._lock:
             await self._apply_entries((await self.keys.below(POLICIES)).entries)
         for kind, tried in self._attempts.items():
@@ -107,8 +109,8 @@ class SharedPolicies(Policies):
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
         """Activate a document here, then on all gateways.
 
-        Raises like the local `put`; Unavailable if Consul is unreachable; Conflict if a peer's document is not active
-        here yet. Nothing is changed in those cases."""
+        Raises like the local `put`; Unavailable if the registry is unreachable; Conflict if a peer's document is not
+        active here yet. Nothing is changed in those cases."""
         async with self._lock:
             key = f"{POLICIES}{kind}"
             stored = await self.keys.get(key)
@@ -153,14 +155,16 @@ class SharedPolicies(Policies):
                     entry.version,
                     fault,
                     again=not isinstance(error, PERMANENT_ERRORS),
-                    missing=not isinstance(error, Conflict),  # a Conflict: the pool has a file of its own
+                    # Conflict means that the pool has its own policy file.
+                    missing=not isinstance(error, Conflict),
                 )
                 if tried is None or tried.fault != fault:
                     log.error("%s; the previous one stays active", fault)
                     self.changed()
 
     async def _stage(self, kind: str, entry: Entry) -> bool:
-        """False on failure, which is reported once a pool of the kind exists."""
+        """Store a shared document for a kind that has no pool here yet. Returns False on failure, which is reported
+        once such a pool exists."""
         try:
             record = read_record(PolicyRecord, entry.key, entry.value)
             await self.stage(kind, _document_of(record))

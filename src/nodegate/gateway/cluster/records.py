@@ -104,7 +104,7 @@ class GatewayRecords:
 
     @property
     def is_current(self) -> bool:
-        """Whether the syncs succeed. It notices a store that hangs before the request's timeout does."""
+        """Whether a recent sync has succeeded. This notices a hung store sooner than the request's timeout does."""
         return self.fault is None and asyncio.get_running_loop().time() - self._synced_at < OVERDUE_AFTER
 
     async def follow(self) -> None:
@@ -124,7 +124,7 @@ class GatewayRecords:
         own = self.own()
         stored = records.pop(self.me, None)
         self.others = records
-        # Compare with the stored value, not with our last write: Consul may have lost it.
+        # Compare with the stored value, not with our last write: the store may have lost it.
         if own not in {None, stored}:
             await self.keys.put(self.prefix + quote(self.me, safe=""), own)
         self.written = own
@@ -136,8 +136,8 @@ USAGE = "nodegate/usage/"
 
 
 def shared_usage(records: GatewayRecords, gateways: int) -> SharedUsage:
-    """Quota usage across `gateways` gateways. Between syncs each uses at most its share of the remaining quota; one that
-    cannot reach Consul continues with that share."""
+    """Quota usage across `gateways` gateways. Between syncs each uses at most its share of the remaining quota; one
+    that cannot reach the registry continues with that share."""
     others = tuple(map(read_usage, records.others.values()))
     return SharedUsage(others=others, own=read_usage(records.written or b"{}"), gateways=gateways)
 

@@ -51,8 +51,9 @@ MAX_CHANGES = 5000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Response:
-    """A peer's identity and new changes. `run` changes at each start; the next poll continues at `cursor`.
-    `has_state` is False for a new gateway that still waits for the cluster's state. For `outdated`, see `ReplicatedKeys`."""
+    """A peer's identity and new changes. `run` changes at each start; the next poll continues at `cursor`. `has_state`
+    is False for a new gateway that still waits for the cluster's state. `outdated` is non-zero if the peer's copy may
+    have missed deletions (`ReplicatedKeys.outdated`)."""
 
     run: str
     member: Member
@@ -98,7 +99,8 @@ class Replication:
     _is_complete: bool = False
     """True once the whole copy of a peer with the cluster's state has been merged, or an operator has confirmed this one."""
     _empty: set[str] = field(default_factory=set)
-    """Addresses that have nothing to offer: this gateway's own, and those of gateways that wait for the state too."""
+    """The addresses that cannot supply the cluster's state: this gateway's own, and those of gateways that wait for it
+    too."""
     _run: str = field(default_factory=partial(secrets.token_hex, 8))
     _own_endpoint: str = ""
     _responding: set[str] = field(default_factory=set)
@@ -132,7 +134,7 @@ class Replication:
 
     @property
     def warning(self) -> str | None:
-        """Why a change made now could be lost."""
+        """A warning that a change made now could be lost; None if all gateways are reachable."""
         known = {endpoint for peer in self._peers.values() for endpoint in (peer.endpoint, *peer.listed)}
         silent = sorted(self._expected() - self._heard()) or sorted(
             (self._unreachable.keys() & self._seed_addresses()) - known - self._duplicates()
@@ -143,7 +145,8 @@ class Replication:
 
     @property
     def isolation(self) -> str:
-        """Why this gateway may be in a minority, or "". Of two equal halves, the one with the first name continues."""
+        """Why this gateway may be on the minority side of a partition, or "". In an even split, the half with the
+        alphabetically first gateway counts as the majority."""
         expected = self._expected()
         heard = self._heard()
         if (2 * len(heard), min(expected) in heard) > (len(expected), False):
@@ -184,7 +187,7 @@ class Replication:
                 await asyncio.gather(*(self._poll(session, endpoint) for endpoint in self._endpoints()))
 
     async def leave(self) -> None:
-        """Do nothing: the peers notice."""
+        """Do nothing: the peers notice that this gateway stops responding."""
 
     async def follow(self) -> None:
         looked_up = -LOOKUP_INTERVAL
@@ -222,7 +225,8 @@ class Replication:
         return {endpoint for endpoints in self._listed.values() for endpoint in endpoints}
 
     def _duplicates(self) -> set[str]:
-        """The seeds' addresses that need not respond: their name has as many of the other family, and those all do."""
+        """The seed addresses that need not respond, because they are second addresses of dual-stack gateways. This is
+        assumed if a name has equally many IPv4 and IPv6 addresses, and all of one family respond."""
         duplicates: set[str] = set()
         for endpoints in self._listed.values():
             ipv6 = set(filter(_is_ipv6_endpoint, endpoints))
@@ -341,7 +345,8 @@ class Replication:
         keys = set[str]()
         while (response := await self._request(session, endpoint, cursor)).run != self._run:
             if response.outdated and response.outdated < (self._outdated or inf) and self.has_state():
-                # Its deleted keys must not return. It discards them when it polls this gateway.
+                # The peer's copy is outdated, so merging it could bring back deleted keys. The peer discards them when
+                # it polls this gateway.
                 await asyncio.sleep(RETRY_INTERVAL)
                 return replace(response, cursor="")
             await self.keys.merge(response.changes)
@@ -366,7 +371,8 @@ class Replication:
         return response
 
     async def _compare(self, outdated: int, keys: set[str]) -> None:
-        """Drop from this outdated copy what a peer's newer one lacks; that has `keys`."""
+        """If a peer's copy is newer than this outdated one, drop the keys that it lacks. `keys` and `outdated` describe
+        the peer's copy."""
         if outdated == 0 or outdated > self._outdated:
             self.on_discard(await self.keys.discard(keep=keys, outdated=outdated))
             self._outdated = outdated
@@ -382,7 +388,7 @@ class Replication:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LONG_POLL_TIMEOUT):
                     await self.keys.changed("", after)
-        # Both are read before the changes to which they apply.
+        # Read these two before the changes, so that they cannot claim a newer state than the changes have.
         has_state = self.has_state()
         outdated = self._outdated
         changes, latest = await self.keys.changes(after, MAX_CHANGES)

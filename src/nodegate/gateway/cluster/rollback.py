@@ -1,4 +1,5 @@
-"""Returns to the older state that the registry had before the gateways wrote their changes back.
+"""Rolls back a recovery from data loss: restores the older state that the registry had before the gateways wrote their
+changes back.
 
 It covers nodes, policies and bans. API keys stay as they are, so that a revoked key never works again."""
 
@@ -38,7 +39,8 @@ async def roll_back(keys: RecoveringKeys, clock: Clock) -> tuple[str, ...]:
 
 
 def _value_for_missing(key: str, gateway: str, now: Instant) -> bytes | None:
-    """Gateways keep a policy or a ban whose key is deleted, so these need a record that ends them."""
+    """The value for a key that the older state lacks; None deletes it. Gateways keep a policy or a ban whose key is
+    deleted, so those get a record that ends them."""
     if key.startswith(POLICIES):
         return record_json(PolicyRecord(by=gateway, at=now))
     if key.startswith(BANS):

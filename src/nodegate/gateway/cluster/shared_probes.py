@@ -27,7 +27,7 @@ from nodegate.common.model import Failure, FailureKind, Instant, Node, Observati
 
 @dataclass(slots=True)
 class _LocalProbe:
-    """The latest local probe of a node, and the number skipped since."""
+    """The latest local probe of a node, and the number of probes skipped since."""
 
     ok: bool
     at: Instant

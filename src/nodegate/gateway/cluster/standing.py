@@ -1,8 +1,8 @@
-"""Decides which other gateways may be homes. Pure.
+"""Decides which other gateways may serve as clients' home gateways. Pure.
 
-A home serves its clients with its own nodes, keys and suspensions. So a gateway *excludes* one that is *behind* it: dead,
-or further from the registry. The comparison is relative, so an outage of the whole registry excludes nobody, and a gateway
-that is cut off itself excludes no working one."""
+A home gateway serves its clients with its own copy of the nodes, keys and suspensions. So a gateway *excludes* a peer
+that is *behind* it: one that is dead, or has a worse connection to the registry. The comparison is relative, so an
+outage of the whole registry excludes nobody, and a gateway that is cut off itself excludes no working one."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SILENT_AFTER = 4.0
 """Seconds without a heartbeat after which a daemon counts as dead."""
 
 READMIT_AFTER = 2.0
-"""Seconds in which a returning gateway applies the changes that it has missed."""
+"""Seconds that a returning gateway stays excluded, so that it can apply the changes that it has missed."""
 
 
 class Standing(IntEnum):
@@ -26,20 +26,22 @@ class Standing(IntEnum):
 
     CUT_OFF = 1
     HALF = 2
-    """With `gateways://`: it reaches exactly half of the gateways, including itself."""
+    """With `gateways://`: the gateway reaches exactly half of all gateways, including itself."""
     CONNECTED = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """On another gateway. Since `contradicted_at`, all evidence has pointed the other way."""
+    """The decision whether another gateway is excluded. `contradicted_at` is the time since which all evidence has
+    contradicted the decision; None if the latest evidence does not."""
 
     is_excluded: bool = False
     contradicted_at: Instant | None = None
 
 
 def standing_among(heard: int, expected: int) -> Standing:
-    """With `gateways://`: the standing of a gateway that hears so many of those that it expects, including itself."""
+    """With `gateways://`: the standing of a gateway that reaches `heard` of the `expected` gateways, counting
+    itself."""
     if 2 * heard == expected:
         return Standing.HALF
     return Standing.CONNECTED if 2 * heard > expected else Standing.CUT_OFF
@@ -52,7 +54,8 @@ def is_behind(own: Standing, other: Member, heartbeat: Heartbeat | None) -> bool
             return heartbeat.standing < own
         if own is Standing.CUT_OFF:
             return None
-        return own is Standing.HALF and not other.alive  # both halves accept changes
+        # In an even split, both halves accept changes, so each misses those of the other.
+        return own is Standing.HALF and not other.alive
     if _is_from(other, heartbeat):
         return True
     # Release 0.6.0 writes no heartbeats. The list of members is reliable only if this gateway is not cut off.
@@ -64,7 +67,8 @@ def is_behind(own: Standing, other: Member, heartbeat: Heartbeat | None) -> bool
 def judge(
     before: Verdict, own: Standing, other: Member, heartbeat: Heartbeat | None, now: Instant
 ) -> Verdict:
-    """A verdict changes once the evidence has contradicted it for long enough."""
+    """Update the verdict on the `other` gateway. It changes only after the evidence has contradicted it for long
+    enough."""
     if is_behind(own, other, heartbeat) in {None, before.is_excluded}:
         return Verdict(before.is_excluded)
     since = now if before.contradicted_at is None else before.contradicted_at
@@ -76,12 +80,14 @@ def judge(
 
 
 def keeps_lease(own: Standing, heartbeats: Iterable[Heartbeat]) -> bool:
-    """Whether gateways of release 0.6.0 may forward clients to this one. They do not report their standing. So one that
-    is cut off keeps its lease only if the others' `heartbeats` show a general outage."""
+    """Whether gateways of release 0.6.0 may forward clients to this one. That release ignores standings, and goes by a
+    lease entry instead. So a gateway that is cut off renews its lease only if the others' `heartbeats` show a general
+    outage."""
     standings = {each.standing for each in heartbeats if each.age < SILENT_AFTER}
     return own is not Standing.CUT_OFF or standings == {Standing.CUT_OFF}
 
 
 def _is_from(member: Member, heartbeat: Heartbeat | None) -> bool:
-    """False for the heartbeat of an earlier daemon, which a rollback leaves behind."""
+    """Whether the heartbeat is from the member's current daemon. A rollback to a release without heartbeats leaves an
+    earlier daemon's behind."""
     return heartbeat is not None and heartbeat.started == int(member.started_at or 0)

@@ -34,7 +34,8 @@ class ChainRecord(BaseModel):
 
     @property
     def precedence(self) -> tuple[bool, float, str]:
-        """Merge order, the same on all gateways. The greatest wins: the latest setting, else the earliest election."""
+        """The sort key for merging records, the same on all gateways. The greatest wins: the most recently configured
+        chain, else the earliest elected one."""
         if self.configured:
             return True, self.since, self.chain
         return False, -self.since, self.chain
@@ -105,7 +106,8 @@ class ChainMemory:
                 )
             elif _has_node_on(view.chain, pool, facts):
                 self._configured.add(key)
-                since = facts.now if known is None else max(facts.now, known.since + 1)  # clocks differ
+                # The new record must win even if the other gateway's clock is ahead.
+                since = facts.now if known is None else max(facts.now, known.since + 1)
                 self._put(key, ChainRecord(chain=view.chain, since=since, configured=True))
         self.conflicts = tuple(conflicts)
         if len(self._records) > MAX_FORMER_POOLS:

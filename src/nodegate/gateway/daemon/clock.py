@@ -11,7 +11,8 @@ SLEW_RATE = 0.2
 minutes; ages and intervals are off by this fraction meanwhile, which is harmless."""
 
 CONFIRM_AFTER = 3600.0
-"""Seconds after the start in which the time is not trusted: a machine may boot with a wrong one."""
+"""Seconds after the daemon's start during which the system's time is not trusted, because a machine may boot with a
+wrong one."""
 
 
 class SystemClock:
@@ -22,14 +23,15 @@ class SystemClock:
 
 
 class CheckedSystemClock(SystemClock):
-    """The system's time, and how much of it `steady` confirms."""
+    """The system's time, plus a `confirmed` time that is checked against the `steady` clock."""
 
     def __init__(self, steady: SteadyClock) -> None:
         self._steady = steady
         self._started = time.monotonic()
 
     def confirmed(self) -> Instant:
-        """A time that has passed even if the system's has jumped ahead. See `ports.retention_time`."""
+        """A time that has certainly passed, even if the system clock has jumped ahead; 0 during `CONFIRM_AFTER`. It
+        decides when stored data expires (`ports.retention_time`)."""
         if time.monotonic() - self._started < CONFIRM_AFTER:
             return Instant(0.0)
         return min(self.now(), self._steady.now())

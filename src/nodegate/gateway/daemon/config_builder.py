@@ -36,7 +36,8 @@ class DesiredConfigBuilder:
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()
         self._paid: frozenset[str] = frozenset()
-        # The first registration, and the last volunteer's departure, need no reload.
+        # These pools are configured for third parties in advance, and stay so. Thus neither the first registration nor
+        # the last volunteer's departure needs a reload.
         self._open_to_third_parties = frozenset(portal_pools(settings) if settings.portal.listen else ())
         self._chosen_nodes: dict[str, frozenset[str]] = {}
         self._crowded: frozenset[str] = frozenset()
@@ -110,7 +111,7 @@ class DesiredConfigBuilder:
 
 def _needs_once_lane(traffic: Traffic, *, is_crowded: bool) -> bool:
     """Whether a pool without a policy gets a second lane, for the requests that must not be sent twice."""
-    # Without that lane, the second trip could not move such a request off a dead node.
+    # In a pool whose requests pass through HAProxy twice, only that lane can move such a request off a dead node.
     if traffic.rewrites_host:
         return True
     return (traffic.method_key is None or traffic.metered) and not is_crowded

@@ -52,7 +52,7 @@ class ConfigSource:
 
     def _load(self, kinds: Mapping[str, str]) -> LoadedConfig:
         known = adapters()
-        before = self._digests([self.path])  # first, so that an edit during the read is not missed
+        before = self._digests([self.path])  # hash first, so that an edit during the read is not missed
         loaded = self.loaded(self.read())
         settings = loaded.settings
         for pool, kind in kinds.items():
@@ -67,7 +67,7 @@ class ConfigSource:
 
     def changed(self, loaded: LoadedConfig) -> list[Path]:
         """The files whose content differs from what was `loaded`. Only those with a new timestamp are read."""
-        system = system_ca_bundle()  # a package update changes it, and seldom for the CA of a node
+        system = system_ca_bundle()  # ignored: package updates change it, but seldom for a node's CA
         paths = [path for path in loaded.digests if path != system]
         paths += kind_paths(loaded.kind_files.folder).values()
         return [path for path, digest in self._digests(paths).items() if digest != loaded.digests.get(path)]

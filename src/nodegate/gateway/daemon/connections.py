@@ -1,4 +1,5 @@
-"""The daemon's job for clients' connections: it ends those that must give way, and reports refused ones."""
+"""The daemon's job for clients' connections: it closes idle and banned connections and unwanted uploads, and reports
+addresses whose connections are refused."""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ IDLE_INTERVAL = 5.0
 """Seconds between two checks while the gateway has no requests."""
 
 MAX_REPORTED = 10
-"""Addresses that are reported at one time, so that a flood cannot displace all other events."""
+"""The maximum number of addresses that are reported at a time, so that a flood cannot displace all other events."""
 
 
 class ConnectionWatch:

@@ -38,19 +38,20 @@ from nodegate.nodes.probe.target import Subject
 log = logging.getLogger("nodegate.daemon")
 
 TICK_INTERVAL = 0.25
-"""Seconds between looks for a round that is due."""
+"""Seconds between two checks whether a round of comparisons is due."""
 TICK_INTERVAL_PER_NODE = 0.0002
-"""The same per node, for large fleets: each look reads every node's latest probe."""
+"""The same interval per node, which applies to large fleets, because each check reads every node's latest probe."""
 
 MAX_CONCURRENT_NODES = 64
-"""Nodes that are being checked at once, in all pools."""
+"""The maximum number of nodes that are checked at once, in all pools together."""
 
 PROBE_STEP_INTERVAL = 0.03
-"""Seconds between two conversations that can wait, in all pools. The tests of hundreds of new nodes would otherwise
-delay health checks and rounds by many seconds."""
+"""Seconds between two non-urgent requests to nodes, in all pools together. The tests of hundreds of new nodes would
+otherwise delay health checks and comparisons by many seconds."""
 
 MAX_CONNECTION_AGE = 900.0
-"""Seconds. It is left to the probes to find a node that accepts no new connections."""
+"""Seconds for which a connection to a node is reused. This can be long, because the probes detect a node that accepts
+no new connections."""
 
 
 class _Ejection(StoredEntry):
@@ -66,7 +67,8 @@ class _PoolRecord(BaseModel):
 
 
 def _file_types(checks: Iterable[type[DataChecks[Any]]]) -> tuple[type[_PoolRecord], Any]:
-    """The types of a pool's record and of the whole file. Each record has the lists of all kinds."""
+    """Create the pydantic models of a pool's record and of the whole file. The record has a list of stored findings for
+    each type of `checks`."""
     stored = dict(each.stored for each in checks if each.stored)
     lists: dict[str, Any] = {key: (GenericAlias(tuple, (entry, ...)), ()) for key, entry in stored.items()}
     record = create_model("Record", __base__=_PoolRecord, **lists)
@@ -75,12 +77,12 @@ def _file_types(checks: Iterable[type[DataChecks[Any]]]) -> tuple[type[_PoolReco
 
 
 class ConsensusChecker:
-    """Compares the nodes of each pool. The reconciler passes its facts through `apply`; `run` sends the requests,
-    for which this is the pools' `Link`.
+    """Compares the nodes of each pool. The reconciler passes its facts through `apply`, and `run` schedules the
+    comparisons. This object is also the `Link` through which the pools send their requests.
 
     `subject` returns a node's probe target. `count_calls` gets the calls sent to a node, for its quota, and `wake`
-    requests a reconciliation. The `idle_pools` are checked less often.
-    `faults` explains why the file cannot be written; the results stay active in memory."""
+    requests a reconciliation. The `idle_pools` are checked less often. `faults` explains why the file cannot be
+    written; the results stay active in memory."""
 
     def __init__(
         self,
@@ -160,7 +162,7 @@ class ConsensusChecker:
             pool.candidates = candidates_of(pool.nodes, facts, with_clients)
             if ejected := pool.state.disputes.ejected:
                 serving = {node.id for node in nodes if node.intent is Intent.SERVE}
-                if len(serving) == 1 and serving <= ejected:  # an operator has chosen this node
+                if len(serving) == 1 and serving <= ejected:  # the operator has made it the only node
                     pool.state = pool.state.without(serving)
             # The first node to be probed must not define the pool's history alone.
             pool.is_probed = pool.is_probed or view.height is not None

@@ -23,17 +23,18 @@ log = logging.getLogger("nodegate.daemon")
 
 CHECK_INTERVAL = 1.0
 UPKEEP_INTERVAL = 5.0
-"""Seconds between the costlier steps, which list directories."""
+"""Seconds between two runs of the costlier upkeep, which lists directories."""
 
 COPIES = 4
-"""Spare files for each file that can be large. Each is good for at least one write."""
+"""The number of spare files for each file that can be large. Each spare allows at least one write on a full disk."""
 SMALL_SPARES = 12
 SMALL_BYTES = 3_000
-"""The spares for all other files. With its slack, each takes one block."""
+"""The size of the spare files for all files that stay small. With its slack, each takes one disk block."""
 MIN_LARGE_BYTES = 32_768
 
 _REBUILT = re.compile(r"(?:consensus\.json|histories\.json|shared-registry\.db)\..*")
-"""Damaged files that the gateway replaces without a loss. Any other held data that only an operator can bring back."""
+"""Matches the damaged files that the gateway rebuilds without loss. Any other damaged file held data that only an
+operator can restore."""
 _TOKENS = ("token", "metrics-token")
 
 FAULT_LIFETIME = 7 * 86_400.0
@@ -41,7 +42,7 @@ FAULT_LIFETIME = 7 * 86_400.0
 
 
 class DiskWatch:
-    """Looks after one state directory. `faults` and `notes` are what it has found. `databases` are those that
+    """Maintains one state directory. `faults` and `notes` are its findings. It also checks the `databases`, which
     nothing else reads regularly."""
 
     def __init__(
@@ -75,7 +76,8 @@ class DiskWatch:
 
     def _look(self, now: float) -> tuple[list[str], Sequence[ReplicatedKeys]]:
         """Repair what can be repaired, and update `notes`. Return the faults, and the databases to check now. Blocks."""
-        # Unchanged files are still read at each upkeep, because a failing disk changes no metadata.
+        # Unchanged files are still read at each upkeep, because a failing disk can corrupt them without changing their
+        # metadata.
         must_read = self._have_files_changed() or bool(self.faults) or now >= self._upkeep_at
         faults = list(self._restore())
         if now >= self._upkeep_at:
@@ -153,7 +155,7 @@ def report_damaged(path: Path, *, age: float) -> tuple[bool, str]:
 
 
 def _is_empty_token(path: Path) -> bool:
-    """Whether this is a token's file, or its renamed form, and blank. Scripts create such files as placeholders."""
+    """Whether `path` is a blank token file, or one that was set aside. Scripts create such files as placeholders."""
     with suppress(OSError):
         return path.name.partition(DAMAGED)[0] in _TOKENS and not path.read_bytes().strip()
     return False

@@ -23,18 +23,18 @@ from nodegate.monitoring.telemetry.events import Kind, event
 log = logging.getLogger("nodegate.daemon")
 
 WINDOW = 1000
-"""The latest sampled requests that are evaluated."""
+"""The number of recent sampled requests in which a dominant client is looked for."""
 
 
 class DominantClient:
-    """Keeps HAProxy's map up to date, and supplies `context.client_notes`."""
+    """Detects a dominant client, keeps HAProxy's map of it up to date, and supplies `context.client_notes`."""
 
     def __init__(self, context: GatewayContext, driver: HaproxyDriver) -> None:
         self._context = context
         self._driver = driver
         self._clients: deque[str] = deque(maxlen=WINDOW)
         gateway = context.settings.gateway
-        named = (*gateway.trusted_proxies, *gateway.proxy_protocol)  # perhaps just now, as the remedy
+        named = (*gateway.trusted_proxies, *gateway.proxy_protocol)  # the operator may just have listed it
         stored = {
             address: mark
             for address, mark in _stored_entries(driver).items()
@@ -46,8 +46,10 @@ class DominantClient:
         context.client_notes = self.notes
 
     def observe(self, clients: Iterable[str], joined_pools: Container[str] = ()) -> None:
-        """Add the clients of some requests, and evaluate again: the policies may have changed, too. The addresses of
-        `joined_pools` count only by other requests than the pools' own."""
+        """Add the clients of some requests, and evaluate again, since the policies may have changed too.
+
+        `joined_pools` are the addresses of the community pools that this gateway has joined. Those pools' own calls are
+        not among `clients`, so such an address stays dominant only because of its other requests."""
         self._clients.extend(clients)
         before = self._address
         is_pool = before in joined_pools and len(self._clients) < dominance.MIN_REQUESTS
@@ -76,7 +78,8 @@ class DominantClient:
     def notes(self) -> tuple[str, ...]:
         if self._address is None:
             return ()
-        # It stays local, because a single validator on another host looks just the same.
+        # The address keeps the rights of a local client, because a single validator on another host looks the same as a
+        # proxy.
         policies = (each.loaded.policy for each in self._context.policies.in_use())
         is_local = any(
             each.has_restricted_methods and is_within(self._address, each.client.local) for each in policies
@@ -97,7 +100,8 @@ class DominantClient:
     def _wanted_entries(self) -> Mapping[str, str]:
         if self._address is not None:
             return {self._address: Mark.PROXY.value}
-        # The very first requests may be a burst of bad ones, which HAProxy would ban before they are sampled.
+        # Exempt all private networks until there are enough samples. The first requests may be a burst of bad ones, for
+        # which HAProxy would ban a proxy.
         if len(self._clients) < dominance.MIN_REQUESTS:
             return dict.fromkeys(dominance.PRIVATE_NETWORKS, Mark.UNDECIDED.value)
         return {}

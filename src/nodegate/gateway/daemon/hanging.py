@@ -46,13 +46,14 @@ from nodegate.nodes.probe.target import subject_of, upstreams_of
 POLL_INTERVAL = 0.4
 """Seconds between polls of HAProxy's counters."""
 POLL_INTERVAL_PER_NODE = 0.001
-"""The same per node, for large fleets: polling 1,000 nodes with all their lanes takes 40 ms of CPU."""
+"""The same interval per node, which applies to large fleets: polling 1,000 nodes with all their lanes takes 40 ms of
+CPU."""
 PROBE_TIMEOUT = Seconds(1.0)
 """Minimum timeout of the quick probe, in seconds."""
 LATENCY_FACTOR = 4
 """A slow node's timeout is this multiple of its last probe latency: a call on a new TLS 1.2 connection takes four round trips."""
 LATENCY_MARGIN = 0.5
-"""Seconds that are added to that multiple, for jitter."""
+"""Seconds that are added to a slow node's timeout (`LATENCY_FACTOR`), for jitter."""
 GRACE_PERIOD = 0.3
 """Extra seconds that the suspect gets after the witnesses have responded."""
 PROBE_COOLDOWN = 1.0
@@ -61,7 +62,7 @@ WITNESSES = 2
 
 
 async def _ignore(_nodes: Set[str]) -> None:
-    """Default callback."""
+    """The default for `HangingNodes.suspected`: do nothing."""
 
 
 class _Serving(NamedTuple):
@@ -189,12 +190,13 @@ class HangingNodes:
 
 
 CONNECTIONS = 2
-"""Parallel connection attempts: a lost packet delays one of them by a second."""
+"""The number of parallel connections of a quick probe. With two, a lost packet, which delays one by a second, causes no
+timeout."""
 
 
 class QuickProbe:
-    """The probe of a suspect. It opens new connections, because a forgotten one is silent too.
-    `count_calls` gets the calls sent to a node, for its quota."""
+    """A quick probe of a node that is suspected of hanging. It opens new connections, because an old one that the node
+    has lost would be silent too. `count_calls` gets the calls sent to a node, for its quota."""
 
     def __init__(self, settings: Settings, count_calls: Callable[[str, int], None] = lambda *_: None) -> None:
         self._count_calls = count_calls

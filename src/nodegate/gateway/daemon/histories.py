@@ -1,6 +1,7 @@
-"""What each node keeps, stored across restarts.
+"""Stores how much history each node keeps, across restarts.
 
-After a power cut, the gateway is usually back before its archive node. It must still know that the other nodes lack old data."""
+After a power cut, the gateway is usually back before its archive node. It must still know that the other nodes lack old
+data."""
 
 from __future__ import annotations
 
@@ -27,10 +28,11 @@ from nodegate.gateway.daemon.consensus import url_digest
 log = logging.getLogger("nodegate.daemon")
 
 MAX_NODES = 10_000
-"""Those that were stored first are forgotten first. A removed node stays, because its source may only be late."""
+"""The maximum number of stored nodes; the oldest records are dropped first. A removed node's record stays, because its
+discovery source may only be late."""
 
 SAVE_INTERVAL = 600.0
-"""Seconds between two writes while the nodes only go on pruning."""
+"""Seconds between two writes while nothing changes but the heights at which nodes prune."""
 
 
 class _History(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -51,7 +53,7 @@ class _History(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def outline(self) -> tuple[object, ...]:
-        """What ordinary pruning does not change."""
+        """The properties of a history that ordinary pruning does not change. A change of these is saved at once."""
         starts = (self.pruned, self.first_block, self.first_receipt, self.first_indexed, self.first_object)
         reaches = (self.state, self.transactions, self.blobs)
         searches = (each and (each.is_known, each.lost is None, each.is_final) for each in reaches)
@@ -97,8 +99,9 @@ class HistoryMemory:
     def recall(self, facts: ReconcileFacts) -> Mapping[str, Reading]:
         """The stored readings of the nodes that have not responded or served since the start, by id.
 
-        When a pool first goes into service, its near nodes respond before a distant archive. So its trusted nodes have
-        an unknown history until their first probes end. A node that joins later takes nothing from the pool meanwhile."""
+        When a pool first goes into service, nearby nodes respond before a distant archive node. So the pool's own nodes
+        count as having an unknown history until their first probes end. A node that joins later does not affect the
+        pool before its first probe."""
         for pool, nodes in facts.index.pools.items():
             if not any((backend_name(pool), node.id) in facts.running.servers for node in nodes):
                 self._awaited.update(

@@ -46,15 +46,16 @@ class Sample:
     clients: list[str] = field(default_factory=list)
     """The client of each request, except for health checks and the calls of pools that this gateway has joined."""
     joined_pools: set[str] = field(default_factory=set)
-    """The addresses from which those pools have called."""
+    """The addresses from which the pools that this gateway has joined have called."""
     pool_latencies: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     refused: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
-    """By pool and rule."""
+    """The refused requests by pool and rule."""
     weight: float = 1.0
     """How many requests each sampled one stands for."""
 
     def add(self, line: _Line, jsonrpc_1_pools: Container[str]) -> None:
-        """Nodes in `jsonrpc_1_pools` return status 500 for any error, including a client's mistake."""
+        """Add one request to the sample. Nodes in `jsonrpc_1_pools` return status 500 for any error, including a
+        client's mistake, so that status is no failure there."""
         pool = "" if line.pool in ABSENT else line.pool
         if line.key.startswith(POOL_KEY_PREFIX):
             self.joined_pools.add(line.client)

@@ -48,20 +48,22 @@ from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import subject_of, upstreams_of
 
 POLL_INTERVAL = 1.0
-"""Seconds between two collections."""
+"""Seconds between two collections of call outcomes from HAProxy."""
 
 ATTEMPTS = 5
 MIN_FAILURES = 2
-"""A node fails a test if a canary call fails this often, so that one that fails only half of its calls is caught too."""
+"""A node fails a test if a canary call fails this many times out of `ATTEMPTS`. That also catches a node that fails
+only half of its calls."""
 
 SLOW_CALL = Seconds(1.0)
 """A canary call that takes longer is sent again with its full timeout."""
 
 WITNESSES = 2
-"""Other nodes to try until one succeeds with the call that the suspect has failed."""
+"""The number of other trusted nodes on which a call that the suspect has failed is tried, until one succeeds."""
 
 WITNESS_TIME_SHARE = 0.25
-"""A timeout counts only if a witness responds in this part of the time, or the call is just slow everywhere."""
+"""A suspect's timeout counts only if a witness responds within this fraction of the timeout. Otherwise the call is just
+slow everywhere."""
 
 TEST_INTERVAL = Seconds(5.0)
 PROVIDER_TEST_INTERVAL = Seconds(60.0)
@@ -71,7 +73,8 @@ MAX_CONCURRENT_TESTS = 20
 
 EVENT_INTERVAL = Seconds(60.0)
 MAX_EVENTS = 20
-"""Equal disagreements make one event in this time, and all together this many."""
+"""The maximum number of quorum events of each kind per `EVENT_INTERVAL`. Identical disagreements make one event in that
+time."""
 
 _CAUSES = {
     CallOutcome.MISSING: "missing data",
@@ -100,9 +103,11 @@ class _Result(NamedTuple):
 
 @dataclass(eq=False, kw_only=True)
 class Outliers:
-    """`stats`, `rescues`, `standings` and `ejections` (by node id) are for the reconciler, which `wake` triggers. `take`
-    collects HAProxy's counts, and `spent` is called with a node's id for each call that it gets from here. `guard_of`
-    returns the guard with a pool's error table, and `policy_of` its policy."""
+    """Outlier detection: ejects the nodes that fail clients' calls.
+
+    The reconciler reads `stats`, `rescues`, `standings` and `ejections` (by node id), and `wake` triggers it. `take`
+    collects HAProxy's counts, and `spent` is called with a node's id for each test call that the node gets. `guard_of`
+    returns the guard with a pool's error table, and `policy_of` the pool's policy."""
 
     clock: Clock
     snapshot: Callable[[], Snapshot]
@@ -159,7 +164,7 @@ class Outliers:
         self._forget_changed(nodes)
         for node_id, ejection in self.ejections.items():
             if ejection.is_active:
-                due.pop(node_id, None)  # a safety check keeps it serving
+                due.pop(node_id, None)  # already ejected, though a safety check keeps it serving
                 if now >= ejection.until:
                     due[node_id] = ejection.methods
         health_by_node = snapshot.health.nodes
@@ -176,7 +181,8 @@ class Outliers:
         return ready[: MAX_CONCURRENT_TESTS - len(self._testing)]
 
     async def test(self, node: Node, methods: Collection[str]) -> None:
-        """Eject the node, or let it return, by whether it fails the canary calls for `methods`."""
+        """Send the node the canary calls for `methods`. Eject it if it fails them, and otherwise let an ejected node
+        return."""
         self._testing.add(node.id)
         try:
             failure = await self._failure(node, methods)
@@ -228,7 +234,8 @@ class Outliers:
         return ""
 
     async def _failures(self, node: Node, policy: Policy, call: Canary) -> list[_Result]:
-        """The failed attempts at a canary call. After a slow one they are made at once, so that a hang takes one timeout."""
+        """Send a canary call several times, and return the failed attempts. After a slow attempt, the others run
+        concurrently, so that a hang costs only one timeout."""
         attempts = ATTEMPTS if node.paid_plan is None else MIN_FAILURES
         failures: list[_Result] = []
         for _ in range(attempts if call.must_succeed else 1):

@@ -57,7 +57,7 @@ class _ActivePolicy:
     operator: Document | None
     enforcement: EnforcedPolicy
     inherited: Mapping[str, Any] = field(default_factory=dict)
-    """The rules that `loaded` has from another policy."""
+    """The access rules that a companion pool's policy inherits from its primary pool's."""
 
 
 class Policies(active.Policies):
@@ -140,7 +140,7 @@ class Policies(active.Policies):
             self._active[kind] = after
             try:
                 reload = await self._driver.set_policies(self._current())
-                after = self._active[kind]  # with what it inherits
+                after = self._active[kind]  # now with its inherited rules
                 if not await until(
                     partial(self._driver.obeys, kind, after.enforcement.version), APPLY_TIMEOUT
                 ):
@@ -218,7 +218,8 @@ class Policies(active.Policies):
         choice = self._settings.pool(pool).policy
         if choice is not None:
             return choice != "off"
-        # Safety checks may keep the nodes of a kind in service whose file or plug-in is missing here.
+        # A kind whose file or plug-in is missing here gets a policy too, because safety checks may keep its nodes in
+        # service.
         return kind not in adapters() or conventions_of(kind).guarded
 
     def _configured_path(self, pool: str) -> Path | None:
@@ -242,8 +243,8 @@ class Policies(active.Policies):
     def _compile(
         self, loaded: LoadedPolicy, name: str, operator: Document | None, path: Path | None = None
     ) -> EnforcedPolicy:
-        """Compile a policy with the gateway's key requirement, also one that stands in for an invalid document. `path`
-        is given for a document that the previous daemon may have had too."""
+        """Compile a policy with the gateway's key requirement, which also applies to a fallback for an invalid
+        document. `path` is the document's file, if the previous daemon may have loaded it too."""
         gateway = self._settings.gateway
         keyless_pools = gateway.keyless_pools if gateway.key_required else None
         compiled = compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
@@ -276,7 +277,8 @@ class Policies(active.Policies):
         return identity
 
     def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
-        """An invalid document falls back to the shipped policy: usually stricter, and always better than none."""
+        """Load a policy for its first pool. An invalid document falls back to the shipped policy, which is usually
+        stricter, and always better than none."""
         path = named or self._file(kind)
         try:
             operator = load(path) if path.exists() else None

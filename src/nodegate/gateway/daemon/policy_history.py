@@ -42,7 +42,8 @@ class VersionedPolicies(Policies):
         return self.inner.in_use()
 
     async def history(self, kind: str) -> Sequence[PolicyRevision]:
-        """An active document that is not stored yet comes last, with the number that the next change will give it."""
+        """The revisions of a kind's policy, oldest first. An active document that is not stored yet comes last, with
+        the number that the next change will give it."""
         async with self._lock:
             active = of_kind(self.in_use(), kind)
             stored, numbers = await self._read(kind)
@@ -71,7 +72,9 @@ class VersionedPolicies(Policies):
         number = max(numbers, default=0) + 1
         added = [_revision(number, before)]
         if stored and stored[-1].toml == added[0].toml:
-            added = []  # otherwise it came from an older version, or from an edit of the file
+            # The previous document is in the history already. It is missing only if it came from an older release, or
+            # from an edit of the file.
+            added = []
         new = _revision(number + len(added), after)
         if new.toml != (added or stored)[-1].toml:
             origin = {"at": iso(self.clock.now()), "actor": current_actor(), "reason": current_reason()}

@@ -16,11 +16,11 @@ class PreviousPolicies:
     """The map file as it was when this daemon started."""
 
     entries: Mapping[str, str] = field(default_factory=dict)
-    """Without the compiled policies."""
+    """The map's entries, except the compiled policies."""
     keyless_pools: Mapping[str, list[str]] = field(default_factory=dict)
-    """By policy; empty if the gateway required no API key."""
+    """The pools that needed no API key, by policy; empty if the gateway required no key."""
     written_at: int = 0
-    """In nanoseconds since the epoch."""
+    """The file's modification time, in nanoseconds since the epoch."""
 
     def differs(self, name: str, keyless_pools: Sequence[str] | None, files: Iterable[Path]) -> bool:
         """Whether the policy `name` had another key requirement, or one of the `files` behind it has changed since."""
@@ -47,8 +47,8 @@ def read_previous_policies(file: Path) -> PreviousPolicies:
 
 
 def _changed_at(path: Path) -> int:
-    """When a file was last changed or, going by its directory, removed. A copy may keep an old modification time, so
-    the inode's time counts."""
+    """When a file was last changed, in nanoseconds; for a missing file, when its directory was. This uses ctime,
+    because a copied file may keep an old mtime."""
     for each in (path, path.parent):
         with suppress(OSError):
             return each.stat().st_ctime_ns

@@ -40,7 +40,8 @@ STORE_INTERVAL = 10.0
 """Seconds between writes while only clients use the quota: after a restart, HAProxy's counters supply the remainder."""
 
 MAX_UNSAVED_SHARE = 0.01
-"""Share of a quota that triggers an immediate write: at most this much is forgotten if both programs are killed."""
+"""Spending this share of a quota triggers an immediate write. At most this much is forgotten if both the daemon and
+HAProxy are killed."""
 
 REFUSAL_WINDOW = 3.0
 """Seconds for which a refusal indicates that a node exceeds its provider's rate limit."""
@@ -120,7 +121,8 @@ class Quotas:
         )
 
     def _after_date_change(self, ledger: UsageLedger, now: Instant) -> UsageLedger:
-        """The ledger, with the usage that a wrong date has erased, once the clock has returned to the previous day."""
+        """Restore the usage that a wrong date has reset, once the clock has returned to the day that it had before the
+        jump."""
         day = int(now // DAY)
         if day == self._day:
             return ledger
@@ -179,7 +181,8 @@ def _has_spent_much(node: Node, before: Mapping[str, int], left: Mapping[str, in
 
 
 HANDOVER_TIMEOUT = 600.0
-"""Seconds during which a missing counter may reappear."""
+"""Seconds for which a missing HAProxy counter is remembered, because a new process may still receive it from the old
+one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -53,7 +53,8 @@ from nodegate.nodes.registry.records.pools import conflicts
 
 
 class LedgerFile:
-    """The stored ledgers. Every change is written to disk before it is acted on."""
+    """The file with each pool's scaling ledger, which records the nodes that nodegate has started. Every change is
+    written to disk before it is acted on."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -390,7 +391,7 @@ class Scaler:
         )
 
     def _next_request(self, facts: ScalingFacts, ledger: Ledger) -> NextRequest | None:
-        """The command that would run next, ignoring any wait; None if there is nothing to do."""
+        """The command that would run next, ignoring the cooldown; None if there is nothing to do."""
         rules = facts.rules
         decision = scaling.decide(facts, replace(ledger, acted_at=None, failures=0))
         if decision.action is Action.NOTHING:

@@ -26,7 +26,8 @@ def default_state_dir(environ: Mapping[str, str]) -> Path:
 
 
 PID_DIGITS = 10
-"""Fixed width that fits any process id, so that overwriting the previous one needs no new disk space."""
+"""The fixed width of the process id in the lock file. It fits any id, so that overwriting the previous one needs no new
+disk space."""
 
 
 def _own_pid() -> bytes:
@@ -70,7 +71,8 @@ class StateDir:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Raises Conflict if another nodegate runs here, Unavailable on a disk error or another user's lock file."""
+        """Hold the directory's lock. Raises Conflict if another nodegate runs here, Unavailable on a disk error or
+        another user's lock file."""
         try:
             handle = os.open(self.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:

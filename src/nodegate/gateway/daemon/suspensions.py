@@ -31,14 +31,15 @@ PREFIX = "nodegate/suspensions/"
 FILE = "suspensions.db"
 
 MAX_SUSPENSIONS = 200
-"""Kubernetes keeps them in one object. Beyond this, the oldest are forgotten; their nodes stay drained."""
+"""The maximum number of stored suspensions, because Kubernetes keeps them in one object. Beyond it, the oldest are
+forgotten; their nodes stay drained."""
 
 READ_INTERVAL = 2.0
 """Seconds until a suspension by another gateway is shown, or a failed write is repeated."""
 
 
 class Suspensions:
-    """`by_owner` has the suspensions as last read."""
+    """Suspends the owners of lying nodes, and lifts suspensions. `by_owner` has the suspensions as last read."""
 
     def __init__(self, context: GatewayContext, keys: KeyValues) -> None:
         self._context = context
@@ -84,7 +85,8 @@ class Suspensions:
             await self._read()
 
     async def _suspend(self, lie: Lie) -> None:
-        """The record comes first, so that the owner cannot register a node between the two steps."""
+        """Record the suspension, and drain the owner's nodes. The record comes first, so that the owner cannot register
+        a node between the two steps."""
         context = self._context
         now = context.clock.now()
         if await self.has(lie.owner) and all(map(stopped_by_operator, await self._nodes_of(lie.owner))):
@@ -110,14 +112,14 @@ class Suspensions:
         return [node for node in nodes if node.is_third_party and owner_of(node) == owner]
 
     async def _drain(self, node: Node) -> None:
-        """A node that its owner has paused becomes one that only an operator can resume."""
+        """Drain a node so that only an operator can resume it, even if its owner had paused it already."""
         if node.intent is not Intent.REMOVE and not stopped_by_operator(node):
             await self._context.registry.put(replace(node, intent=Intent.DRAIN, by_owner=False))
 
     async def _read(self) -> None:
         found = {}
         for entry in (await self._keys.below(PREFIX)).entries.values():
-            with suppress(ValueError):  # `has` still refuses its owner
+            with suppress(ValueError):  # an invalid record still counts in `has`
                 suspension = msgspec.json.decode(entry.value, type=Suspension)
                 found[suspension.lie.owner] = suspension
         if found != self.by_owner:
@@ -126,5 +128,6 @@ class Suspensions:
 
 
 def _key(owner: str) -> str:
-    """A label may have characters that a store does not allow in keys."""
+    """The store's key for an owner's suspension. The name is hex-encoded, because it may have characters that a store
+    does not allow in keys."""
     return PREFIX + owner.encode().hex()

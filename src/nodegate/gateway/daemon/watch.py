@@ -27,7 +27,7 @@ from nodegate.monitoring.key_activity import digest
 CHART_INTERVAL = 1.0
 """Seconds between two points of a chart."""
 POINTS_PER_FACTS_UPDATE = 5
-"""Points between two updates of the facts that rarely change."""
+"""The number of chart updates between two updates of the facts that rarely change."""
 
 
 @dataclass(eq=False)
@@ -60,7 +60,8 @@ class Watch:
 
     def _chart_snapshot(self, now: Instant) -> None:
         snapshot = self.context.snapshot()
-        if self.context.pace.is_idle:  # its counters still hold, and the charts would have gaps
+        # While the gateway is idle, the old snapshot's counters still hold. Redating it avoids gaps in the charts.
+        if self.context.pace.is_idle:
             snapshot = replace(snapshot, at=now)
         self.context.history.add_snapshot(snapshot, now)
 

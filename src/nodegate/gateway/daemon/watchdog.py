@@ -15,7 +15,8 @@ from nodegate.haproxy.guard.watchdog_timer import WatchdogTimer
 CHECKS_PER_TIMEOUT = 20
 
 STALLED_TIMEOUTS = 3
-"""Timeouts without a reconciliation before a restart. One may wait two minutes for HAProxy to check a configuration."""
+"""The number of watchdog timeouts without a reconciliation after which the daemon restarts. A single reconciliation may
+wait two minutes for HAProxy to check a configuration."""
 
 _RESTARTED = "NODEGATE_RESTARTED_BY_WATCHDOG"
 """The environment variable by which the new daemon learns of the hang."""
@@ -43,7 +44,8 @@ class Watchdog:
             timer.stop()
 
     async def _watch(self, timer: WatchdogTimer) -> None:
-        """Counts checks instead of time, so that a pause of the whole process is not blamed on reconciliation."""
+        """Reset the timer regularly, and restart the process if reconciliation stalls. This counts checks instead of
+        time, so that a pause of the whole process is not blamed on reconciliation."""
         stalled_checks = 0
         while True:
             before = self.progress()

@@ -1,4 +1,4 @@
-"""The daemon's side of audits: tells the relay what the nodes have, and collects its findings."""
+"""The daemon's side of audits: sends the relay each node's height and history, and collects its findings."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ from nodegate.relay.http.client import Client
 POLL_INTERVAL = 0.2
 IDLE_INTERVAL = 1.0
 TIMEOUT = 10.0
-"""All in seconds."""
+"""Seconds that one exchange with the relay may take. The two intervals above are in seconds too."""
 
 
 class Audits:
-    """`report` gets each proven lie. `doubts` has the findings that prove nothing, by pool."""
+    """Collects the relay's audit findings. `report` gets each proven lie, and `doubts` has the findings that prove
+    nothing, by pool."""
 
     def __init__(self, context: GatewayContext, report: Callable[[Lie], None]) -> None:
         self._context = context
@@ -62,7 +63,8 @@ class Audits:
 
 
 async def _exchange(relay: Client, pools: dict[str, AuditedPool]) -> Findings:
-    """Empty while the relay is down, which its supervisor reports."""
+    """Send the pools' state to the relay, and return its findings. They are empty while the relay is down, which its
+    supervisor reports."""
     with suppress(OSError, ValueError):
         async with asyncio.timeout(TIMEOUT):
             state = msgspec.json.encode(pools)
@@ -81,7 +83,7 @@ def audited_pools(snapshot: Snapshot) -> dict[str, AuditedPool]:
     healthy = (node for node in snapshot.nodes if status_of(snapshot, node.id).is_healthy)
     established: dict[str, set[str]] = {}
     for node in snapshot.nodes:
-        # Otherwise each suspension would bring the remaining liars nearer to a majority.
+        # Suspended owners still count. Otherwise each suspension would bring the remaining liars nearer to a majority.
         counts = node.intent is Intent.SERVE or suspension_of(node, snapshot) is not None
         if node.is_third_party and not is_on_probation(node) and counts:
             established.setdefault(node.pool, set()).add(owner_of(node))
@@ -119,7 +121,8 @@ def _coverage(node: Node, consensus: Consensus, snapshot: Snapshot) -> Coverage:
 
 
 def _starts(reading: Reading) -> dict[str, int]:
-    """Empty until the probes have found where the node's history begins, because it may have more than they show."""
+    """The first block of each type of data that a node keeps. Empty until the probes have found where its history
+    begins, because it may have more than they show."""
     first_block = reading.pruned if reading.first_block is None else reading.first_block
     if first_block is None or reading.may_have_more or reading.history_failed:
         return {}

@@ -1,4 +1,5 @@
-"""Settles the differences between nodes that the relay's cache reports, and repeats each call until its node is repaired."""
+"""Settles the disputes (differing results of nodes) that the relay's cache reports, and repeats each disputed call
+until the nodes agree again."""
 
 from __future__ import annotations
 
@@ -25,20 +26,22 @@ from nodegate.relay.cache.state import PoolState
 log = logging.getLogger("nodegate.cache")
 
 MAX_OPEN = 64
-"""Verdicts of all pools. Further disputes are ignored."""
+"""The maximum number of open verdicts in all pools. Further disputes are ignored."""
 
 JURY_NODES = 3
 
 MIN_REVIEW_INTERVAL = 10.0
 MAX_REVIEW_INTERVAL = 300.0
-"""Seconds until a call is repeated. In between, that is a quarter of its verdict's age."""
+"""The upper bound of the seconds until a disputed call is repeated. Within the bounds, the interval is a quarter of the
+verdict's age."""
 
 MAX_UNCONFIRMED = 3600.0
 """Seconds after which a verdict ends if its nodes no longer return results, as after pruning."""
 
 
 class Disputes:
-    """`socket` is that of HAProxy's frontend `evidence`, and `verdicts` are those of the last run."""
+    """The open disputes and their verdicts. `socket` is that of HAProxy's frontend `evidence`, and `verdicts` are those
+    of the last run."""
 
     def __init__(self, socket: Path, verdicts: Iterable[Verdict]) -> None:
         self._socket = socket
@@ -60,7 +63,7 @@ class Disputes:
         """Add the pool's verdicts, as doubts for the alert and as gaps for routing."""
         doubts = dict(consensus.doubts)
         gaps: dict[str, frozenset[str]] = {}
-        # The alert quotes the first doubt.
+        # Decided verdicts come first, because the alert quotes the first doubt.
         for verdict in sorted(self._open.values(), key=lambda each: not each.wrong):
             if verdict.dispute.pool != pool:
                 continue
@@ -73,7 +76,8 @@ class Disputes:
         return replace(consensus, doubts=doubts, gaps=gaps)
 
     def restrict(self, state: PoolState) -> PoolState:
-        """A node neither supplies nor confirms results of a method for which it is wrong."""
+        """Mark each cache source with the methods for which it is wrong, so that it neither supplies nor confirms their
+        results."""
         if not self._open:
             return state
         sources = {
@@ -117,7 +121,8 @@ class Disputes:
     async def _ask(
         self, verdict: Verdict, pools: Mapping[str, PoolState]
     ) -> tuple[bool, cache_rulings.Ruling | None]:
-        """Whether all parties return a result, and the ruling if these differ."""
+        """Repeat a disputed call on the jury. Returns whether all parties gave a result, and the ruling if the results
+        differ."""
         dispute = verdict.dispute
         state = pools.get(dispute.pool)
         if state is None:
@@ -142,7 +147,8 @@ class Disputes:
 
 
 def _jury(verdict: Verdict, state: PoolState) -> list[str]:
-    """The parties that still claim to have the data, and a further such node that can be asked free of charge."""
+    """The nodes on which to repeat a disputed call: the parties that still claim to have the data, and then other such
+    nodes that are not providers."""
     dispute = verdict.dispute
     able = [node for node in state.sources if state.retains(node, dispute.query.method, dispute.span)]
     parties = [node for node in able if state.sources[node].label in verdict.parties]
@@ -157,7 +163,8 @@ def _is_due(verdict: Verdict, now: float) -> bool:
 
 
 def _ruled(verdict: Verdict, ruling: cache_rulings.Ruling) -> Verdict:
-    """A node stays wrong while it differs, even if the third node has gone."""
+    """Apply a new ruling to a verdict. An undecided ruling keeps the verdict, so a node stays wrong even if the node
+    that broke the tie has gone."""
     if not ruling.wrong:
         return verdict
     return structs.replace(verdict, wrong=ruling.wrong, evidence=ruling.evidence)

@@ -29,7 +29,7 @@ _Log = tuple[int, tuple[str, ...]]
 
 
 class Ruling(NamedTuple):
-    """The `wrong` nodes, and what shows that. Both are empty if nothing does."""
+    """The `wrong` nodes of a dispute, and the `evidence` against them. Both are empty if the dispute is undecided."""
 
     wrong: frozenset[str] = frozenset()
     evidence: str = ""
@@ -57,7 +57,7 @@ async def settle(
     if winner is None:
         return Ruling()
     wrong = frozenset(node for node, vote in votes.items() if vote != winner)
-    # Nodes that were restored from one snapshot share its gaps.
+    # A majority with less data does not win: nodes that were restored from one snapshot share its gaps.
     others = [results[node] for node in wrong]
     if await asyncio.to_thread(_has_less, results[winner], others):
         return Ruling()
@@ -70,7 +70,8 @@ async def settle(
 
 
 def _votes(query: Query, results: Mapping[str, bytes], known: Differences) -> dict[str, str]:
-    """For each node, the first one that contradicts the same nodes. One that contradicts none has no vote."""
+    """Each node's vote, as the name of the first node that contradicts the same nodes as it does. A node that
+    contradicts none has no vote."""
     rivals: dict[str, set[str]] = {}
     for one, other in combinations(results, 2):
         if evidence.contradicts(query, results[one], results[other], known):
@@ -94,8 +95,8 @@ def _length(result: bytes) -> int:
 def _failing(
     query: Query, results: Mapping[str, bytes], matches: Mapping[str, roots.Matches], known: Differences
 ) -> frozenset[str]:
-    """The nodes whose copy fails a check, and contradicts a copy that passes it. A copy that merely lacks a hashed
-    field fails too, but cannot be checked."""
+    """The nodes whose result fails a hash check, and contradicts a result that passes it. The contradiction is required
+    because a result that merely lacks a hashed field fails the check too."""
     return frozenset(
         node
         for node, other in permutations(matches, 2)
@@ -125,7 +126,8 @@ async def _lacking_logs(
 
 
 async def _exceeds(log: _Log, count: int, suspect: Fetch, holder: Fetch) -> bool:
-    """Whether the block has this log more than `count` times, by the `suspect`'s own receipts or by their root."""
+    """Whether the block provably has this log more than `count` times. The proof is the `suspect`'s own receipts, or
+    the `holder`'s if they match the suspect's receipts root."""
     height = log[0]
     query = Query(method=roots.RECEIPTS, params=[hex(height)])
     receipts = await asyncio.to_thread(roots.parse, await suspect(query))
@@ -138,7 +140,8 @@ async def _exceeds(log: _Log, count: int, suspect: Fetch, holder: Fetch) -> bool
 
 
 def _matching_logs(query: Query, result: bytes) -> Counter[_Log]:
-    """A node that ignores the filter must not make the others look incomplete."""
+    """Count the logs in a result that match the query's filter. Others are left out, so that a node that ignores the
+    filter does not make the other nodes look incomplete."""
     with suppress(Malformed, LookupError, TypeError):
         wanted = parse_filter(query.params[0])
         return Counter(_identify(log) for log in roots.parse(result) if is_log(log) and wanted.matches(log))

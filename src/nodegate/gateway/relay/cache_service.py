@@ -42,11 +42,12 @@ EVENT_INTERVAL = 60.0
 """Seconds between two events about equal mismatches."""
 
 MAINTENANCE_INTERVAL = 2.0
-"""Seconds."""
+"""Seconds between two rounds of cache maintenance."""
 
 
 class CacheService:
-    """`policies` returns the active policies, and `emit` records an event. `fault` says why the cache cannot be used, if so."""
+    """The daemon's side of the persistent cache. `policies` returns the active policies, and `emit` records an event.
+    `fault` says why the cache cannot be used, if so."""
 
     def __init__(
         self,
@@ -76,7 +77,7 @@ class CacheService:
         self._wrong: frozenset[str] = frozenset()
         self._deletions: dict[Selection, str] = {}  # each with its reason
         self._mismatches: Counter[str] = Counter()  # by pool
-        self._now = Instant(0.0)  # of the last reconciliation
+        self._now = Instant(0.0)  # the time of the last reconciliation
         self._reported_at: dict[reports.Mismatch, float] = {}
         self._backend_fault = self._file_fault = ""
 
@@ -96,7 +97,8 @@ class CacheService:
         return replace(facts, health=replace(facts.health, pools=views))
 
     async def update(self, facts: ReconcileFacts, heights: Mapping[str, Heights]) -> dict[str, Heights]:
-        """Publish the state after a reconciliation. Returns `heights` with the blocks that are cacheable."""
+        """Publish the cache's state after a reconciliation. Returns `heights` with each pool's highest cacheable
+        block."""
         policies = {
             pool: each.loaded.policy
             for each in self._policies()
@@ -136,14 +138,16 @@ class CacheService:
             await sleep(MAINTENANCE_INTERVAL)
 
     async def run_disputes(self, sleep: Sleep = asyncio.sleep) -> None:
-        """Apart from `run`, because a slow node must not delay deletions."""
+        """Settle disputes until cancelled. This is a separate task from `run`, because a slow node must not delay
+        deletions."""
         while True:
             await sleep(MAINTENANCE_INTERVAL)
             if self._pools and self._now:
                 await self.settle()
 
     async def settle(self) -> None:
-        """Settle the reported disputes. A wrong node may have confirmed entries of another one with the same fault."""
+        """Settle the reported disputes, and plan to delete the wrong nodes' entries for the disputed method. A
+        confirmation does not protect those entries, because the confirming node may have had the same fault."""
         reported = await asyncio.to_thread(reports.take, self._directory, reports.Dispute)
         for verdict in await self._disputes.settle(reported, self._pools, self._now):
             dispute = verdict.dispute
@@ -172,7 +176,8 @@ class CacheService:
             self._backend_fault = str(error)
 
     async def figures(self) -> PersistentFigures | None:
-        """See `nodegate.context.PersistentCache`."""
+        """The cache's size, entry counts and fault; None if it is disabled. Implements
+        `nodegate.context.PersistentCache`."""
         if not self._settings.enabled:
             return None
         usage = Usage(sizes={}, counts={}, limit=self._location.max_bytes)
@@ -193,7 +198,7 @@ class CacheService:
         )
 
     async def purge(self, method: str | None, text: str | None, node: str | None = None) -> int:
-        """See `nodegate.context.PersistentCache`."""
+        """Delete the matching entries, and return their number. Implements `nodegate.context.PersistentCache`."""
         if not self._pools:
             return 0
         nodes = None if node is None else frozenset({node})
@@ -227,7 +232,8 @@ class CacheService:
         if before is None:
             return
         if before.identity != state.identity:
-            # In a shared server, other gateways may still be on that chain.
+            # In a shared server, delete only the entries of this gateway's nodes: other gateways may still be on that
+            # chain.
             nodes = self._nodes if self._location.url else None
             selection = Selection(pool=pool, identity=before.identity, nodes=nodes)
             self._deletions[selection] = f"pool {pool} has another chain"
@@ -278,7 +284,7 @@ class CacheService:
     async def _delete_untrusted(self) -> None:
         former = self._directory / FORMER_STATE_FILE
         if former.exists():
-            if self._location.url is None:  # in a shared server, gateways of that release may still use them
+            if self._location.url is None:  # in a shared server, gateways of 0.4.0 may still use them
                 await self._delete(Selection(anchor=""), "release 0.4.0 stored results without evidence")
             with suppress(OSError):
                 former.unlink()
@@ -286,7 +292,8 @@ class CacheService:
             await self._delete(selection, reason)
             del self._deletions[selection]
         if labels := self._purging:
-            await asyncio.sleep(MAINTENANCE_INTERVAL)  # for the evidence that the relay is just checking
+            # Let the relay store the entries that it is still checking.
+            await asyncio.sleep(MAINTENANCE_INTERVAL)
             names = ", ".join(sorted(map(node_id_of, labels)))
             await self._delete(Selection(nodes=labels), f"removed, replaced or wrong: {names}")
             self._purging -= labels

@@ -28,7 +28,7 @@ def label_of(node: Node) -> str:
 
 
 def cacheable_methods(policy: Policy) -> dict[str, str]:
-    """`PoolState.methods`."""
+    """The methods that the persistent cache stores, each with the path of its block parameter (`PoolState.methods`)."""
     return {
         name: method.by_position(path)
         for name, method in policy.methods.items()
@@ -37,7 +37,7 @@ def cacheable_methods(policy: Policy) -> dict[str, str]:
 
 
 def method_rules(policy: Policy) -> dict[str, MethodRules]:
-    """`PoolState.rules`."""
+    """The caching rules of the methods that need more than the defaults (`PoolState.rules`)."""
     is_decimal = policy.chain.is_decimal
     has_own_fields = not is_decimal and (policy.describes_blocks or policy.chain.header_request is not None)
     return {
@@ -59,7 +59,8 @@ def method_rules(policy: Policy) -> dict[str, MethodRules]:
 
 
 def has_wrong_data(node: Node, facts: ReconcileFacts) -> bool:
-    """Whether the node is proven to be on another chain, or to return wrong data. Its view of finality is not data."""
+    """Whether the node is proven to be on another chain, or to return wrong data. A different view of finality does not
+    count."""
     health = facts.health.nodes.get(node.id)
     if health is not None and "chain" in health.rules:
         return True
@@ -76,8 +77,10 @@ def pool_state(
     *,
     trust_providers: bool,
 ) -> PoolState | None:
-    """None until the pool's chain has been identified for the first time. A provider's quota may not allow the probes
-    of old logs and state; with `trust_providers`, it counts as having passed those that are missing."""
+    """Derive a pool's state for the cache; None until the pool's chain has been identified for the first time.
+
+    A provider's quota may not allow the probes of old logs and state. With `trust_providers`, a provider counts as
+    having passed the probes that are missing."""
     consensus = facts.consensus_of(pool)
     identity = consensus.identity or former_identity
     if not identity:
@@ -99,7 +102,7 @@ def pool_state(
         )
     sources = {node.id: source for node in nodes if (source := _source(node, policy, consensus, facts))}
     inactive = [node for node in nodes if node.intent is not Intent.SERVE]
-    if sources:  # while no node is left, the entries are better than errors
+    if sources:  # without any source, failing nodes' entries are better than errors
         inactive += [node for node in nodes if _is_failing(node, consensus, facts)]
     chain = policy.chain.model_dump(mode="json", include={"block_request", "header_request"})
     return PoolState(
@@ -122,7 +125,8 @@ def pool_state(
 
 
 def _usual_paths(kind: str, upstream_path: str) -> frozenset[str] | None:
-    """None for the kinds in Python, which have one version of their API."""
+    """The request paths that lead to a kind's default API version. None for the kinds written in Python, which have
+    only one version."""
     adapter = adapters().get(kind)
     if not isinstance(adapter, FileKind):
         return None
@@ -130,13 +134,15 @@ def _usual_paths(kind: str, upstream_path: str) -> frozenset[str] | None:
 
 
 def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool:
-    """A node that has not been checked yet, as after a start, is not."""
+    """Whether a node is down or has failed a comparison. One that has not been checked yet, as after a start, is not
+    failing."""
     health = facts.health.nodes.get(node.id)
     return node.id in consensus.mismatches or (health is not None and health.status is Status.DOWN)
 
 
 def _is_provider(node: Node, policy: Policy) -> bool:
-    """Where all nodes require a password, having one does not make a node somebody else's."""
+    """Whether the cache treats a node as a provider's. If the policy says that all nodes need a password, having one
+    does not make a node a provider's."""
     if policy.head.basic_auth and node.effective_ownership is None:
         return False
     return node.is_provider

@@ -45,7 +45,7 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
             spares_calls=pool in providers and _spares_calls(nodes, view, facts, routing),
             is_paid=pool in paid,
             holdings={
-                # A node that has been down since HAProxy's start has no server.
+                # A node that has been down since HAProxy's start has no server, so its id stands in.
                 server_name(routing.servers[backend, node])
                 if (backend, node) in routing.servers
                 else node: own
@@ -59,7 +59,8 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
 
 
 def indexing_blocks(block_time: float) -> int:
-    """It grows in powers of two, so that the file does not change with every new estimate of the block time."""
+    """The number of blocks by which a working node's log index may lag. It grows in powers of two, so that the
+    published file does not change with every new estimate of the block time."""
     blocks = MIN_INDEXING_BLOCKS
     while blocks * block_time < INDEXING_SECONDS and blocks < MAX_INDEXING_BLOCKS:
         blocks *= 2
@@ -67,7 +68,7 @@ def indexing_blocks(block_time: float) -> int:
 
 
 def _in_service(servers: Mapping[Key, Server]) -> Mapping[str, Mapping[str, Server]]:
-    """By backend and node id."""
+    """The servers that are up, by backend and node id."""
     backends: defaultdict[str, dict[str, Server]] = defaultdict(dict)
     for (backend, name), server in servers.items():
         if server.is_up:
@@ -99,7 +100,8 @@ def _names(servers: Collection[Server]) -> tuple[dict[str, str], frozenset[str]]
 
 
 def _spares_calls(nodes: Collection[Node], view: PoolView, facts: ReconcileFacts, routing: Routing) -> bool:
-    """True if only providers serve the pool, which has no third parties."""
+    """Whether the relay should avoid optional calls in a pool: only providers serve it, it has no third parties, and
+    `check_log_index` is not turned on."""
     if view.trust.owners or facts.settings.pool(view.pool).check_log_index:
         return False
     tiers: dict[bool, list[Node]] = {False: [], True: []}
@@ -110,7 +112,8 @@ def _spares_calls(nodes: Collection[Node], view: PoolView, facts: ReconcileFacts
 
 
 class MembersPublisher:
-    """`faults` explains why the file cannot be written; the next call retries."""
+    """Writes the file with the pools' members for the relay. `faults` explains why it cannot be written; the next call
+    retries."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -118,7 +121,8 @@ class MembersPublisher:
         self.faults: tuple[str, ...] = ()
 
     async def publish(self, facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> None:
-        """Call this before HAProxy gets the `routing`, so that the relay never takes a new node for a trusted one."""
+        """Write the file if it has changed. Call this before HAProxy gets the `routing`, so that the relay never takes
+        a new node for a trusted one."""
         pools = members_of(facts, routing, holdings)
         if pools == self._published:
             return

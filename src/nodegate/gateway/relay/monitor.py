@@ -12,7 +12,7 @@ from nodegate.core.views.models import OpenCounts, PoolSubscriptions, Subscripti
 from nodegate.relay.subscriptions.topics import ALL
 
 POLL_INTERVAL = 2.0
-"""Seconds."""
+"""Seconds between two polls of the relay."""
 
 
 class RelayMonitor:
@@ -25,7 +25,8 @@ class RelayMonitor:
         self._view: SubscriptionsView | None = None
 
     def view(self) -> SubscriptionsView | None:
-        """See `nodegate.context.Subscriptions`."""
+        """The relay's state as last polled; None if no pool supports subscriptions. Implements
+        `nodegate.context.Subscriptions`."""
         return self._view
 
     async def run(self, sleep: Sleep = asyncio.sleep) -> None:
@@ -40,7 +41,7 @@ class RelayMonitor:
             await sleep(POLL_INTERVAL)
 
     async def by_client(self) -> Mapping[tuple[str, str], OpenCounts]:
-        """See `nodegate.context.Subscriptions`."""
+        """What each client has open in the relay, by pool and client. Implements `nodegate.context.Subscriptions`."""
         rows = await self._query("/clients") or ()
         return {(row["pool"], row["client"]): OpenCounts.model_validate(row) for row in rows}
 

@@ -26,13 +26,14 @@ from nodegate.relay import BACKLOG, REVISION
 MODULE = "nodegate.relay"
 
 KNOWN_MODULES = (MODULE, "nodegate.gateway.subscriptions")
-"""A relay of 0.3.0 or earlier, which may still run after an upgrade, has the second on its command line."""
+"""The module names by which a relay's process is recognised. The second is that of 0.3.0 and earlier, whose relay may
+still run after an upgrade."""
 
 CHECK_INTERVAL = 1.0
 """Seconds between liveness checks."""
 
 EXIT_DELAY = 0.01
-"""Seconds for a dying relay to lose its listener too, after its connections."""
+"""Seconds to wait after a dying relay has closed its connections, so that its listener is closed too."""
 
 LAZY_START_DELAY = 20.0
 """Seconds after which the relay starts even without a client, so that it also works while the daemon is down."""
@@ -41,7 +42,7 @@ START_TIMEOUT = 30.0
 """Seconds for a new relay to respond."""
 
 STOP_TIMEOUT = 8.0
-"""Seconds for the relay to notify all clients."""
+"""Seconds that a stopping relay gets to notify all its clients."""
 
 KILL_TIMEOUT = 1.0
 """Seconds to wait for a killed relay. One that is stuck in the kernel is replaced all the same."""
@@ -59,7 +60,7 @@ class RelayProcess:
         self._needed = needed
         self._socket_path = paths.subscriptions_socket
         self._log = paths.relay_log
-        self._is_deferred = False  # for the first client
+        self._is_deferred = False  # the start waits for the first client
         self._child: int | None = None
 
     async def upgrade(self) -> None:
@@ -105,7 +106,7 @@ class RelayProcess:
             return None
 
     async def state(self) -> Any:
-        """Like `query`, but None also if it hangs."""
+        """Like `query`, but also returns None if the relay hangs."""
         with suppress(Unavailable):
             return await self.query()
         return None
@@ -118,7 +119,8 @@ class RelayProcess:
         )
 
     async def _wait_for_next_check(self) -> None:
-        """Returns early if the relay dies, because HAProxy refuses its requests until the daemon listens in its place."""
+        """Sleep until the next liveness check. Returns early if the relay dies, because HAProxy fails the relay's
+        requests until the daemon listens in its place."""
         with socket.socket(socket.AF_UNIX) as client:
             client.setblocking(False)
             if client.connect_ex(str(self._socket_path)) != 0:
@@ -157,7 +159,7 @@ class RelayProcess:
             listener.listen(BACKLOG)
             if not replaces:
                 self._paths.ready_socket.unlink(missing_ok=True)
-                # Until the relay has its second socket, both names lead to this one.
+                # Until the relay opens its own socket for requests, link that name to the subscriptions socket.
                 self._paths.new_requests_socket.unlink(missing_ok=True)
                 self._paths.new_requests_socket.symlink_to(self._socket_path.name)
                 self._paths.new_requests_socket.replace(self._paths.requests_socket)
@@ -165,7 +167,7 @@ class RelayProcess:
             if lazily and not replaces:
                 if (
                     self._child is None
-                ):  # a request with a fallback triggers only the first start, and waits for it
+                ):  # requests that could bypass the relay wait only for its very first start
                     self._paths.ready_socket.symlink_to(self._paths.requests_socket.name)
                 self._is_deferred = True
                 try:
@@ -193,8 +195,9 @@ class RelayProcess:
 
     def _spawn(self, listener: socket.socket) -> int:
         with suppress(OSError):
-            self._log.replace(self._log.with_suffix(".log.1"))  # it may show why the last relay ended
-        release_inodes(self._log)  # a deferred start may be much later
+            # Keep the old log: it may show why the last relay ended.
+            self._log.replace(self._log.with_suffix(".log.1"))
+        release_inodes(self._log)  # again, because a deferred start may come much later
         command = [sys.executable, "-m", MODULE, str(self._paths.directory)]
         return spawn_detached(command, stdin=listener.fileno(), log=self._log)
 
@@ -217,7 +220,8 @@ async def _probe(session: aiohttp.ClientSession) -> None:
 
 
 def _is_backlog_full(error: Exception) -> bool:
-    """True if the relay has not accepted a connection for a long time."""
+    """Whether a connection failed because the relay's listen backlog is full, which means that it has accepted none for
+    a long time."""
     return isinstance(error, aiohttp.ClientConnectorError) and error.os_error.errno == errno.EAGAIN
 
 

@@ -44,14 +44,15 @@ EXPIRY_TOLERANCE = 1.0
 
 
 class RemoteFirewall:
-    """The operations open to nodes. `source` is a request's source IP address, `own` its destination."""
+    """The operations that nodes may call. In the methods, `source` is a request's source IP address, and `own` its
+    destination."""
 
     def __init__(self, context: GatewayContext) -> None:
         self._context = context
         self._settings = context.settings.remote_firewall
         self._reported: dict[str, Instant] = {}
         self._lock = asyncio.Lock()
-        """Without it, two concurrent requests could both pass the `max_blocks` check."""
+        """Serialises bans, because two concurrent requests could otherwise both pass the `max_blocks` check."""
 
     def authorize(self, source: str, port: int | None = None) -> str:
         """Identify the node (see `rules.sender`). Reports anyone else and raises Refused."""
@@ -106,7 +107,8 @@ class RemoteFirewall:
         for client, span in seconds.items():
             if span > 0 and (client not in bans or bans[client].until < now + span - EXPIRY_TOLERANCE):
                 self._check_limit(node, client, bans)
-                # An operator's ban stays one, because a node's does not apply to API keys.
+                # An operator's ban is extended as an operator's, because a node's ban does not apply to clients with
+                # API keys.
                 is_operators = client in bans and bans[client].is_by_operator
                 bans[client] = await self._context.firewall.ban(
                     client, span, node=None if is_operators else node
@@ -158,7 +160,7 @@ def _client(item: BlockAddress, index: int) -> str:
 def remote_firewall_jobs(
     context: GatewayContext, address: str
 ) -> Iterator[Mapping[str, Callable[[], Awaitable[None]]]]:
-    """The server's job by name. Raises Conflict if the `address` is in use."""
+    """Listen on `address`, and yield the server's job by name. Raises Conflict if the address is in use."""
     app = create_app(RemoteFirewall(context))
     with bind_listener(address, key="remote_firewall.listen", advice="choose another address") as listener:
         yield {"remote firewall": lambda: serve(app, listener, **PUBLIC_SERVER)}

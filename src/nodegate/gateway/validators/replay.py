@@ -1,9 +1,8 @@
-"""Replays the stored registrations to each node that may lack them.
+"""Replays the stored validator registrations to each node that may lack them.
 
-A node gets all of them after it was unreachable or its status has changed, and otherwise those that have changed. They go
-directly, like probes, so that they reach a node before it is back in service. A restart that goes unnoticed costs no
-fee: `nodegate.relay.requests.validators.proposals` does not rely on this.
-"""
+A node gets all of them after it was unreachable or its status has changed, and otherwise only those that have changed.
+They are sent directly, like probes, so that they reach a node before it is back in service. An unnoticed restart of a
+node costs no fees, because `nodegate.relay.requests.validators.proposals` does not rely on the replay."""
 
 from __future__ import annotations
 
@@ -30,7 +29,7 @@ from nodegate.relay.validators.store import RegistrationStore, Scope
 log = logging.getLogger("nodegate.daemon")
 
 POLL_INTERVAL = 0.25
-"""Seconds between looks at the store and at the nodes' health."""
+"""Seconds between two checks of the store and of the nodes' health."""
 
 REPEAT_INTERVAL = 60.0
 """Seconds between two replays of a `repeated` topic."""
@@ -55,7 +54,8 @@ _ON_STANDBY = NodeRegistrations(
 
 @dataclass(slots=True)
 class _Progress:
-    """One node's copy of one topic. It has everything up to `revision`, and got all of it at `repeated_at`."""
+    """The replay state of one topic at one node. The node has everything up to `revision`, and last got a full replay
+    at `repeated_at`."""
 
     revision: int = 0
     repeated_at: float = -math.inf
@@ -67,7 +67,8 @@ class _Progress:
 
 @dataclass(slots=True)
 class _NodeProgress:
-    """Valid while the node's `condition` stays the same."""
+    """A node's replay state for each topic. It is discarded when the node's `condition` (URL, pool, intent, health)
+    changes."""
 
     condition: object
     topics: dict[Topic, _Progress] = field(default_factory=lambda: {topic: _Progress() for topic in TOPICS})
@@ -79,7 +80,7 @@ class _NodeProgress:
 
 
 class Replay:
-    """`clock` is the system's. `states` has the beacon nodes by id."""
+    """Replays registrations to beacon nodes. `clock` is the system's. `states` has each beacon node's state, by id."""
 
     def __init__(
         self, store: RegistrationStore, clock: Clock, snapshot: Callable[[], Snapshot], send: Send
@@ -132,13 +133,14 @@ class Replay:
     def _reconcile_node(
         self, node: Node, snapshot: Snapshot, stored: Mapping[Topic, int]
     ) -> NodeRegistrations:
-        """`stored` has the revisions of the node's pool."""
+        """Start a node's due replays, and return its state. `stored` has the current revision of each topic in the
+        node's pool."""
         if not stored:
             return NodeRegistrations(state=RegistrationState.CURRENT, detail="no validator has registered")
         observation = snapshot.observations.get(node.id)
         health = snapshot.health.nodes.get(node.id)
         responds = observation is not None and observation.reading is not None
-        # On another chain, the same indices are other people's validators.
+        # Skip a node on another chain: there, the same validator indices belong to other people.
         if not responds or health is None or "chain" in health.rules or node.intent is Intent.REMOVE:
             self._forget(node.id)
             return NodeRegistrations(
@@ -175,8 +177,11 @@ class Replay:
     async def _replay(
         self, node: Node, address: str | None, scope: Scope, revision: int, progress: _Progress
     ) -> None:
-        """`revision` was read before the items. So if this overwrites a newer item in the node, that one follows."""
-        # A lower revision belongs to a new file.
+        """Send a node the items of one topic, and update `progress`.
+
+        `revision` was read before the items. So if this replay overwrites a newer item in the node, another replay
+        follows with that item."""
+        # A revision that went back means that the store's file was replaced, which needs a full replay.
         is_full = revision < progress.revision or _is_repeat_due(scope.topic, progress, scope.now)
         async with self._slots:
             after = 0 if is_full else progress.revision
@@ -197,7 +202,8 @@ class Replay:
             progress.repeated_at = scope.now
 
     async def _send_all(self, node: Node, address: str | None, scope: Scope, after: int) -> str:
-        """Returns the first error, if any. Raises Unavailable."""
+        """Send the items newer than revision `after`, in batches. Returns an error message, or "" on success. Raises
+        Unavailable."""
         topic = scope.topic
         headers = {"content-type": "application/json", **topic.headers}
         rejection = ""

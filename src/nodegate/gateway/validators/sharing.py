@@ -27,27 +27,28 @@ log = logging.getLogger("nodegate.cluster")
 PREFIX = "nodegate/validators/"
 
 SHARDS = 16
-"""Values per pool and topic. It is part of the stored format."""
+"""The number of values over which the items of one pool and topic are spread. It is part of the stored format."""
 
 MAX_VALUE_BYTES = 500_000
-"""Consul's limit is 512 KiB."""
+"""The size limit of one shared value. Consul allows 512 KiB."""
 
 MAX_DECODED_BYTES = 16 * 2**20
 
 MAX_TOTAL_BYTES = 8 * 2**20
-"""All values together."""
+"""The size limit of all shared values together."""
 
 MAX_KUBERNETES_BYTES = 640 * 1024
-"""The same on Kubernetes, where they share one Secret of 1 MiB with other keys."""
+"""The size limit of all shared values on Kubernetes, where they share one Secret of 1 MiB with other keys."""
 
 POLL_INTERVAL = 0.25
-"""Seconds between looks at the local store."""
+"""Seconds between two checks of the local store."""
 
 FULL_SYNC_INTERVAL = 60.0
-"""Seconds between comparisons of all items, which find those that were only repeated, or have expired."""
+"""Seconds between comparisons of all items. These find the items that clients have sent again unchanged, and those that
+have expired."""
 
 RENEWAL_SECONDS = 600.0
-"""An item that a client has only repeated is written again when the shared one is this much older."""
+"""An item that a client has sent again unchanged is rewritten only when the shared copy is this many seconds older."""
 
 RETRY_DELAY = 2.0
 
@@ -56,7 +57,8 @@ _Value = tuple[Literal[1], list[Registration]]
 
 
 class SharedRegistrations:
-    """`clock` is the system's. Of `max_bytes` in `shared`, half is kept for fee recipients."""
+    """Exchanges registrations with the cluster's store. `clock` is the system's. `max_bytes` limits all values in
+    `shared`, and half of it is reserved for fee recipients."""
 
     def __init__(
         self,
@@ -132,7 +134,8 @@ class SharedRegistrations:
     async def _sync_topic(
         self, scope: Scope, prefix: str, entries: Mapping[str, Entry], sizes: dict[str, int]
     ) -> None:
-        """`sizes` has the bytes of all shared values by key, and is updated."""
+        """Merge one topic's shared `entries` into the local store, and write back what is newer here. `sizes` has the
+        bytes of all shared values by key, and is updated."""
         theirs = await asyncio.to_thread(lambda: {key: decode(entry.value) for key, entry in entries.items()})
         if theirs:
             await self._store.merge(scope, [each for items in theirs.values() for each in items])
@@ -145,7 +148,7 @@ class SharedRegistrations:
             if len(value) > MAX_VALUE_BYTES or (growth > 0 and sum(sizes.values()) + growth > limit):
                 fits = False
                 continue
-            # After a concurrent change, the next listing leads here again.
+            # On a concurrent change, the next listing triggers another sync.
             with suppress(Conflict, NotFound):
                 if value:
                     await self._shared.put(key, value, version=version)

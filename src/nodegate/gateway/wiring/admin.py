@@ -24,14 +24,16 @@ if TYPE_CHECKING:
 MAX_MESSAGE_BYTES = 262_144
 """Maximum size of a dashboard WebSocket message (clicks and forms)."""
 MAX_LOAD_DELAY = 1.0
-"""Seconds that loading waits for the gateway to become ready, which a node that does not respond delays."""
+"""Seconds for which loading the admin API waits for the gateway to become ready. An unresponsive node can delay
+readiness."""
 EARLY_LOAD_MIN_NODES = 100
-"""From this many nodes, loading and probing would slow each other down."""
+"""With at least this many nodes, the admin API is loaded before probing starts, because the two would slow each other
+down."""
 
 
 class AdminServer:
-    """Serves on `listener`, whose connections wait until the code is loaded. `gate` wraps the application. `close` it
-    before the event loop ends."""
+    """The admin API's server. Connections to `listener` wait until its code is loaded. `gate` wraps the application.
+    Call `close` before the event loop ends."""
 
     def __init__(
         self, context: GatewayContext, listener: socket.socket, gate: Callable[[ASGIApp], ASGIApp]
@@ -70,7 +72,7 @@ class AdminServer:
         return self._context.snapshot().ready or bool(connections.poll(0))
 
     async def _load(self) -> ASGIApp:
-        # In a thread: a second of imports would delay probes and failover.
+        # Import in a thread: blocking the event loop for a second would delay probes and failover.
         await asyncio.to_thread(import_module, "nodegate.web.api.app")
         await asyncio.to_thread(import_module, "nodegate.web.api.listen")
         from nodegate.web.api.app import create_app

@@ -88,7 +88,8 @@ Announce = Callable[[list[str]], None]
 
 
 def _role_of(files: Mapping[Role, TokenFile], token: str) -> Role | None:
-    """Not a method, or the admin API would keep the first daemon in memory."""
+    """The role that `token` grants. This is not a method of `Daemon`, or the admin API would keep the first daemon in
+    memory after a reload."""
     return role_of(token, {role: file.token for role, file in files.items()})
 
 
@@ -331,7 +332,7 @@ class Daemon:
         )
 
     def _peer_alerts(self, cluster: Cluster) -> PeerAlerts:
-        """The peers' alert records. While Consul is unavailable, each gateway sends its own notifications."""
+        """The peers' alert records. While the registry is unavailable, each gateway sends its own notifications."""
         alone = cluster.alerts.fault is not None
         return peer_alerts_of(
             cluster.alerts.others,
@@ -383,7 +384,8 @@ class Daemon:
         return self.registry.with_keys(self.sourced.merge_into(known))
 
     def _status_of(self, node: Node) -> Status:
-        """See `StatusOf`."""
+        """A node's status for the discovery sources (`StatusOf`). One that is drained or has weight 0 counts as
+        down."""
         snapshot = self.context.snapshot()
         if self._known_nodes[0] is not snapshot.nodes:
             self._known_nodes = snapshot.nodes, {each.id: each for each in snapshot.nodes}
@@ -410,7 +412,7 @@ class Daemon:
             if not self.cluster.first_sync.done:
                 with suppress(
                     NodegateError
-                ):  # it only saves a reload: HAProxy starts with the right policies
+                ):  # optional: it saves a reload, as HAProxy starts with these policies
                     await self.cluster.policies.sync()
         await self.api_keys.start()
         await self.relay.upgrade()
@@ -426,7 +428,7 @@ class Daemon:
                 await asyncio.sleep(0.1)
 
     async def _fetch_cluster_state(self) -> None:
-        """See `first_sync.Fetch`."""
+        """Read the cluster's state, and apply it here. Raises NodegateError if a part is missing."""
         assert self.cluster is not None
         await self.cluster.require_state()
         inventory = await self.registry.read()
@@ -438,11 +440,12 @@ class Daemon:
         self.reconciler.wake()
 
     async def _show_losses(self, shared: RecoveringKeys) -> None:
-        """Read the inventory when a loss is reported or settled, which the watch of the nodes does not notice."""
+        """Read the inventory again whenever a data loss is reported or settled, because the registry's watch of the
+        nodes does not notice that."""
         while True:
             await shared.report.changed.wait()
             shared.report.changed.clear()
-            with suppress(NodegateError):  # the watch reports it
+            with suppress(NodegateError):  # the registry's watch reports it
                 await self.reconciler.read_registry()
             self.reconciler.wake()
 
@@ -530,7 +533,7 @@ class Daemon:
         return {**jobs, **more}
 
     async def shut_down(self, signal_: signal.Signals, announce: Announce) -> None:
-        """Store the last events and leave Consul; after SIGINT, also stop HAProxy if nodegate started it."""
+        """Store the last events and leave the cluster; after SIGINT, also stop HAProxy if nodegate started it."""
         self.directory.withdraw_admin()
         message = f"nodegate was stopped by {signal_.name}"
         await self.alerting.end(event(self.clock.now(), Kind.STOPPED, "gateway", message))

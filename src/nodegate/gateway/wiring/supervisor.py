@@ -56,7 +56,8 @@ MAX_LISTED_CHANGES = 100
 
 
 class Supervisor(Reloader):
-    """Runs one `Daemon` at a time. `source` is None for a gateway without a file. The constructor raises as `Daemon`'s."""
+    """Runs one `Daemon` at a time. `source` is None for a gateway without a file. The constructor raises BadDocument
+    for invalid nodes."""
 
     def __init__(self, settings: Settings, directory: StateDir, source: ConfigSource | None = None) -> None:
         self._directory = directory
@@ -72,7 +73,8 @@ class Supervisor(Reloader):
         self._ended_by: signal.Signals | None = None
         self._pending: tuple[LoadedConfig, asyncio.Future[ReloadDocument]] | None = None
         self._reloading = asyncio.Lock()
-        self._reloaded_by = AUTOMATIC  # the switch runs in another task than `reload`
+        # The actor of the current reload. It is stored here, because the switch runs in another task than `reload`.
+        self._reloaded_by = AUTOMATIC
         self._last_error = ""
         self._rollback_attempts = 0
         self._ending = asyncio.Event()
@@ -130,7 +132,8 @@ class Supervisor(Reloader):
             return document
 
     async def _try_changed_probes(self, loaded: LoadedConfig) -> None:
-        """Raise BadDocument if a kind file's new `[probe]` fails on healthy nodes, which it would all mark as down."""
+        """Try each changed `[probe]` of a kind file on the healthy nodes. Raises BadDocument if it fails there, because
+        it would mark them all as down."""
         snapshot = self._context.snapshot()
         healthy = [
             subject
@@ -148,7 +151,7 @@ class Supervisor(Reloader):
                 await require_readable(new, of_kind, chains, self._daemon.settings.probe)
 
     def notes(self) -> tuple[str, ...]:
-        """Where the running configuration differs from the files."""
+        """Notes on where the running configuration differs from the files."""
         notes = []
         if self._source is not None and (changed := self._source.changed(self._loaded)):
             advice = "run `nodegate reload`"
@@ -161,7 +164,8 @@ class Supervisor(Reloader):
 
     def _waiting_for_restart(self) -> tuple[str, ...]:
         running, wanted = (
-            each.model_copy(update={"nodes": (), "pools": {}})  # they are reloaded, and may be thousands
+            # Leave out nodes and pools: they need no restart, and there may be thousands.
+            each.model_copy(update={"nodes": (), "pools": {}})
             for each in (self._daemon.settings, self._loaded.settings)
         )
         return tuple(change.key for change in setting_changes(running, wanted) if change.needs_restart)
@@ -190,7 +194,7 @@ class Supervisor(Reloader):
                             result.set_result(await self._switch(loaded))
                         except NodegateError as error:
                             result.set_exception(error)
-                        heap.collect()  # the replaced daemon has several MB
+                        heap.collect()  # free the replaced daemon's several MB
         finally:
             stop.set()
             self._ending.set()
@@ -198,11 +202,12 @@ class Supervisor(Reloader):
             await watchdog
 
     async def _run_watchdog(self, restart_command: Sequence[str]) -> None:
-        """It ends before the other jobs, so that a daemon that hangs while it stops does not start again."""
+        """Run the watchdog. It ends before the other jobs, so that a daemon that hangs while stopping is not
+        restarted."""
         watchdog = Watchdog(
             timeout=self._daemon.settings.gateway.watchdog_timeout,
             command=restart_command,
-            # A restart during a rollback would read the configuration that has just failed.
+            # Rollback attempts count as progress, because a restart would read the configuration that has just failed.
             progress=lambda: (self._daemon.reconciler.heartbeats, self._rollback_attempts),
             report=self._report_hang,
         )
@@ -318,7 +323,8 @@ class Supervisor(Reloader):
             raise
 
     async def _until_policies_are_active(self) -> None:
-        """HAProxy's threads poll for new policies, so one is not active as soon as it is sent."""
+        """Wait until HAProxy enforces each policy. Its threads poll for new policies, so one is not active as soon as
+        it is sent."""
         for policy in self._daemon.reconciler.static_config().guarded.used:
             await until(partial(self._daemon.driver.obeys, policy.name, policy.version), POLICY_WAIT)
 
