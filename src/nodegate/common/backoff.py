@@ -26,7 +26,8 @@ retried together."""
 
 
 class Throttled(Unavailable):
-    """The server rate-limited the request and did not process it. `retry_after` is in seconds, and 0 if it named none."""
+    """The server rate-limited the request and did not process it. `retry_after` is in seconds, and 0 if it named
+    none."""
 
     def __init__(self, text: str, *, retry_after: float = 0.0) -> None:
         super().__init__(text)
@@ -50,8 +51,8 @@ def retry_after(header: str, now: float) -> float:
 class Backoff:
     """Retries throttled requests. `delays` has the minimum pause before each retry, in seconds.
 
-    `Retry-After` is remembered for each resource, so it also holds for a caller that tries again by itself, and it does not
-    delay requests for other resources."""
+    `Retry-After` is remembered for each resource, so it also holds for a caller that tries again by itself, and it does
+    not delay requests for other resources."""
 
     def __init__(self, delays: Sequence[float]) -> None:
         self._delays = delays

@@ -115,7 +115,8 @@ def read_kind_files(folder: Path | None) -> KindFiles:
 
 @cache
 def built_in_kind_files() -> Mapping[str, Path]:
-    """The shipped kind files, by kind. A file without a table `probe` is only the policy of a kind written in Python."""
+    """The shipped kind files, by kind. A file without a table `probe` is only the policy of a kind written in
+    Python."""
     paths = sorted(path for path in _BUILT_IN_FOLDER.glob("*/*.toml") if path.stem == path.parent.name)
     return {path.stem: path for path in paths if b"[probe]" in path.read_bytes().splitlines()}
 

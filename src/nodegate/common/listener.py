@@ -10,8 +10,8 @@ from nodegate.common.errors import Conflict
 
 
 def bind_listener(address: str, *, key: str, advice: str) -> socket.socket:
-    """Listen on `address` (HOST:PORT, * for all IPv4 addresses, [::] for both families). Raises Conflict, naming the setting `key` and the address,
-    if that fails; `advice` is the remedy if it is in use."""
+    """Listen on `address` (HOST:PORT, * for all IPv4 addresses, [::] for both families). Raises Conflict, naming the
+    setting `key` and the address, if that fails; `advice` is the remedy if it is in use."""
     host, port = split_host_port(address)
     try:
         found = socket.getaddrinfo(

@@ -46,7 +46,8 @@ class Pace:
             self._busy.set()
 
     async def sleep(self, seconds: float) -> None:
-        """Sleep for `seconds`. In an idle gateway, sleep until the next `IDLE_INTERVAL` begins or the gateway gets busy."""
+        """Sleep for `seconds`. In an idle gateway, sleep until the next `IDLE_INTERVAL` begins or the gateway gets
+        busy."""
         if not self.is_idle or seconds >= IDLE_INTERVAL:
             await asyncio.sleep(seconds)
             return

@@ -88,7 +88,8 @@ def spawn_detached(
     pass_fds: Sequence[int] = (),
 ) -> int:
     """Start a program that outlives this process, in a session of its own: neither a signal to nodegate nor a closed
-    terminal reaches it. Its output is appended to `log`. Returns its process id, which the caller reaps. Raises OSError."""
+    terminal reaches it. Its output is appended to `log`. Returns its process id, which the caller reaps. Raises
+    OSError."""
     output = _open_log(log)
     try:
         # Not os.posix_spawn: Pythons built against an old C library, such as conda-forge's, lack its `setsid`.

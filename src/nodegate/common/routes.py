@@ -29,9 +29,9 @@ class Redirect:
 class RouteActions:
     """The actions applied to a route's requests, in field order; empty or None: no action.
 
-    `closed` explains why the route denies everybody: its access rules are invalid. `allow` and `deny` are CIDR networks;
-    at most one of them is set. `auth` names a scheme in the settings. `host` is the Host header sent to the node.
-    `strip` and `prepend` are path prefixes.
+    `closed` explains why the route denies everybody: its access rules are invalid. `allow` and `deny` are CIDR
+    networks; at most one of them is set. `auth` names a scheme in the settings. `host` is the Host header sent to the
+    node. `strip` and `prepend` are path prefixes.
     """
 
     closed: str = ""
@@ -181,7 +181,8 @@ _UNBALANCED = {
 
 def to_regex(glob: str, any_one: str = ANY) -> str:
     """Translate a glob to an unanchored regex valid in both HAProxy and Python. `*` and `**` match anything, including
-    dots and slashes; `?`, `[a-z]`, `[!a]`, `{a,b}` and backslash work as usual. Raises ValueError for an invalid glob."""
+    dots and slashes; `?`, `[a-z]`, `[!a]`, `{a,b}` and backslash work as usual. Raises ValueError for an invalid
+    glob."""
     parts: list[str] = []
     braces = 0
     for found in _PART.finditer(glob):

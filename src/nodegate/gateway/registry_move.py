@@ -1,4 +1,5 @@
-"""Copies nodes, policies, bans, API keys and their plans from one registry to another, of any type. The source is not changed."""
+"""Copies nodes, policies, bans, API keys and their plans from one registry to another, of any type. The source is not
+changed."""
 
 from __future__ import annotations
 
@@ -200,7 +201,8 @@ def _is_external(settings: Settings) -> bool:
 
 @dataclass(frozen=True)
 class _Store:
-    """A registry, and the cluster's `keys`. Without those, the values are in a single gateway's files in `directory`."""
+    """A registry, and the cluster's `keys`. Without those, the values are in a single gateway's files in
+    `directory`."""
 
     registry: Registry
     keys: KeyValues | None

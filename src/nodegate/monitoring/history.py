@@ -3,8 +3,8 @@
 Two resolutions: the last five minutes by the second, the last hour in steps of five seconds. Nodes have one ring
 of steps of 30 seconds each for height and latency. A value that was not known is a gap, never a zero.
 
-Memory: a series takes 8 kB, and there are some seventy at most, and two dozen more per pool; a node takes 2.1 kB, so 1,000
-nodes take 2.1 MB and `MAX_NODES` 21 MB.
+Memory: a series takes 8 kB, and there are some seventy at most, and two dozen more per pool; a node takes 2.1 kB, so
+1,000 nodes take 2.1 MB and `MAX_NODES` 21 MB.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ ERRORS = "errors"
 RESCUED = "rescued"
 """Requests per second that succeeded after a discarded attempt; `rescued/REASON` for each reason."""
 REFUSALS = "refusals"
-"""Requests per second that the policy refused; `refusals/RULE` for each rule. A pool's are estimated from a sample of the
-access log, because HAProxy counts them by policy."""
+"""Requests per second that the policy refused; `refusals/RULE` for each rule. A pool's are estimated from a sample of
+the access log, because HAProxy counts them by policy."""
 SESSIONS = "sessions"
 """Requests in flight at nodes."""
 LATENCY = "latency"

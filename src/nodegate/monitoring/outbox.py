@@ -44,8 +44,8 @@ M = TypeVar("M", bound=Message)
 
 
 class Outbox(ABC, Generic[M]):
-    """One receiver's queue, stored by a subclass. `failing_since` and `error` are set while the receiver accepts nothing;
-    `delivered` and `dropped` count since startup, and `last_at` is the time of the last delivery."""
+    """One receiver's queue, stored by a subclass. `failing_since` and `error` are set while the receiver accepts
+    nothing; `delivered` and `dropped` count since startup, and `last_at` is the time of the last delivery."""
 
     log = logging.getLogger("nodegate.alerts")
     failure_note = "its alerts wait and are tried again"

@@ -8,7 +8,8 @@ from datetime import date, timedelta
 from typing import NamedTuple
 
 KEY_PREFIX = "ngk_"
-"""The start of every stored key. It distinguishes keys from paths and from nodes' tokens, even if the rest is mistyped."""
+"""The start of every stored key. It distinguishes keys from paths and from nodes' tokens, even if the rest is
+mistyped."""
 
 POOL_KEY_PREFIX = "nodegate-pool."
 """The start of the name of a key that `nodegate join` has given to a pool."""

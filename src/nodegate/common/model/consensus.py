@@ -72,14 +72,15 @@ class Consensus:
     theirs is failing. `mismatches` are the confirmed failures, by node id.
 
     `doubts` describe differences that eject no node, by node id. They raise an alert. `outvoted` has such a difference
-    for each node that calls should avoid. `gaps` has the kinds of history (`lanes.HISTORY_FEATURES`) of which a node has
-    returned wrong data.
+    for each node that calls should avoid. `gaps` has the kinds of history (`lanes.HISTORY_FEATURES`) of which a node
+    has returned wrong data.
 
     EVM only: `first_logs` has the block from which each node has logs, 0 if no gap was found. A node is absent there
     and in `block_parameter` until it has been probed.
 
     IOTA Rebased only: `state_indexes` says whether a node lists objects that are older than its indexes, which one that
-    was restored from a snapshot may not. A node is absent until it has been compared with one whose indexes are older."""
+    was restored from a snapshot may not. A node is absent until it has been compared with one whose indexes are
+    older."""
 
     head: BlockRef | None = None
     safe: BlockRef | None = None
@@ -118,8 +119,8 @@ class BlockSample:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockReport:
-    """A node's blocks: the `hashes` by height of the requested ones that it has, and of its `safe` and `finalized` ones.
-    The spot check that follows reuses the `head`."""
+    """A node's blocks: the `hashes` by height of the requested ones that it has, and of its `safe` and `finalized`
+    ones. The spot check that follows reuses the `head`."""
 
     hashes: Mapping[int, str]
     head: BlockRef | None = None
@@ -178,7 +179,8 @@ class Evidence:
 
     Logs and receipts: `items` has a digest of each, and `indexed` the same for `SpotCheck.indexed`. `in_bloom` says
     whether the block's bloom covers the logs; None without a usable bloom. State: `latest` is the same balance at the
-    node's head, None if that moved meanwhile. A receipt also has a digest of each of the compared `fields` that it has."""
+    node's head, None if that moved meanwhile. A receipt also has a digest of each of the compared `fields` that it
+    has."""
 
     digest: str | None
     summary: str

@@ -68,15 +68,15 @@ class Secret:
 class Node:
     """One full node as the registry declares it.
 
-    `url` is the node's API endpoint (scheme, host, port, path, query). `weight` uses HAProxy's scale, 0 to 256. A higher
-    `tier` serves only when lower ones have too few nodes. `maxconn` limits concurrent requests (None: the pool's limit).
-    `options` are specific to the kind (see `nodegate.nodes.kinds`). `version` is the compare-and-set token: the
+    `url` is the node's API endpoint (scheme, host, port, path, query). `weight` uses HAProxy's scale, 0 to 256. A
+    higher `tier` serves only when lower ones have too few nodes. `maxconn` limits concurrent requests (None: the pool's
+    limit). `options` are specific to the kind (see `nodegate.nodes.kinds`). `version` is the compare-and-set token: the
     registry's index at the record's last change, 0 if the record is not stored. `address` pins the IP address for
     probes and traffic (None: resolve the name in `url`); it is set for third-party nodes, whose owners could later
-    point the name at our own network. `headers` are added to each request. `{key}` in them and in `url` is replaced
-    by the node's key, which `key` locates: `file:PATH` or `env:NAME`, or a literal key only inside the registry.
-    `secret` is the key as last read; it is never shown. `provider` holds a provider's limits, if any.
-    `ownership` is what the operator has stated; decisions use `effective_ownership`.
+    point the name at our own network. `headers` are added to each request. `{key}` in them and in `url` is replaced by
+    the node's key, which `key` locates: `file:PATH` or `env:NAME`, or a literal key only inside the registry. `secret`
+    is the key as last read; it is never shown. `provider` holds a provider's limits, if any. `ownership` is what the
+    operator has stated; decisions use `effective_ownership`.
     """
 
     id: str

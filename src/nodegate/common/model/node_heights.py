@@ -32,8 +32,8 @@ class NodeHeight:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolHeights:
-    """A pool's quorum `height`, its block time (None until learned), and its nodes. The `forked` ones are out of service
-    for a fork."""
+    """A pool's quorum `height`, its block time (None until learned), and its nodes. The `forked` ones are out of
+    service for a fork."""
 
     height: int
     block_time: Seconds | None

@@ -49,8 +49,9 @@ class Question:
 class Answer:
     """A node's HTTP response. `duration` runs from the request to the last byte. `location` is a redirect's target,
     which is never followed. `partial`: the body is truncated, as the request allowed. `headers` are set for HTTP/2
-    only, and include trailers. `peer` is the `IP:PORT` of a WebSocket. `content_type` is set for HTTP/1, without parameters.
-    `timed_out`: this stands in for the response to an optional request, for which the time did not suffice."""
+    only, and include trailers. `peer` is the `IP:PORT` of a WebSocket. `content_type` is set for HTTP/1, without
+    parameters. `timed_out`: this stands in for the response to an optional request, for which the time did not
+    suffice."""
 
     status: int
     body: bytes
@@ -94,17 +95,18 @@ class Reading:
 
     `height` is the last block that the node has fully processed and serves; `claimed_tip` is its view of the network's
     head (IRI: latest milestone index). `syncing` is its own flag, trusted unless observations contradict it
-    (docs/concepts/health-checks.md). `chain` identifies the network (EVM chain id, IRI coordinator address). `head_time` is the latest
-    block's timestamp. `exposed` names commands that respond but should not be public. `expected` is False if the
-    response (status, body) is not what the kind expects; `note` explains why. `healthy` is the node's own overall
-    health flag. Data (EVM: state) is pruned up to height `pruned`; blocks start at `first_block`, receipts and logs at
-    `first_receipt`. `unsettled` is the number of blocks not yet finalised. `epoch` is the epoch of `height`. `rested`
-    is the head age in seconds at which the node is deprioritised, unless a criterion overrides it. The indexes of
-    transactions and logs start at `first_indexed`, old versions of objects (IOTA) at `first_object`. A node that takes
-    `transactions_only` reports nothing but, perhaps, its chain. `hashes` are those of the block at `height` and of
-    its parent, if the probe has them anyway. With `may_have_more`, further probes will narrow down where its history begins.
-    `kept_blocks` is its number of blocks when `first_block` was found, if that is some probes ago. With `history_failed`,
-    calls for where its history begins have failed, so a missing start does not mean that the node has everything.
+    (docs/concepts/health-checks.md). `chain` identifies the network (EVM chain id, IRI coordinator address).
+    `head_time` is the latest block's timestamp. `exposed` names commands that respond but should not be public.
+    `expected` is False if the response (status, body) is not what the kind expects; `note` explains why. `healthy` is
+    the node's own overall health flag. Data (EVM: state) is pruned up to height `pruned`; blocks start at
+    `first_block`, receipts and logs at `first_receipt`. `unsettled` is the number of blocks not yet finalised. `epoch`
+    is the epoch of `height`. `rested` is the head age in seconds at which the node is deprioritised, unless a criterion
+    overrides it. The indexes of transactions and logs start at `first_indexed`, old versions of objects (IOTA) at
+    `first_object`. A node that takes `transactions_only` reports nothing but, perhaps, its chain. `hashes` are those of
+    the block at `height` and of its parent, if the probe has them anyway. With `may_have_more`, further probes will
+    narrow down where its history begins. `kept_blocks` is its number of blocks when `first_block` was found, if that is
+    some probes ago. With `history_failed`, calls for where its history begins have failed, so a missing start does not
+    mean that the node has everything.
     """
 
     height: int | None = None
@@ -155,7 +157,8 @@ class Reading:
 class Observation:
     """The result of one probe. `at` is its end, `duration` its total time, `latency` the first response's round trip
     (None without a response), `address` the IP address probed. `hangs`: client requests get no response either.
-    `calls` counts the calls that this gateway made for it. After a failure, `earlier_reading` is the node's last reading."""
+    `calls` counts the calls that this gateway made for it. After a failure, `earlier_reading` is the node's last
+    reading."""
 
     node_id: str
     at: Instant
@@ -219,12 +222,13 @@ class Traffic:
     may be retried on another node. `affinity`: nodes may differ in state, so clients need sticky sessions.
     `api_path` is where some nodes of the kind serve the API, and clients may use it with any node; such nodes accept
     WebSockets at `socket_path`. `native_paths` are further such pairs, in which `*` is any one segment; clients may
-    use one only in a pool whose nodes have it. `upstream_path` is the path common to a pool's nodes. `http2`: nodes speak only
-    HTTP/2; `grpc`: gRPC on top of it. `lasting` are the paths of long-lived streams, `historic` those of calls for data
-    that may be pruned. `counts_hops`: nodes identify the client by counting X-Forwarded-For entries, so they get exactly
-    one, whatever proxies are in front. `headers` names the per-node headers used in the pool. `tells_server`: a header
-    identifies the chosen server, because some node's requests are rewritten and the Host header does not. `metered`:
-    some node has provider limits. `beacon_errors`: clients expect errors as `{"code", "message"}`.
+    use one only in a pool whose nodes have it. `upstream_path` is the path common to a pool's nodes. `http2`: nodes
+    speak only HTTP/2; `grpc`: gRPC on top of it. `lasting` are the paths of long-lived streams, `historic` those of
+    calls for data that may be pruned. `counts_hops`: nodes identify the client by counting X-Forwarded-For entries, so
+    they get exactly one, whatever proxies are in front. `headers` names the per-node headers used in the pool.
+    `tells_server`: a header identifies the chosen server, because some node's requests are rewritten and the Host
+    header does not. `metered`: some node has provider limits. `beacon_errors`: clients expect errors as
+    `{"code", "message"}`.
     """
 
     method_key: str | None = None
@@ -272,7 +276,8 @@ class Traffic:
         return tuple(path for path in paths if path and "*" not in path)
 
     def socket_path_of(self, path: str) -> str:
-        """The path at which a node accepts WebSockets if it serves the API at `path`, which may have a proxy's prefix."""
+        """The path at which a node accepts WebSockets if it serves the API at `path`, which may have a proxy's
+        prefix."""
         for api, socket in ((self.api_path, self.socket_path), *self.native_paths):
             if socket and (match := _match_end(api, path.rstrip("/"))):
                 return path[: match.start()] + socket.replace("*", "".join(match.groups()))
@@ -286,7 +291,8 @@ class Traffic:
         return tuple(each + slash for each in dict.fromkeys(known) if each for slash in ("", "/"))
 
     def client_paths(self, path: str) -> tuple[str, ...]:
-        """The paths that clients may know for a node at `path`: its own and its WebSocket's, also without a proxy's prefix."""
+        """The paths that clients may know for a node at `path`: its own and its WebSocket's, also without a proxy's
+        prefix."""
         patterns = (self.api_path, *(api for api, _ in self.native_paths))
         native = [match[0] for api in patterns if api and (match := _match_end(api, path))]
         apis = (path, *native[:1])

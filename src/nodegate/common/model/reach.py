@@ -47,7 +47,8 @@ class Reach:
         """True only if the `other` node has had data at a depth at which this one lacks it."""
         if self.lost is None:
             return False
-        # A search begins with the oldest block, so its first sample already distinguishes a pruned node from a complete one.
+        # A search begins with the oldest block, so its first sample already distinguishes a pruned node from a complete
+        # one.
         if not self.is_final and other.lost is None and other.kept > 0:
             return True
         return other.kept >= self.lost + TOLERANCE_BLOCKS + self.lost // 100

@@ -26,7 +26,8 @@ Found = Iterator[tuple[KeyPath, str]]
 
 
 def cross_faults(settings: Settings, document: Document, kinds: Collection[str]) -> list[Fault]:
-    """Errors that involve several fields: duplicate names, conflicting routes, mixed kinds. `kinds` are the known ones."""
+    """Errors that involve several fields: duplicate names, conflicting routes, mixed kinds. `kinds` are the known
+    ones."""
     checks: tuple[Callable[[Settings, Document], Found], ...] = (
         partial(_kinds, known=kinds),
         partial(_nodes, known=kinds),

@@ -55,7 +55,8 @@ def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: b
 
 
 def relative_files(document: Document) -> list[str]:
-    """The files that a nodegate.toml references by relative path, and its kind files, which must be copied along with it."""
+    """The files that a nodegate.toml references by relative path, and its kind files, which must be copied along with
+    it."""
     mark = Path("/\0")
     names = [
         text.rpartition(f"{mark}/")[2]

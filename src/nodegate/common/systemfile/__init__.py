@@ -51,7 +51,8 @@ def replace(target: Path, text: str, *, backup: Path) -> None:
 
 
 def write(path: Path, text: str) -> None:
-    """Atomically write an operator's file, keeping mode and owner. Expands `~`, follows symlinks. Raises Unavailable."""
+    """Atomically write an operator's file, keeping mode and owner. Expands `~`, follows symlinks. Raises
+    Unavailable."""
     target = Path(os.path.expanduser(path)).resolve()
     content = text.encode()
     try:

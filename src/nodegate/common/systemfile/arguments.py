@@ -11,7 +11,8 @@ _ARGUMENTS_START = 45
 
 
 def replace_arguments(given: Sequence[str], shown: Sequence[str], proc: Path = Path("/proc/self")) -> None:
-    """Overwrite the last arguments, `given`, with `shown`, truncated to fit. Does nothing if unsupported (non-Linux)."""
+    """Overwrite the last arguments, `given`, with `shown`, truncated to fit. Does nothing if unsupported
+    (non-Linux)."""
     try:
         line = (proc / "cmdline").read_bytes()
         start = int((proc / "stat").read_text().rpartition(")")[2].split()[_ARGUMENTS_START])

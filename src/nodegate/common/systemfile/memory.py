@@ -1,7 +1,7 @@
 """Anonymous in-memory files (memfd).
 
-They are created through the C library, because Pythons that were built against an old one, such as conda-forge's and many
-that uv downloads, lack `os.memfd_create` and its constants.
+They are created through the C library, because Pythons that were built against an old one, such as conda-forge's and
+many that uv downloads, lack `os.memfd_create` and its constants.
 """
 
 from __future__ import annotations

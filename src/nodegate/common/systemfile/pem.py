@@ -31,7 +31,8 @@ def read_pem(path: Path) -> str:
 
 
 def read_chain(*paths: Path) -> str:
-    """Read a PEM chain and key from `paths`, leaf certificate first. Raises UnusableFile if a server could not use it."""
+    """Read a PEM chain and key from `paths`, leaf certificate first. Raises UnusableFile if a server could not use
+    it."""
     text = "".join(map(read_pem, paths))
     for label, what in (("BEGIN CERTIFICATE-----", "certificate"), ("PRIVATE KEY-----", "private key")):
         if label not in text:

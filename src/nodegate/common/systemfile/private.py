@@ -107,8 +107,8 @@ def owner_for(path: Path) -> tuple[int, int] | None:
 
 
 def set_aside(path: Path) -> Path:
-    """Rename a corrupt file so that it is not overwritten, and return its new path. The first copies are kept, because they
-    have the most data; later ones share the last name. Raises OSError."""
+    """Rename a corrupt file so that it is not overwritten, and return its new path. The first copies are kept, because
+    they have the most data; later ones share the last name. Raises OSError."""
     names = [path.with_name(f"{path.name}{DAMAGED}{number + 1}") for number in range(MAX_DAMAGED_COPIES)]
     return path.replace(next((name for name in names if not name.exists()), names[-1]))
 

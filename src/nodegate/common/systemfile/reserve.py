@@ -1,7 +1,8 @@
 """Disk space and inodes that are set apart in a state directory, for use when its disk is full. All functions block.
 
-Space is never freed for a write, because a node on the same disk would take it first. Instead, a spare file is overwritten
-and renamed, and the file that it replaces becomes a spare. Databases have a reserve of their own (`sqlite_journal`)."""
+Space is never freed for a write, because a node on the same disk would take it first. Instead, a spare file is
+overwritten and renamed, and the file that it replaces becomes a spare. Databases have a reserve of their own
+(`sqlite_journal`)."""
 
 from __future__ import annotations
 
@@ -51,7 +52,8 @@ def shortage(directory: Path, more_bytes: int = 0) -> str | None:
 
 
 def refill(state: Path, sizes: Mapping[Purpose, Mapping[str, int]]) -> None:
-    """Provide the spare inodes, and spare files of at least these `sizes` by name, as far as there is room. Raises OSError."""
+    """Provide the spare inodes, and spare files of at least these `sizes` by name, as far as there is room. Raises
+    OSError."""
     if shortage(state):
         return
     (state / FOLDER).mkdir(mode=0o700, exist_ok=True)

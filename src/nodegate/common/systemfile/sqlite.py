@@ -243,7 +243,8 @@ class SqliteStore:
 def open_database(
     database: str, form: DatabaseSpec, *, uri: bool = False, make: bool = True
 ) -> sqlite3.Connection:
-    """Verify the database; `make` creates the tables if empty. Raises sqlite3.Error (DatabaseError: foreign, corrupt)."""
+    """Verify the database; `make` creates the tables if empty. Raises sqlite3.Error (DatabaseError: foreign,
+    corrupt)."""
     db = sqlite3.connect(database, uri=uri, isolation_level=None, timeout=form.busy, check_same_thread=False)
     try:
         if make and _is_empty(db):

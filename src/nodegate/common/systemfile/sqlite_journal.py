@@ -2,7 +2,8 @@
 
 A database has a WAL, so that another program's reader never blocks a write. An open WAL works on a full disk, because
 its space is allocated in advance. But SQLite needs new space for the WAL's index each time it opens the file. If
-there is none, the database falls back to a rollback journal, also allocated in advance, until the disk has room again."""
+there is none, the database falls back to a rollback journal, also allocated in advance, until the disk has room
+again."""
 
 from __future__ import annotations
 
@@ -127,7 +128,8 @@ def configure(db: sqlite3.Connection, *, has_reserve: bool) -> None:
 
 
 def use_rollback_journal(db: sqlite3.Connection) -> None:
-    """Use a rollback journal that keeps its space. A file with a WAL is converted, if no other connection has it open."""
+    """Use a rollback journal that keeps its space. A file with a WAL is converted, if no other connection has it
+    open."""
     db.execute("PRAGMA journal_mode = PERSIST")
 
 

@@ -1,1 +1,2 @@
-"""Stored API keys and their usage. `service` ties together `store` (the keys), `usage` (the counts) and `shared_usage`."""
+"""Stored API keys and their usage. `service` ties together `store` (the keys), `usage` (the counts) and
+`shared_usage`."""

@@ -1,12 +1,13 @@
 """The stored form of API keys and plans. Pure.
 
-Gateways of earlier releases read and write the same records. Those up to 0.8.0 drop the fields that they do not know when
-they change one, and `with_dropped_fields` puts them back. Later releases keep unknown fields.
+Gateways of earlier releases read and write the same records. Those up to 0.8.0 drop the fields that they do not know
+when they change one, and `with_dropped_fields` puts them back. Later releases keep unknown fields.
 
 Gateways of 0.4.0 know no plans and no quotas in compute units:
 
 - A key's `settings` are complete, with a copy of its plan's limits.
-- A quota in units is also stored as one of as many calls, unless the key has its own, and is then listed under `implied`.
+- A quota in units is also stored as one of as many calls, unless the key has its own, and is then listed under
+  `implied`.
 """
 
 from __future__ import annotations
@@ -129,7 +130,8 @@ def _known_to_writer(stored: KeyRecord | PlanRecord) -> frozenset[str] | None:
 
 
 def _as_changed_by_0_4(known: KeyRecord, stored: KeyRecord) -> dict[str, object]:
-    """The settings and overrides of `known`, with the changes that 0.4.0 has made. A changed limit overrides the plan."""
+    """The settings and overrides of `known`, with the changes that 0.4.0 has made. A changed limit overrides the
+    plan."""
     as_seen = dict(known.settings) | _implied_quotas(known.settings)
     changes = {
         name: value for name, value in stored.settings if name in _KNOWN_TO_0_4 and value != as_seen[name]

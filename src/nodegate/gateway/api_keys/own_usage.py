@@ -1,7 +1,7 @@
 """Serves a key's own usage and limits to its holder.
 
-HAProxy has checked the key and the rate limit, and passes the key's name (`haproxy.config.firewall.own_usage`). Nothing else
-of the request is read, so a client has no way to name another key.
+HAProxy has checked the key and the rate limit, and passes the key's name (`haproxy.config.firewall.own_usage`). Nothing
+else of the request is read, so a client has no way to name another key.
 """
 
 from __future__ import annotations

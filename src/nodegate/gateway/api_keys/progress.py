@@ -48,7 +48,8 @@ class Progress:
         self._others: dict[str, date] = {}
 
     async def sync(self, own: date | None) -> Mapping[str, date]:
-        """Publish this gateway's date, or None if it has no usage left to share. Returns the others' dates. Raises Unavailable."""
+        """Publish this gateway's date, or None if it has no usage left to share. Returns the others' dates. Raises
+        Unavailable."""
         for _ in range(MAX_ATTEMPTS):
             entry = await self._shared.get(KEY)
             days = dict(self._others)  # to write back if the store has lost the value

@@ -41,7 +41,8 @@ MAX_PART_BYTES = 4 * 2**20
 MONTH_VALUES = 16
 """The number of values over which a month's totals are spread, by key. Part of the stored format."""
 
-# A value is the format's number and the counts, as JSON before compression. Release 0.4.0 ignores all formats but the first.
+# A value is the format's number and the counts, as JSON before compression. Release 0.4.0 ignores all formats but the
+# first.
 _CALLS = 1
 _NOTIFICATIONS = 2
 _MONTH = 3

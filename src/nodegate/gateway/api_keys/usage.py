@@ -1,4 +1,5 @@
-"""The usage of API keys by day, pool and method, and its monthly totals, in SQLite: this gateway's, and a copy of that of all others."""
+"""The usage of API keys by day, pool and method, and its monthly totals, in SQLite: this gateway's, and a copy of that
+of all others."""
 
 # ruff: noqa: S608 -- statements are built from our own words only
 
@@ -144,8 +145,8 @@ class Period(NamedTuple):
 
 class _UsageFile(SqliteFile):
     def _connect(self) -> sqlite3.Connection:
-        """Add the monthly totals to a file that lacks them. The schema's number stays, because release 0.4.0 can still use
-        the file after a rollback, and the triggers then keep the totals right."""
+        """Add the monthly totals to a file that lacks them. The schema's number stays, because release 0.4.0 can still
+        use the file after a rollback, and the triggers then keep the totals right."""
         db = super()._connect()
         try:
             if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'months'").fetchone():
@@ -226,7 +227,8 @@ class UsageStore(SqliteStore):
         return await self.transact(work, write=False)
 
     async def rows(self, period: Period, key: str | None, by: Sequence[Dimension]) -> tuple[UsageRow, ...]:
-        """The usage of one key or all, grouped and sorted `by` at least one dimension. Raises Unsafe beyond `MAX_ROWS`."""
+        """The usage of one key or all, grouped and sorted `by` at least one dimension. Raises Unsafe beyond
+        `MAX_ROWS`."""
         selects = [(_OF_MONTHS, list(map(_month_name, span))) for span in period.months]
         selects += [(sql, list(map(str, span))) for span in period.days for sql in _day_selects(by)]
         if key is not None:
@@ -283,7 +285,8 @@ def _sum_by_key(db: sqlite3.Connection, since: date, until: date, without: str) 
 
 
 def _day_selects(by: Sequence[Dimension]) -> tuple[str, str]:
-    """The queries for the calls and the notifications of some days. Without `day`, they have the columns of `_OF_MONTHS`."""
+    """The queries for the calls and the notifications of some days. Without `day`, they have the columns of
+    `_OF_MONTHS`."""
     day = "day," if "day" in by else ""
     # Use the per-key totals (method '') where they suffice, because they have far fewer rows.
     methods = "method != ''" if "method" in by or "pool" in by else "method = ''"

@@ -62,7 +62,8 @@ class LaterDistrust:
     _expelled: Collection[str] = ()
 
     async def carry_over(self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]) -> dict[str, bytes]:
-        """Return the cluster's keys to replace or add in `saved`. Raises Unavailable if the backup cannot be changed."""
+        """Return the cluster's keys to replace or add in `saved`. Raises Unavailable if the backup cannot be
+        changed."""
         later = {**await self._read_previous(), **registry}
         self._nodes = _nodes(later)
         self._suspensions = {key: value for key, value in later.items() if key.startswith(suspensions.PREFIX)}

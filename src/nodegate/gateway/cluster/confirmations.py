@@ -1,7 +1,8 @@
 """Asks the other gateways to confirm that they enforce a change that restricts access.
 
-Each gateway has one record in the shared keys: its own requests, and the ids of the others' requests that it has confirmed.
-A gateway confirms by comparing the request with what its HAProxy enforces, however the change has reached it."""
+Each gateway has one record in the shared keys: its own requests, and the ids of the others' requests that it has
+confirmed. A gateway confirms by comparing the request with what its HAProxy enforces, however the change has reached
+it."""
 
 from __future__ import annotations
 
@@ -67,7 +68,8 @@ def unconfirmed_warning(gateways: Sequence[Member]) -> str | None:
 @dataclass(eq=False, kw_only=True)
 class Confirmations:
     """The requests and confirmations of gateway `me`. `members` returns the known gateways by name, dead ones included.
-    `enforced` returns this gateway's rule for a subject, or None if it does not apply here; it may raise NodegateError."""
+    `enforced` returns this gateway's rule for a subject, or None if it does not apply here; it may raise
+    NodegateError."""
 
     keys: KeyValues
     me: str

@@ -41,10 +41,10 @@ _EPOCH = Instant(0.0)
 class Member:
     """One gateway. `id` is its cluster-wide name, `address` and `port` its client endpoint, `admin` its admin API's
     URL. `peers` and `exchange` are `HOST:PORT`, or empty if disabled. `peers_tls` is the fingerprint of
-    the peers port's default certificate or a placeholder, and empty in releases without one. `policies` has the active version by kind.
-    `documents` and `kind_files` are `format_digests` of the policies' documents and of the kind files, and empty in
-    earlier releases. `fault` describes what it could not apply. `alive` is Consul's health result, `why` the reason if it is dead, and `since`
-    when this gateway saw that change."""
+    the peers port's default certificate or a placeholder, and empty in releases without one. `policies` has the active
+    version by kind. `documents` and `kind_files` are `format_digests` of the policies' documents and of the kind files,
+    and empty in earlier releases. `fault` describes what it could not apply. `alive` is Consul's health result, `why`
+    the reason if it is dead, and `since` when this gateway saw that change."""
 
     id: str
     address: str
@@ -118,7 +118,8 @@ def meta_of(member: Member) -> dict[str, str]:
 
 
 def parse_members(document: object) -> tuple[Member, ...]:
-    """Parse `/v1/health/service/NAME`, sorted by id. Instances without a Meta name are no gateways. Raises Malformed."""
+    """Parse `/v1/health/service/NAME`, sorted by id. Instances without a Meta name are no gateways. Raises
+    Malformed."""
     if not isinstance(document, list):
         raise Malformed(f"Consul's list of gateways is not a list but a {type(document).__name__}")
     found = []
@@ -343,7 +344,8 @@ def default_name(host: str, directory: Path) -> str:
 
 
 def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
-    """Targets for the Consul agent at that URL. None (a TTL check) if it is remote and the admin address is loopback."""
+    """Targets for the Consul agent at that URL. None (a TTL check) if it is remote and the admin address is
+    loopback."""
     cluster = settings.cluster
     gateway = settings.gateway
     admin_host, admin_port = split_host_port(gateway.admin)

@@ -1,7 +1,7 @@
 """Registers this gateway in Consul, and watches the other gateways there.
 
-Level-triggered: the registration is rewritten whenever Consul's listing differs from it. This repairs an agent that lost
-its data, or a registration that somebody removed."""
+Level-triggered: the registration is rewritten whenever Consul's listing differs from it. This repairs an agent that
+lost its data, or a registration that somebody removed."""
 
 from __future__ import annotations
 

@@ -72,8 +72,8 @@ class Migration:
         await self.leases.leave()
 
     async def start(self) -> None:
-        """Import the old gateways' state before any local decision. Raises Unavailable if there may be old gateways, but
-        neither they, nor this gateway's replica, nor Kubernetes has the state."""
+        """Import the old gateways' state before any local decision. Raises Unavailable if there may be old gateways,
+        but neither they, nor this gateway's replica, nor Kubernetes has the state."""
         await self.leases.start()
         try:
             await self._keys.refresh([OTHER.name])

@@ -1,6 +1,7 @@
 """The default certificate of HAProxy's peers port, derived from the cluster secret.
 
-Every gateway derives the same self-signed certificate, presents it, and trusts no other. So there is nothing to distribute."""
+Every gateway derives the same self-signed certificate, presents it, and trusts no other. So there is nothing to
+distribute."""
 
 from __future__ import annotations
 
@@ -28,8 +29,8 @@ def derive_pem(secret: bytes) -> bytes:
 
 @dataclass(eq=False)
 class PeersCertificate:
-    """The certificate's `file` in `directory`, None while the secret is unknown. Its name contains the `fingerprint`, so
-    that a new secret changes HAProxy's configuration; `changed` is called then."""
+    """The certificate's `file` in `directory`, None while the secret is unknown. Its name contains the `fingerprint`,
+    so that a new secret changes HAProxy's configuration; `changed` is called then."""
 
     directory: Path
     secret: Callable[[], Awaitable[bytes]]
@@ -39,7 +40,8 @@ class PeersCertificate:
     fault: str | None = None
 
     async def update(self, secret: bytes | None = None) -> None:
-        """Derive the certificate from `secret`, by default the current one. A failure keeps the previous certificate."""
+        """Derive the certificate from `secret`, by default the current one. A failure keeps the previous
+        certificate."""
         try:
             pem = derive_pem(secret or await self.secret())
             fingerprint = hashlib.sha256(pem).hexdigest()[:12]

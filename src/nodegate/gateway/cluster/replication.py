@@ -71,7 +71,8 @@ class _Response:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Peer:
-    """A peer, its address, and the time of its last response. `listed` are the seeds' addresses at which it has responded."""
+    """A peer, its address, and the time of its last response. `listed` are the seeds' addresses at which it has
+    responded."""
 
     member: Member
     endpoint: str
@@ -97,7 +98,8 @@ class Replication:
     on_discard: Callable[[list[str]], None] = lambda keys: None
     _outdated: int = 0
     _is_complete: bool = False
-    """True once the whole copy of a peer with the cluster's state has been merged, or an operator has confirmed this one."""
+    """True once the whole copy of a peer with the cluster's state has been merged, or an operator has confirmed this
+    one."""
     _empty: set[str] = field(default_factory=set)
     """The addresses that cannot supply the cluster's state: this gateway's own, and those of gateways that wait for it
     too."""
@@ -239,8 +241,8 @@ class Replication:
         return duplicates
 
     def _prefers(self, current: str, endpoint: str) -> bool:
-        """Whether a gateway that has responded at `endpoint` keeps its `current` one. Alternating between its two address
-        families would reload HAProxy each time. IPv4 wins, because `*` listens only there."""
+        """Whether a gateway that has responded at `endpoint` keeps its `current` one. Alternating between its two
+        address families would reload HAProxy each time. IPv4 wins, because `*` listens only there."""
         return current in self._responding and _is_ipv6_endpoint(endpoint) and not _is_ipv6_endpoint(current)
 
     def _is_scaled_away(self, peer: _Peer) -> bool:

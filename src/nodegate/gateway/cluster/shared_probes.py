@@ -1,12 +1,12 @@
 """Shared probes: assigns each node to one gateway, whose results the others reuse. No I/O, no clock.
 
-Ownership uses rendezvous hashing: each gateway's score for a node is a digest of both names, and the highest score wins,
-so all gateways agree without communicating. When a gateway leaves, only its nodes move, spread over the others; a new
-one takes its share evenly from all.
+Ownership uses rendezvous hashing: each gateway's score for a node is a digest of both names, and the highest score
+wins, so all gateways agree without communicating. When a gateway leaves, only its nodes move, spread over the others; a
+new one takes its share evenly from all.
 
-The owner's results only save probes. A gateway still probes a node when the owner's result is missing or stale, when its
-own last probe failed, and every `OWN_PROBE_PERIOD`-th time, because its network path to the node is different. A peer's
-failed probe is never adopted: it triggers an immediate local probe."""
+The owner's results only save probes. A gateway still probes a node when the owner's result is missing or stale, when
+its own last probe failed, and every `OWN_PROBE_PERIOD`-th time, because its network path to the node is different. A
+peer's failed probe is never adopted: it triggers an immediate local probe."""
 
 from __future__ import annotations
 

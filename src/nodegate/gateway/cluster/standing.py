@@ -22,7 +22,8 @@ READMIT_AFTER = 2.0
 
 
 class Standing(IntEnum):
-    """Whether the cluster's changes reach a gateway's HAProxy. Other releases read the numbers, so they must not change."""
+    """Whether the cluster's changes reach a gateway's HAProxy. Other releases read the numbers, so they must not
+    change."""
 
     CUT_OFF = 1
     HALF = 2

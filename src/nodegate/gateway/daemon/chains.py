@@ -49,8 +49,8 @@ class _Document(BaseModel):
 
 
 class ChainMemory:
-    """The chains of all pools. `peers` returns the peers' documents, or None before the first sync. `faults` explains why
-    the file cannot be written; the chains stay active in memory. `conflicts` lists the pools that a peer has
+    """The chains of all pools. `peers` returns the peers' documents, or None before the first sync. `faults` explains
+    why the file cannot be written; the chains stay active in memory. `conflicts` lists the pools that a peer has
     configured differently."""
 
     def __init__(self, file: Path) -> None:
@@ -87,8 +87,9 @@ class ChainMemory:
         return {pool: self._records[key].chain for pool, key in keys.items() if key in self._records}
 
     def learn(self, facts: ReconcileFacts, kinds: Mapping[str, str]) -> None:
-        """Record the pools' chains from the evaluated `facts`. A configured chain is recorded only when a node is on it,
-        so a corrected typo leaves no trace, and only once per run, so gateways with different settings do not flap."""
+        """Record the pools' chains from the evaluated `facts`. A configured chain is recorded only when a node is on
+        it, so a corrected typo leaves no trace, and only once per run, so gateways with different settings do not
+        flap."""
         conflicts = []
         for pool, view in facts.health.pools.items():
             if view.chain is None:

@@ -45,8 +45,8 @@ class ConfigSource:
         return LoadedConfig(settings=settings, digests=self._digests(files))
 
     def load(self, kinds: Mapping[str, str]) -> LoadedConfig:
-        """Read and validate the files again; `kinds` are those of the running pools. Blocks. Raises BadDocument, also for
-        an invalid policy, which a start would replace by the shipped one. The active kind files stay the same."""
+        """Read and validate the files again; `kinds` are those of the running pools. Blocks. Raises BadDocument, also
+        for an invalid policy, which a start would replace by the shipped one. The active kind files stay the same."""
         with kind_files_on_trial():
             return self._load(kinds)
 

@@ -28,7 +28,8 @@ MAX_REPORTED = 10
 
 
 class ConnectionWatch:
-    """Checks the clients' connections regularly. An address is reported once, and again after a minute without refusals."""
+    """Checks the clients' connections regularly. An address is reported once, and again after a minute without
+    refusals."""
 
     def __init__(
         self, context: GatewayContext, connections: ClientConnections, uploads: ClientUploads

@@ -75,7 +75,8 @@ class DiskWatch:
             await sleep(CHECK_INTERVAL)
 
     def _look(self, now: float) -> tuple[list[str], Sequence[ReplicatedKeys]]:
-        """Repair what can be repaired, and update `notes`. Return the faults, and the databases to check now. Blocks."""
+        """Repair what can be repaired, and update `notes`. Return the faults, and the databases to check now.
+        Blocks."""
         # Unchanged files are still read at each upkeep, because a failing disk can corrupt them without changing their
         # metadata.
         must_read = self._have_files_changed() or bool(self.faults) or now >= self._upkeep_at

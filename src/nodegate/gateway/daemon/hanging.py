@@ -51,7 +51,8 @@ CPU."""
 PROBE_TIMEOUT = Seconds(1.0)
 """Minimum timeout of the quick probe, in seconds."""
 LATENCY_FACTOR = 4
-"""A slow node's timeout is this multiple of its last probe latency: a call on a new TLS 1.2 connection takes four round trips."""
+"""A slow node's timeout is this multiple of its last probe latency: a call on a new TLS 1.2 connection takes four round
+trips."""
 LATENCY_MARGIN = 0.5
 """Seconds that are added to a slow node's timeout (`LATENCY_FACTOR`), for jitter."""
 GRACE_PERIOD = 0.3
@@ -73,7 +74,8 @@ class _Serving(NamedTuple):
 @dataclass(eq=False)
 class HangingNodes:
     """Watches the serving nodes. `responds` probes a node at an address, with a timeout. `observed` receives an
-    observation for each hung node. `suspected` receives the nodes with an unanswered probe whenever that set changes."""
+    observation for each hung node. `suspected` receives the nodes with an unanswered probe whenever that set
+    changes."""
 
     runtime: RuntimeSocket
     responds: Callable[[Node, str | None, Seconds], Awaitable[bool]]

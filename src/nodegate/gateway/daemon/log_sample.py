@@ -38,7 +38,8 @@ _DECODER = msgspec.json.Decoder(_Line)
 
 @dataclass(slots=True)
 class Sample:
-    """Finished requests: latencies of the served ones in seconds; by pool, how many went to nodes and how many failed."""
+    """Finished requests: latencies of the served ones in seconds; by pool, how many went to nodes and how many
+    failed."""
 
     latencies: list[float] = field(default_factory=list)
     ended: Counter[str] = field(default_factory=Counter)

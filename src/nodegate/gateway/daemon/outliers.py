@@ -144,7 +144,8 @@ class Outliers:
                 await sleep(POLL_INTERVAL)
 
     async def collect(self) -> list[tuple[Node, Collection[str]]]:
-        """Update the statistics. Returns the nodes to `test` now, each with the methods that it is suspected of failing."""
+        """Update the statistics. Returns the nodes to `test` now, each with the methods that it is suspected of
+        failing."""
         snapshot = self.snapshot()
         if snapshot.running is None:
             return []

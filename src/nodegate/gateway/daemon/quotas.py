@@ -188,7 +188,8 @@ one."""
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsageLedger:
     """`usage` is by node; `counted` has HAProxy's counters as last read, by node and process (`NODE|PID`).
-    `missing_since` has those absent from the last read: after a reload the new process gets the old one's with a delay."""
+    `missing_since` has those absent from the last read: after a reload the new process gets the old one's with a
+    delay."""
 
     usage: Mapping[str, Usage] = field(default_factory=dict)
     counted: Mapping[str, CallCounts] = field(default_factory=dict)

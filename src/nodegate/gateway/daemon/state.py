@@ -96,7 +96,8 @@ class StateDir:
             os.close(handle)
 
     def repair_lock(self) -> None:
-        """Rewrite the process id in the lock file, which this process holds, if it is damaged. `nodegate down` needs it."""
+        """Rewrite the process id in the lock file, which this process holds, if it is damaged. `nodegate down` needs
+        it."""
         with suppress(OSError), self.lock.open("r+b") as file:
             if file.read(2 * PID_DIGITS) != _own_pid():
                 file.seek(0)
@@ -110,8 +111,8 @@ class StateDir:
         return Unavailable(f"state directory {self.path}: {self.lock.name}: {error.strerror}; {advice}")
 
     def publish_admin(self, url: str) -> None:
-        """Write the admin API's address for the CLI. On a full disk, overwrite the previous file, which is kept for this
-        purpose; raises Unavailable if there is none."""
+        """Write the admin API's address for the CLI. On a full disk, overwrite the previous file, which is kept for
+        this purpose; raises Unavailable if there is none."""
         try:
             kept.keep(self.admin, f"{url}\n")
         except Unavailable as error:
@@ -130,7 +131,8 @@ class StateDir:
             self.admin.replace(self._former_admin)
 
     def owner(self) -> int | None:
-        """The pid of this directory's nodegate, or None. Raises Refused if another user's, Unavailable if unreadable."""
+        """The pid of this directory's nodegate, or None. Raises Refused if another user's, Unavailable if
+        unreadable."""
         try:
             handle = os.open(self.lock, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError:

@@ -24,8 +24,8 @@ _RESTARTED = "NODEGATE_RESTARTED_BY_WATCHDOG"
 
 @dataclass(kw_only=True)
 class Watchdog:
-    """`timeout` is `gateway.watchdog_timeout`. `command` starts this daemon again, and is empty if nothing can. `progress`
-    returns a value that each reconciliation changes, and `report` gets a message about each hang."""
+    """`timeout` is `gateway.watchdog_timeout`. `command` starts this daemon again, and is empty if nothing can.
+    `progress` returns a value that each reconciliation changes, and `report` gets a message about each hang."""
 
     timeout: float
     command: Sequence[str]

@@ -89,7 +89,8 @@ class Disputes:
     async def settle(
         self, reported: Iterable[Dispute], pools: Mapping[str, PoolState], now: float
     ) -> list[Verdict]:
-        """Review the verdicts that are due, and judge new disputes. Returns the verdicts that newly name wrong nodes."""
+        """Review the verdicts that are due, and judge new disputes. Returns the verdicts that newly name wrong
+        nodes."""
         decided = {key for key, each in self._open.items() if each.wrong}
         for verdict in self.verdicts:
             if _is_due(verdict, now):

@@ -1,4 +1,5 @@
-"""The daemon's part of the cache: publishes the pools' state, deletes untrustworthy entries, and enforces the size limit."""
+"""The daemon's part of the cache: publishes the pools' state, deletes untrustworthy entries, and enforces the size
+limit."""
 
 from __future__ import annotations
 

@@ -22,7 +22,8 @@ from nodegate.relay.cache.state import BlockRequest, HeaderRequest, PoolState, S
 
 
 def label_of(node: Node) -> str:
-    """Identifies a node in cache entries. One that replaces it under the same id has another URL, and so another label."""
+    """Identifies a node in cache entries. One that replaces it under the same id has another URL, and so another
+    label."""
     digest = blake2b(f"{node.pool} {without_final_slash(node.url)}".encode(), digest_size=4).hexdigest()
     return f"{node.id}@{digest}"
 

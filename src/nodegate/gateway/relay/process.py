@@ -64,8 +64,8 @@ class RelayProcess:
         self._child: int | None = None
 
     async def upgrade(self) -> None:
-        """Replace a running relay of another version or revision. This must precede HAProxy's new policies, which the old relay's
-        guard may reject. If it fails, `run` tries again and reports why."""
+        """Replace a running relay of another version or revision. This must precede HAProxy's new policies, which the
+        old relay's guard may reject. If it fails, `run` tries again and reports why."""
         if (state := await self.state()) is not None and _is_outdated(state):
             with suppress(Unavailable):
                 await self._start(lazily=False)

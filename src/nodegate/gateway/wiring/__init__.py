@@ -23,8 +23,8 @@ from nodegate.gateway.wiring.supervisor import Supervisor
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 
 GC_THRESHOLDS = (20_000, 20, 20)
-"""Thresholds that make Python's garbage collector run rarely. With 10,000 nodes there are some 300,000 objects, hardly any
-of them garbage; with the defaults, scanning them every few seconds took a fifth of the daemon's CPU."""
+"""Thresholds that make Python's garbage collector run rarely. With 10,000 nodes there are some 300,000 objects, hardly
+any of them garbage; with the defaults, scanning them every few seconds took a fifth of the daemon's CPU."""
 STOP_TIMEOUT = 40.0
 """Seconds that `shut_down` waits for a graceful exit."""
 

@@ -1,7 +1,7 @@
 """Loads and serves the admin API and the dashboard's login.
 
-Importing them takes a third of the daemon's start, and no client's request needs them, so the nodes are put into service
-first. They are not left until their first use: by then, an upgrade may have replaced their files.
+Importing them takes a third of the daemon's start, and no client's request needs them, so the nodes are put into
+service first. They are not left until their first use: by then, an upgrade may have replaced their files.
 """
 
 from __future__ import annotations

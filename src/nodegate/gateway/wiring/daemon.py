@@ -1,7 +1,7 @@
 """The daemon's components and lifecycle.
 
-The code for a cluster, Consul and Kubernetes is loaded only where the settings use it. Those settings need a restart, so
-a running daemon never loads it from the files of a later release.
+The code for a cluster, Consul and Kubernetes is loaded only where the settings use it. Those settings need a restart,
+so a running daemon never loads it from the files of a later release.
 """
 
 from __future__ import annotations
@@ -162,7 +162,8 @@ class Daemon:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[dict[str, Run]]:
-        """Start, and yield the jobs to run. Raises Conflict if an address is in use, and any error from starting HAProxy."""
+        """Start, and yield the jobs to run. Raises Conflict if an address is in use, and any error from starting
+        HAProxy."""
         self._tokens |= {
             Role.OPERATOR: TokenFile(self.directory.token),
             Role.METRICS: TokenFile(self.directory.metrics_token),

@@ -75,8 +75,8 @@ ACCESS_LOG_CHECK_INTERVAL = 1.0
 
 
 async def watch_access_log(access_log: AccessLog, sleep: Sleep = asyncio.sleep) -> None:
-    """Rotate the access log so that it does not fill the disk, and count lost lines. Raises Unavailable after restarting
-    the log writer, so that this is reported as a task restart."""
+    """Rotate the access log so that it does not fill the disk, and count lost lines. Raises Unavailable after
+    restarting the log writer, so that this is reported as a task restart."""
     while True:
         await sleep(ACCESS_LOG_CHECK_INTERVAL)
         if await asyncio.to_thread(access_log.look):

@@ -1,7 +1,8 @@
 """The daemon's process: signals, the admin API, and reloads of nodegate.toml.
 
-A reload replaces the whole `Daemon` by one with the new settings, which adopts HAProxy as after a restart. So no component
-has to handle changing settings. The admin API and the dashboard keep running, and are pointed at the new components.
+A reload replaces the whole `Daemon` by one with the new settings, which adopts HAProxy as after a restart. So no
+component has to handle changing settings. The admin API and the dashboard keep running, and are pointed at the new
+components.
 """
 
 from __future__ import annotations
@@ -80,8 +81,8 @@ class Supervisor(Reloader):
         self._ending = asyncio.Event()
 
     async def serve(self, announce: Announce, restart_command: Sequence[str] = ()) -> None:
-        """Run until SIGINT or SIGTERM. `restart_command` replaces this process if it hangs. Raises Conflict if an address is
-        in use, and any error from starting HAProxy."""
+        """Run until SIGINT or SIGTERM. `restart_command` replaces this process if it hangs. Raises Conflict if an
+        address is in use, and any error from starting HAProxy."""
         address = self._daemon.settings.gateway.admin
         async with AsyncExitStack() as stack:
             stack.enter_context(_handling(signal.SIGHUP, self._hangup.set))
@@ -109,7 +110,8 @@ class Supervisor(Reloader):
             await self._daemon.shut_down(self._ended_by or signal.SIGINT, announce)
 
     async def reload(self) -> ReloadDocument:
-        """Apply the file's current content. Raises Refused without a file, and Unsafe if the old settings stay active."""
+        """Apply the file's current content. Raises Refused without a file, and Unsafe if the old settings stay
+        active."""
         if self._source is None:
             return await super().reload()
         async with self._reloading:

@@ -1,4 +1,5 @@
-"""Prevents duplicate events: a change that is reported where it is made would be found again by event detection. Pure."""
+"""Prevents duplicate events: a change that is reported where it is made would be found again by event detection.
+Pure."""
 
 from __future__ import annotations
 

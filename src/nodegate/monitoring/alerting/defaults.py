@@ -1,8 +1,8 @@
 """The shipped rules, merged with the operator's. Pure.
 
 The thresholds are those that the IRI playbook's monitoring shipped for years (its `alert.rules.yml`), where it has one.
-Its host rules (CPU, memory, disk) belong to the host's own exporter, see docs/guides/monitoring.md. Thresholds in milestones and
-neighbours apply only to IRI: other chains behave differently."""
+Its host rules (CPU, memory, disk) belong to the host's own exporter, see docs/guides/monitoring.md. Thresholds in
+milestones and neighbours apply only to IRI: other chains behave differently."""
 
 from __future__ import annotations
 

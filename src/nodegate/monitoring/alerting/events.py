@@ -1,7 +1,7 @@
 """Event detection: compares the current state with the last reported one. Pure.
 
-Each subject's last reported state (`Reported`) is stored on disk. So nothing is reported twice, a restart causes no flood
-of events, and changes that happened while nodegate was stopped are reported after it starts."""
+Each subject's last reported state (`Reported`) is stored on disk. So nothing is reported twice, a restart causes no
+flood of events, and changes that happened while nodegate was stopped are reported after it starts."""
 
 from __future__ import annotations
 
@@ -111,7 +111,8 @@ class _ChangeDetector(NamedTuple):
             yield StateChange(kind.topic, subject, GONE, None if was_reported else new)
 
     def _state(self, kind: Kind, state: State) -> Iterator[StateChange]:
-        """A change if `kind` is not the last reported one. A good initial state causes no event, unless a peer joins."""
+        """A change if `kind` is not the last reported one. A good initial state causes no event, unless a peer
+        joins."""
         was = self.reported.get((kind.topic, state.subject))
         if was != kind.value:
             new = event(self.now, kind, state.subject, state.text, severity=state.severity, **state.data)

@@ -106,8 +106,9 @@ class Outboxes:
         self._last_id = 0
 
     def put(self, payloads: Iterable[tuple[str, str]]) -> dict[int, Delivery]:
-        """Queue (channel, payload) pairs; return the new deliveries by id, which the caller must store. `wake` sends them.
-        An id is the time in milliseconds, so it cannot collide with an earlier run's, even one that was not loaded."""
+        """Queue (channel, payload) pairs; return the new deliveries by id, which the caller must store. `wake` sends
+        them. An id is the time in milliseconds, so it cannot collide with an earlier run's, even one that was not
+        loaded."""
         now = self._clock.now()
         found = {}
         for channel, payload in payloads:

@@ -1,8 +1,8 @@
 """Alert deduplication across a cluster: one cause produces one notice. Pure.
 
-Each gateway publishes a mark for every alert and channel that it has notified. Gateways are ranked, differently for each
-rule, and each waits for the marks of those ahead of it. So an alert that the first one does not see, or cannot deliver
-on one channel, is sent later by the next, on that channel only."""
+Each gateway publishes a mark for every alert and channel that it has notified. Gateways are ranked, differently for
+each rule, and each waits for the marks of those ahead of it. So an alert that the first one does not see, or cannot
+deliver on one channel, is sent later by the next, on that channel only."""
 
 from __future__ import annotations
 
@@ -116,8 +116,8 @@ def record_of(
     is_delivered: Callable[[str, Instant], bool],
     ends: Resolutions,
 ) -> Record:
-    """Build this gateway's record. `is_delivered` reports whether a channel has delivered everything queued up to a time;
-    peers must send what it cannot. `ends` are the notified resolutions."""
+    """Build this gateway's record. `is_delivered` reports whether a channel has delivered everything queued up to a
+    time; peers must send what it cannot. `ends` are the notified resolutions."""
     notified = (
         mark(alert.key, name)
         for alert in alerts.values()

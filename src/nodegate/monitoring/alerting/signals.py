@@ -135,7 +135,8 @@ def _neighbours(state: _NodeState) -> Measured:
 
 
 def _stall(state: _NodeState) -> Measured:
-    """How long the height was observed not to rise. The time since the last probe, which may be long, does not count."""
+    """How long the height was observed not to rise. The time since the last probe, which may be long, does not
+    count."""
     at = state.health.height_at
     observed_at = state.health.observed_at
     height = state.health.height

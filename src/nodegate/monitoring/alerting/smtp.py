@@ -67,8 +67,8 @@ def compose_mail(
 async def send(
     message: EmailMessage, settings: MailSettings, environ: Mapping[str, str] | None = None
 ) -> None:
-    """Submit the mail. Raises Unavailable if a retry may help, possibly after somebody fixes the login, the sender or the
-    server's rules; Refused if it will never be accepted (unknown recipient, or too large)."""
+    """Submit the mail. Raises Unavailable if a retry may help, possibly after somebody fixes the login, the sender or
+    the server's rules; Refused if it will never be accepted (unknown recipient, or too large)."""
     if settings.server is None:
         raise Unavailable("mail.server is not set: no mail can be sent")
     host, port = split_host_port(settings.server)

@@ -150,8 +150,9 @@ MAX_ROWS = 10_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """An event filter: ids greater than `after`, at or after `since` and before `until`, of these kinds and this subject;
-    the newest `limit` of them, or with `first` the oldest. `actor` is a type of actor, `ANY_ACTOR`, or else an actor's name."""
+    """An event filter: ids greater than `after`, at or after `since` and before `until`, of these kinds and this
+    subject; the newest `limit` of them, or with `first` the oldest. `actor` is a type of actor, `ANY_ACTOR`, or else an
+    actor's name."""
 
     after: int = 0
     since: Instant | None = None
@@ -273,8 +274,8 @@ class EventStore(SqliteStore):
     async def save(
         self, alerts: Mapping[Key, Alert | None], deliveries: Mapping[int, Delivery | None]
     ) -> None:
-        """Store alerts and deliveries (None deletes) in one transaction, so that an alert marked as sent is queued exactly
-        once. A failed write is retried by the next call."""
+        """Store alerts and deliveries (None deletes) in one transaction, so that an alert marked as sent is queued
+        exactly once. A failed write is retried by the next call."""
         self._unsaved_alerts |= alerts
         self._unsaved_deliveries |= deliveries
         alerts = dict(self._unsaved_alerts)
@@ -325,7 +326,8 @@ class EventStore(SqliteStore):
         return await self.transact(lambda db: db.execute(text, values).fetchall(), write=False)
 
     def _trim(self, db: sqlite3.Connection, now: Instant) -> None:
-        # Each type of actor has its own limit, so that no flood of events or automatic bans evicts an operator's changes.
+        # Each type of actor has its own limit, so that no flood of events or automatic bans evicts an operator's
+        # changes.
         for actor in (None, *_ACTOR_TYPES):
             db.execute(
                 "DELETE FROM events WHERE actor IS :actor AND id <= "

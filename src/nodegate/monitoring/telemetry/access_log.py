@@ -1,7 +1,7 @@
 """Reading the access log: requests by their id or trace id, the newest lines, all lines in order, and new lines.
 
-HAProxy appends to `access.log`; a full one is copied to `access.log.1` and so on, then truncated. So files are read with
-`pread`, never mapped: truncating a mapped file kills its reader."""
+HAProxy appends to `access.log`; a full one is copied to `access.log.1` and so on, then truncated. So files are read
+with `pread`, never mapped: truncating a mapped file kills its reader."""
 
 from __future__ import annotations
 
@@ -126,7 +126,8 @@ def _line_or_none(raw: bytes) -> AccessLine | None:
 
 
 def oldest_line(directory: Path) -> AccessLine | None:
-    """The log's oldest line, None if it has none. It reads only the start of a file, and skips one whose start is damaged."""
+    """The log's oldest line, None if it has none. It reads only the start of a file, and skips one whose start is
+    damaged."""
     for path in reversed(log_files(directory)):
         with suppress(OSError), path.open("rb") as file:
             for _ in range(FIRST_LINES):

@@ -35,7 +35,7 @@ def current_reason() -> str | None:
 
 
 def audit_event(at: Instant, kind: Kind, subject: str, text: str, /, **data: object) -> Event:
-    """An event by the current actor. By convention `old` and `new` in `data` are the values before and after the change;
-    they must contain no secret."""
+    """An event by the current actor. By convention `old` and `new` in `data` are the values before and after the
+    change; they must contain no secret."""
     actor, reason = _CAUSE.get()
     return replace(event(at, kind, subject, text, severity=None, **{"reason": reason, **data}), actor=actor)

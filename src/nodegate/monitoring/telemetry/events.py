@@ -1,7 +1,7 @@
 """All kinds of events, with severity and meaning.
 
-An `Event` is stored in the event log and shown to operators; `nodegate.monitoring.telemetry.logs.LogEvent` names log lines.
-The docstrings of the kinds are the text of docs/reference/event-kinds.md; their links are relative to docs/.
+An `Event` is stored in the event log and shown to operators; `nodegate.monitoring.telemetry.logs.LogEvent` names log
+lines. The docstrings of the kinds are the text of docs/reference/event-kinds.md; their links are relative to docs/.
 """
 
 from __future__ import annotations
@@ -210,9 +210,10 @@ class Kind(StrEnum):
 class Event:
     """One thing that happened.
 
-    `subject` is `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`, `key/NAME`, `plan/NAME`, `channel/NAME`,
-    `registration/ID`, `gateway`, `registry` or `haproxy`. `text` is one sentence, and `data` holds JSON-serialisable values. `id` is the
-    sequence number in the log, 0 until it is stored. An event with an `actor` is an audit entry."""
+    `subject` is `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`, `key/NAME`, `plan/NAME`,
+    `channel/NAME`, `registration/ID`, `gateway`, `registry` or `haproxy`. `text` is one sentence, and `data` holds
+    JSON-serialisable values. `id` is the sequence number in the log, 0 until it is stored. An event with an `actor` is
+    an audit entry."""
 
     at: Instant
     kind: Kind

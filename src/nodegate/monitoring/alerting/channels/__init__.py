@@ -31,12 +31,12 @@ def _inherited() -> Mapping[str, str]:
 
 
 class Channel(ABC):
-    """Sends documents to one receiver. Settings that violate `needs`, `takes`, `url_fault` or `missing` are rejected with
-    their line number before a channel is created."""
+    """Sends documents to one receiver. Settings that violate `needs`, `takes`, `url_fault` or `missing` are rejected
+    with their line number before a channel is created."""
 
     needs: ClassVar[tuple[str, ...]] = ("url", "url_file")
-    """Settings of which exactly one is required: `url` (any scheme that `url_fault` accepts), `url_file`, `to`, `command`.
-    A kind that needs another one adds it to `nodegate.common.settings.alerts.ChannelSettings`."""
+    """Settings of which exactly one is required: `url` (any scheme that `url_fault` accepts), `url_file`, `to`,
+    `command`. A kind that needs another one adds it to `nodegate.common.settings.alerts.ChannelSettings`."""
     takes: ClassVar[tuple[str, ...]] = ()
     """Optional settings; all kinds also have `timeout`, `severity` and `resolved`."""
 
@@ -63,9 +63,9 @@ class Channel(ABC):
 
     @abstractmethod
     async def deliver(self, document: Document, number: str) -> None:
-        """Send one document, which covers many alerts, or none in a test (docs/reference/alerts.md lists its fields; `title` is
-        one line, `text` the full message). `number` is the same for every attempt. Raises NodegateError if it was not
-        accepted; it is then retried, except after Refused."""
+        """Send one document, which covers many alerts, or none in a test (docs/reference/alerts.md lists its fields;
+        `title` is one line, `text` the full message). `number` is the same for every attempt. Raises NodegateError if
+        it was not accepted; it is then retried, except after Refused."""
 
     def url(self) -> str:
         """The URL, read at each use, so that a changed file needs no restart. Raises Unavailable."""

@@ -16,7 +16,8 @@ log = logging.getLogger("nodegate.alerts")
 
 
 class EmailChannel(Channel):
-    """Mails through the server of `[mail]`, one to each recipient, so that one bad address does not affect the others."""
+    """Mails through the server of `[mail]`, one to each recipient, so that one bad address does not affect the
+    others."""
 
     needs = ("to",)
 
