@@ -58,10 +58,19 @@ def probe_blobs(node: Node, head: int, first_block: int) -> Conversation[dict[st
         return {}
     first_slot = node.options.get(_FIRST_SLOT)
     if not isinstance(first_slot, int):
-        spec = (yield from _get(_SPEC)).body
-        first_slot = _constant(spec, b"DENEB_FORK_EPOCH") * _constant(spec, b"SLOTS_PER_EPOCH")
-    learned = yield from SEARCH.advance(node, head, _sample, oldest=max(1, first_slot, first_block))
+        first_slot = yield from _first_slot()
+    learned = yield from SEARCH.advance(node, head, _sample, oldest=max(1, first_slot or 0, first_block))
+    if first_slot is None:
+        return learned
     return {**learned, _FIRST_SLOT: first_slot}
+
+
+def _first_slot() -> Conversation[int | None]:
+    """The first slot that can have blobs, or 0 if the node does not name it. None if the request should be repeated."""
+    spec = yield from _get(_SPEC)
+    if spec.status in TRANSIENT_STATUSES:
+        return None
+    return _constant(spec.body, b"DENEB_FORK_EPOCH") * _constant(spec.body, b"SLOTS_PER_EPOCH")
 
 
 def _constant(spec: bytes, name: bytes) -> int:

@@ -14,7 +14,7 @@ from nodegate.common.model import Answer, Instant, Node, Reading, Seconds, Statu
 from nodegate.core.health.rules import assess
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.beacon import OPTIONAL_PATHS, Beacon
-from nodegate.nodes.kinds.beacon.blobs import is_empty_list
+from nodegate.nodes.kinds.beacon.blobs import is_empty_list, probe_blobs
 from nodegate.nodes.kinds.policies import load_policy
 
 beacon = Beacon()
@@ -163,3 +163,21 @@ def test_unfinalized_epochs_up_to_the_configured_limit_are_not_a_fork() -> None:
 )
 def test_an_empty_list_of_blobs_is_recognised_in_json_and_ssz(body: bytes, is_empty: bool) -> None:
     assert is_empty_list(body) is is_empty
+
+
+@pytest.mark.parametrize(("status", "first_slot"), [(200, 320), (404, 0), (503, None), (0, None)])
+def test_the_first_slot_with_blobs_is_learned_unless_its_request_has_failed(
+    status: int, first_slot: int | None
+) -> None:
+    spec = b'{"data":{"DENEB_FORK_EPOCH":"10","SLOTS_PER_EPOCH":"32"}}' if status == 200 else b""
+    search = probe_blobs(Node(id="a", url="http://192.0.2.1:5052", kind="beacon", pool="main"), 1_000_000, 0)
+    (request,) = next(search)
+    assert request.path == "/eth/v1/config/spec"
+    response = Answer(status=status, body=spec, duration=Seconds(0.0))
+    try:
+        while True:
+            search.send((response,))
+            response = Answer(status=503, body=b"", duration=Seconds(0.0))
+    except StopIteration as end:
+        learned = end.value
+    assert learned.get("deneb_slot") == first_slot
