@@ -257,7 +257,7 @@ class SourceWatch:
                 log.info("%s: the nodes of pool %s are of kind %s", self.listed.name, pool, kind)
                 self._kinds[pool] = kind
                 at = self.listed.read_at or self._clock.now()
-                self._set(self._updated(self._found or (), at))
+                self._set(replace(self._updated(self._found or (), at), error=self.listed.error))
 
     async def _follow_forever(self) -> None:
         delay = MIN_RETRY_DELAY

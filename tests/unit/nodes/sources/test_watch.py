@@ -126,6 +126,23 @@ async def test_an_unspecified_kind_is_detected_from_a_responding_node_of_the_poo
     assert [node.kind for node in again.nodes] == ["iri", "evm"]
 
 
+async def test_a_failing_source_keeps_its_error_when_the_kind_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def kind_of(*_: object) -> str | None:
+        return "iri" if source.listed.error else None
+
+    monkeypatch.setattr(module, "kind_of", kind_of)
+    monkeypatch.setattr(module, "DETECT_INTERVAL", 0.0)
+    example = Example([A], Unavailable("away"))
+    source = SourceWatch(SourceSettings(url="example://x"), example, FixedClock(7.0), tmp_path, {})
+    await source.start()
+    running = asyncio.create_task(source.run())
+    await until(lambda: ids(source.listed) == ["a"], what="the kind is found")
+    running.cancel()
+    assert "away" in source.listed.error
+
+
 @pytest.mark.parametrize(
     ("error", "words"),
     [
