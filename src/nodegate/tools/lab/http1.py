@@ -131,9 +131,18 @@ async def read_response(reader: asyncio.StreamReader, *, without_body: bool = Fa
     elif "content-length" in headers:
         body = await reader.readexactly(parse_length(headers["content-length"]))
     else:
-        body = await reader.read(MAX_BODY_BYTES)
+        body = await _read_to_end(reader)
         keep_alive = False
     return Response(status=status, headers=headers, body=body, keep_alive=keep_alive)
+
+
+async def _read_to_end(reader: asyncio.StreamReader) -> bytes:
+    """Read a body that ends with its connection. Raises Malformed if it is too large."""
+    try:
+        await reader.readexactly(MAX_BODY_BYTES + 1)
+    except asyncio.IncompleteReadError as end:
+        return end.partial
+    raise Malformed("the body is too large")
 
 
 def parse_length(text: str, base: int = 10) -> int:
@@ -161,6 +170,8 @@ def format_request(request: Request) -> bytes:
 
     Adds `Connection: close` except on upgrades, because the client's next request may be for the node itself."""
     headers = dict(request.headers)
+    if headers.pop("transfer-encoding", None):  # the body has been decoded
+        headers["content-length"] = str(len(request.body))
     if "upgrade" not in headers:
         headers["connection"] = "close"
     lines = [f"{request.method} {request.target} HTTP/1.1", *(f"{name}: {headers[name]}" for name in headers)]

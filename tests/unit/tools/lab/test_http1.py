@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -28,6 +29,23 @@ def test_a_request_is_read_whole(read: Read) -> None:
 
 def test_a_chunked_body_is_put_together(read: Read) -> None:
     assert read(CHUNKED)[0][0].body == b"abcde"
+
+
+@pytest.mark.parametrize("sent", [PLAIN, CHUNKED])
+def test_a_forwarded_request_has_the_same_body(read: Read, sent: bytes) -> None:
+    (request,), _ = read(sent)
+    (forwarded,), _ = read(http1.format_request(request))
+    assert forwarded.body == request.body
+
+
+async def test_a_response_without_a_length_is_read_until_its_connection_ends() -> None:
+    reader = asyncio.StreamReader()
+    reader.feed_data(b"HTTP/1.1 200 OK\r\n\r\nfirst")
+    reading = asyncio.create_task(http1.read_response(reader))
+    await asyncio.sleep(0)
+    reader.feed_data(b" and last")
+    reader.feed_eof()
+    assert (await reading).body == b"first and last"
 
 
 @settings(max_examples=100)
