@@ -185,7 +185,7 @@ class RuleSettings(Section):
 
 
 class AlertsSettings(Section):
-    """Retention of [events](reference/events.md), and defaults for all [alerts](guides/alerts.md)."""
+    """Retention of [events](reference/event-kinds.md), and defaults for all [alerts](guides/alerts.md)."""
 
     keep_events: int = Field(100_000, ge=100, le=10_000_000)
     """Number of events to keep; the oldest are deleted first. The same number of audit log entries is kept for each

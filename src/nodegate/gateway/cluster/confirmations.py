@@ -43,7 +43,7 @@ class Rule(BaseModel):
 
 
 class Request(BaseModel):
-    """`subject` is as in the audit log: `key/NAME`, `client/ADDRESS` or `policy/KIND`."""
+    """`subject` is as in the audit log: `key/NAME`, `plan/NAME`, `client/ADDRESS` or `policy/KIND`."""
 
     subject: str
     rule: Rule

@@ -179,7 +179,8 @@ class ProbeReport:
 
 
 def fingerprint(node: Node) -> str:
-    """The digest of all fields that affect a probe of the node."""
+    """The digest by which gateways tell that they probe a node in the same way. Other releases must compute the same
+    value, so it covers neither the node's headers and key nor its pinned address."""
     parts = (node.url, node.kind, node.pool, node.tls_verify, sorted(node.options.items()))
     return hashlib.blake2b(repr(parts).encode(), digest_size=8).hexdigest()
 

@@ -16,7 +16,7 @@ from nodegate.common.model import Instant, Seconds
 from nodegate.common.settings import ProbeSettings
 
 # How fast a batch of new nodes gets its first probes: at once for a few (a lone node must not wait), within
-# a second for up to a thousand, and never more than a thousand a second.
+# a second for up to a thousand, and then a thousand a second, but always within one probe interval.
 FIRST_PROBE_STEP = 0.05
 FIRST_PROBE_WINDOW = 1.0
 FIRST_PROBE_RATE = 1000.0

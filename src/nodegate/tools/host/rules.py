@@ -22,7 +22,7 @@ class Severity(StrEnum):
 class Wanted:
     """The target values of a hardened host.
 
-    Ports are TCP. The role moves SSH to `ssh_port`; 22 never passes the audit, because scanners target it. The
+    Ports are TCP. The role moves SSH to `ssh_port`; the default is not 22, because scanners target that. The
     node's API port is only for the gateway; clients use `client_port`. `fd_limit` covers a full node's database,
     peers and clients: stalled requests exhaust the default 1024 within an hour.
     """

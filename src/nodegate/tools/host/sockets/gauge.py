@@ -40,8 +40,8 @@ Bounds = tuple[float, float]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thresholds:
-    """Alert thresholds. Warnings start where `nodegate doctor` fails; critical is four times that, or 95 % of the
-    descriptors. `backlog` and `files` are fractions of their limits."""
+    """Alert thresholds. Warnings start at the limits of `nodegate doctor`; critical is four times that, or 95 % of
+    the descriptors. `backlog` and `files` are fractions of their limits."""
 
     close_wait: Bounds = (WANTED.close_wait, WANTED.close_wait * 4)
     owed: Bounds = (WANTED.owed, WANTED.owed * 4)
