@@ -9,6 +9,7 @@ import os
 import platform
 import re
 import shutil
+import socket
 import sys
 import time
 from collections.abc import Iterator
@@ -54,6 +55,7 @@ def refusals(wanted: Item, packages: list[str], *, is_waiting: bool = False) -> 
     yield from () if is_waiting else login_refusals(wanted)
     yield from source_refusals(wanted)
     yield from sshd_refusals(wanted)
+    yield from address_refusals(wanted)
 
 
 def system_refusals() -> Iterator[str]:
@@ -67,6 +69,23 @@ def system_refusals() -> Iterator[str]:
         yield "root privileges are needed"
     if not is_hardened() and not shutil.which("ss"):
         yield "without ss it is unknown which services the firewall would cut off: `apt-get install iproute2`"
+
+
+def address_refusals(wanted: Item) -> Iterator[str]:
+    """Check that the host has the addresses to which its services bind."""
+    for address in wanted["needs"].get("addresses", ()):
+        try:
+            with socket.socket(
+                socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM
+            ) as probe:
+                probe.bind((address, 0))
+                # Binding alone proves nothing with ip_nonlocal_bind. Nothing is sent.
+                probe.connect(probe.getsockname())
+        except OSError:
+            yield (
+                f"{address} is on none of this host's interfaces, as behind NAT: in its entry in hosts, set `own` to "
+                "the address from `ip address` at which the other hosts reach it"
+            )
 
 
 def room_refusals() -> Iterator[str]:

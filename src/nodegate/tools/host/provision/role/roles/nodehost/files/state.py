@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import sys
 import time
-from collections.abc import Iterator
 from typing import Any
 
 from .consul import JOIN, TRUST, consul_refusals, pending, removed_members, rotation_texts, secrets_conflict
@@ -165,23 +163,6 @@ def awaits_login(wanted: Item, gone: Item) -> bool:
     return bool(wanted["local"] and (closes or lacks_admin) and not is_new_login(wanted))
 
 
-def address_refusals(wanted: Item) -> Iterator[str]:
-    """Check that the host has the addresses to which its services bind."""
-    for address in wanted["needs"].get("addresses", ()):
-        try:
-            with socket.socket(
-                socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM
-            ) as probe:
-                probe.bind((address, 0))
-                # Binding alone proves nothing with ip_nonlocal_bind. Nothing is sent.
-                probe.connect(probe.getsockname())
-        except OSError:
-            yield (
-                f"{address} is on none of this host's interfaces, as behind NAT: in its entry in hosts, set `own` to "
-                "the address from `ip address` at which the other hosts reach it"
-            )
-
-
 def former_texts(wanted: Item) -> dict[str, str]:
     """The contents, by path, of the files that must keep their `former` format on this host.
 
@@ -297,7 +278,6 @@ def differences(wanted: Item) -> Item:
         **details,
         "refusals": [
             *refusals(wanted, packages, is_waiting=is_waiting),
-            *address_refusals(wanted),
             *filter(None, [conflict]),
             *consul_refusals(wanted, restarts=restarts_consul, is_member=JOIN not in consul_changes),
             *existing["questions"],
