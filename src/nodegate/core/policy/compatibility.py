@@ -50,6 +50,17 @@ def without_unwanted_subscriptions(shipped: Mapping[str, Any], own: Mapping[str,
     return {**shipped, "methods": {name: methods[name] for name in methods if name not in subscriptions}}
 
 
+def without_closed_receipts(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a shipped policy without the subscription `transactionReceipts`, if the operator's document (`own`) closes
+    the method that has the same data. The operator's own list of subscriptions can still name it."""
+    types = _table(shipped, "methods", "eth_subscribe", "args", "0").get("one_of")
+    overrides = _table(own, "methods", "eth_getBlockReceipts")
+    if not types or not (overrides.get("deny") or overrides.get("restricted")):
+        return dict(shipped)
+    others = [each for each in types if each != "transactionReceipts"]
+    return merge(shipped, {"methods": {"eth_subscribe": {"args": {"0": {"one_of": others}}}}})
+
+
 def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a method's shipped settings without the list of allowed strings (`one_of`) of each argument for which the
     operator's `overrides` set a `pattern`. Otherwise both would apply, and refuse strings that the operator means to
@@ -82,9 +93,12 @@ def _names_method(own: Mapping[str, Any], name: str) -> bool:
     )
 
 
-def _table(data: Mapping[str, Any], key: str) -> Mapping[str, Any]:
-    value = data.get(key)
-    return value if isinstance(value, Mapping) else {}
+def _table(data: Mapping[str, Any], *path: str) -> Mapping[str, Any]:
+    """The table at this path of keys; empty if there is none."""
+    for key in path:
+        value = data.get(key)
+        data = value if isinstance(value, Mapping) else {}
+    return data
 
 
 def prefer_own_routes(policy: Policy, shipped: Mapping[str, Any], own: Mapping[str, Any]) -> Policy:

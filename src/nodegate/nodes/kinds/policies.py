@@ -13,10 +13,10 @@ from nodegate.common.documents import Document, load, parse, validate
 from nodegate.common.errors import BadDocument
 from nodegate.common.kind_files import KindFiles, active_kind_files, cached_per_files
 from nodegate.common.kind_names import package_of
-from nodegate.common.placeholders import dig
 from nodegate.core.policy.compatibility import (
     adapt_shipped,
     prefer_own_routes,
+    without_closed_receipts,
     without_unwanted_subscriptions,
 )
 from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge, unset_faults
@@ -101,7 +101,7 @@ def _overlaid(kind: str, base: Document, own: Document | None) -> LoadedPolicy:
     if faults := unset_faults(own, base.data):
         raise BadDocument(faults)
     base = replace(base, data=without_unwanted_subscriptions(base.data, own.data))
-    base = replace(base, data=_without_closed_receipts(base.data, own.data))
+    base = replace(base, data=without_closed_receipts(base.data, own.data))
     document = _layered(kind, base, own)
     policy = validate(Policy, document)  # first, so that an error is not repeated for methods that inherit it
     if (adapted := adapt_shipped(base.data, own.data)) != base.data:
@@ -110,17 +110,6 @@ def _overlaid(kind: str, base: Document, own: Document | None) -> LoadedPolicy:
     if faults := sample_faults(policy, own):
         raise BadDocument(faults)
     return LoadedPolicy(policy=prefer_own_routes(policy, base.data, own.data), document=document)
-
-
-def _without_closed_receipts(shipped: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
-    """Remove the subscription `transactionReceipts` from a shipped policy if the operator has closed the method with the
-    same data. The operator's own list of subscriptions can still name it."""
-    types = dig(shipped, "methods.eth_subscribe.args.0.one_of")
-    is_closed = any(dig(own, f"methods.eth_getBlockReceipts.{key}") for key in ("deny", "restricted"))
-    if not types or not is_closed:
-        return shipped
-    others = [each for each in types if each != "transactionReceipts"]
-    return merge(shipped, {"methods": {"eth_subscribe": {"args": {"0": {"one_of": others}}}}})
 
 
 def _with_default_chain(base: Document, own: Document | None) -> Document:

@@ -113,3 +113,21 @@ def test_shipped_retries_and_broadcasts_give_way_to_keys_that_contradict_them() 
     methods = policy_of("beacon", f'kind = "beacon"\n{toml}').methods
     assert methods["rewards"].retry_statuses == methods["attestation_rewards"].retry_statuses == ()
     assert methods["submit_block"].nodes == 1
+
+
+@pytest.mark.parametrize(
+    ("toml", "rule"),
+    [
+        ("[methods.eth_getBlockReceipts]\ncost = 50", ""),
+        ("[methods.eth_getBlockReceipts]\ndeny = true", "arg-value"),
+        ("[methods.eth_getBlockReceipts]\nrestricted = true", "arg-value"),
+    ],
+)
+def test_closing_the_receipts_of_blocks_closes_their_subscription_too(toml: str, rule: str) -> None:
+    policy = policy_of("evm", toml)
+
+    def rule_for(topic: str) -> str:
+        call = {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": [topic]}
+        return validate_request(policy, GuardRequest(body=json.dumps(call).encode())).rule
+
+    assert (rule_for("transactionReceipts"), rule_for("newHeads")) == (rule, "")
