@@ -120,11 +120,11 @@ COMMAND_SYNONYMS = {
     "stop": ("down", "drain"),
     "undrain": ("serve",),
 }
-"""Other tools' names for our commands."""
+"""Command names from other tools, each with the nodegate commands to suggest for it."""
 
 
 class Command(TyperCommand):
-    """A command with our help layout, which knows the gateway's kind files."""
+    """A command with nodegate's help layout, which activates the gateway's kind files before it runs."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         write_help(self, ctx, formatter)
@@ -151,7 +151,7 @@ class Group(TyperGroup):
         return super().parse_args(ctx, args)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """Resolve the command; shell completion calls this too."""
+        """Resolve a subcommand, or fail with a suggestion. Shell completion calls this too, and must not fail."""
         name = args[0] if args else "-"
         if name not in self.commands and not name.startswith("-") and not ctx.resilient_parsing:
             ctx.fail(f"there is no command {name!r}{self._suggest(name, ctx.command_path)}")
@@ -179,7 +179,7 @@ class LazyGroup(Group):
         return super().resolve_command(ctx, args)
 
     def commands_by_path(self, path: str) -> Mapping[str, Collection[str]]:
-        """The root commands, and those of `nodes`, a word that users often omit."""
+        """The commands to suggest from: the root commands, and those of `nodes`, since users often omit that word."""
         return {path: self.commands, f"{path} nodes": load("nodes").commands}
 
 
@@ -284,7 +284,7 @@ def main() -> None:
     except OSError as error:
         if error.errno not in {errno.ENOSPC, errno.EDQUOT, errno.EPIPE}:
             raise
-        # Python flushes the buffer again at exit.
+        # Discard the remaining output: Python flushes the buffer again at exit, and that would fail too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = 1
         if error.errno != errno.EPIPE:
@@ -331,7 +331,7 @@ def _root(
 def _usage(error: typer.TyperException) -> int:
     context = getattr(error, "ctx", None)
     text = error.format_message().strip()
-    for argument in sys.argv[1:]:  # a misplaced URL is repeated in the message
+    for argument in sys.argv[1:]:  # the message may quote a URL with a password
         if _may_have_login(argument):
             from nodegate.common.redaction import shown_url
 

@@ -24,7 +24,7 @@ alerts = typer.Typer(no_args_is_help=True, help="List, test and silence alerts."
 
 EXIT_NOT_DELIVERED = 1
 SINGLETON_SUBJECTS = ("gateway", "haproxy", "registry")
-"""Subjects that have no name part, because there is only one of each."""
+"""Alert subjects without a name part (unlike `node/eu-1`), because there is only one of each."""
 
 
 @alerts.command("list")
@@ -133,7 +133,8 @@ def _warn(daemon: AdminClient, rule: str, node: str | None, subject: str) -> Non
     known = {name for row in rows for name in (f"node/{row.id}", f"pool/{row.pool}")}
     known |= {*SINGLETON_SUBJECTS, *(row.subject for row in document.alerts)}
     category, slash, _ = subject.partition("/")
-    # Clients, gateways and channels without a current alert are not known here.
+    # Only node, pool and singleton subjects can be checked: clients, gateways and channels are known here only while
+    # they have an alert.
     if (not slash or category in {"node", "pool"}) and not any(fnmatchcase(name, subject) for name in known):
         output.note(f"no alert can be about {subject!r}{did_you_mean(subject, sorted(known))}")
 

@@ -38,7 +38,7 @@ from nodegate.nodes.registry.make import make_client
 
 KEY_PREFIX = "nodegate/"
 TRANSIENT_PREFIXES = (confirmations.PREFIX, "nodegate/recovery/")
-"""Keys that describe the running cluster, and mean nothing in a backup."""
+"""Prefixes of registry keys that describe the running cluster, and would be meaningless in a backup."""
 CONFIG_NAME = "nodegate.toml"
 
 Config = Annotated[
@@ -180,7 +180,10 @@ def _warn(warnings: Iterable[str]) -> None:
 
 
 def _carry_over(later: LaterRestrictions, keys_file: Path, config: Path | None) -> dict[str, bytes]:
-    """As `later.carry_over`. If the backup has a cluster's `keys_file`, this reads the registry that `config` names."""
+    """Reapply the restrictions made since the backup, such as revoked keys, and return the cluster's keys to restore.
+
+    If the backup has a `keys_file` of the cluster, this also reads the registry that `config` names.
+    """
     if not keys_file.exists():
         return asyncio.run(later.carry_over({}, {}))
     saved = {key: b64decode(value) for key, value in json.loads(keys_file.read_bytes()).items()}
@@ -205,7 +208,8 @@ def _trusted_again(saved: Path, config: Path | None, directory: StateDir) -> lis
             return []
         before, now = (_distrusted(load_settings(each, {}, try_files=False)) for each in (saved, config))
     except NodegateError:
-        return []  # neither is needed for the restore
+        # The restore needs neither configuration file to be valid.
+        return []
     if names := [name for name, distrusted in now.items() if distrusted and before.get(name) is False]:
         return [
             f"the restored {CONFIG_NAME} trusts {listed(names, limit=MAX_LISTED)}, but {config} says third-party; "
@@ -222,7 +226,7 @@ def _distrusted(settings: Settings) -> dict[str, bool]:
 
 
 def _instant_of(text: str) -> Instant:
-    """The time of a manifest; the epoch if it is invalid."""
+    """Parse a backup manifest's ISO 8601 timestamp; an invalid one gives the epoch."""
     try:
         return Instant(datetime.fromisoformat(text).timestamp())
     except ValueError:
@@ -243,7 +247,7 @@ def _store_name(registry: RegistrySettings) -> str:
 
 
 async def _read_keys(registry: RegistrySettings, prefix: str) -> dict[str, bytes]:
-    """The values of the keys with `prefix`. Those in Consul are as of one index."""
+    """Read the registry's entries whose keys start with `prefix`. From Consul, this is a consistent snapshot."""
     if registry.kubernetes:
         async with aclosing(KubernetesKeys(registry, SteadyClock())) as keys:
             listing = await keys.below(prefix)

@@ -116,7 +116,8 @@ def _run(
             analysis.add(frames)
             now = time.monotonic()
             if not source.total and not frames and 0 <= (wall := time.time()) - analysis.now < 3600:
-                # Pending requests age while no frames arrive, except in a recording that is piped in.
+                # Advance the clock so that pending requests age while no frames arrive. A piped recording with old
+                # timestamps is exempt.
                 analysis.now = wall
             if view is not None and now >= due:
                 bar = None
@@ -145,9 +146,9 @@ def _until_interrupt(source: FrameSource) -> Iterator[None]:
 
 
 MAX_BODY_CHARS = 60
-"""Bodies are truncated to this in tables; JSON has more."""
+"""Length to which tables truncate a request body; the JSON output has longer excerpts."""
 MAX_COMMAND_ROWS = 40
-"""Limit of the command table; JSON has all commands."""
+"""Maximum number of rows in the table of API commands; the JSON output lists them all."""
 
 
 def show(report: Report) -> None:

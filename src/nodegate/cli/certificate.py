@@ -55,7 +55,7 @@ def install(
 ) -> None:
     """Validate your own certificate and install it for the gateway."""
     paths = _paths(config, state)
-    # certbot sets this variable for its hook.
+    # certbot sets this variable when it runs this command as its deploy hook.
     if (renewed := os.environ.get("RENEWED_LINEAGE")) and is_superseded(Path(renewed), paths):
         print("the gateway keeps its certificate, which has other names")
         return

@@ -221,13 +221,14 @@ async def _check(
     report = CheckReport(node=node, result=result, reasons=reasons, observation=observation)
     if not detect_kind or isinstance(reading, Failure):
         return report
-    # Detection may have used up the timeout on a port or scheme that gives no response.
+    # Allow a minimum time for the gRPC probe: detection may have spent the timeout on a silent port or scheme.
     left = min(second_api.TIMEOUT, max(MIN_GRPC_TIMEOUT, timeout - (clock.now() - started)))
     return replace(report, grpc_port=await second_api.find_grpc(node, reading.chain, clock, timeout=left))
 
 
 async def _with_values(report: CheckReport, timeout: float) -> CheckReport:
-    """Add what the node's kind file reads, if it has one. A read that only fork detection needs must work too."""
+    """Add the values that the node's kind file reads, if its kind has one. A failed read that is not optional makes the
+    result critical, even if only fork detection needs it."""
     adapter = adapters().get(report.node.kind)
     if not isinstance(adapter, FileKind) or report.observation.latency is None:  # no response
         return report
@@ -255,7 +256,7 @@ def _candidate_nodes(
             raise typer.BadParameter(f"kind {kind} has no proof of work", param_hint="-p")
 
     def all_options(kind: str) -> Mapping[str, Scalar]:
-        """Options given with -o take precedence."""
+        """The probe options for `kind`: those that the flags imply, overridden by those given with -o."""
         return {
             **(conventions_of(kind).examination if limits else {}),
             **(conventions_of(kind).proof_of_work or {} if pow_ else {}),
@@ -359,7 +360,8 @@ def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
 
 
 def _history(reading: Reading) -> list[str]:
-    """Only for kinds that keep versions of objects. Other kinds' lines stay as monitoring systems know them."""
+    """Phrases that describe how much history the node keeps. Empty unless its kind keeps versions of objects, so that
+    the output for other kinds stays stable for monitoring systems."""
     if reading.first_object is None:
         return []
     starts = {
@@ -420,7 +422,7 @@ def _document(report: CheckReport) -> dict[str, Any]:
         "exposed": reported["exposed"] or (),
         "software_version": reported[
             "version"
-        ],  # as in other node documents, where `version` is the record's
+        ],  # named as in other node documents, where `version` is the record's version
         "lag": None if height is None or tip is None else tip - height,
         **({"grpc_port": report.grpc_port} if report.grpc_port else {}),
         **({"reads": list(map(asdict, report.values))} if report.values else {}),

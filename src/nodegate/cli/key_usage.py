@@ -1,4 +1,4 @@
-"""`nodegate keys usage`: reports on what API keys were served."""
+"""`nodegate keys usage`: usage reports for API keys."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CHART_WIDTH = 40
 
 
 def key_name(name: str) -> str:
-    """A key's name for a URL. Raises BadDocument for a secret, which must not get into one."""
+    """Return `name` for use in a URL. Raises BadDocument if it is a key's secret, which must not appear in a URL."""
     if KEY_PREFIX in name:
         raise BadDocument.at(
             "NAME", "that is a secret, not a key's name; `nodegate keys list` shows how each secret ends"
@@ -81,7 +81,7 @@ def _groups(text: str | None) -> list[str] | None:
 
 
 def _first_day(text: str | None, until: str | None) -> date | None:
-    """`7d` alone is the last seven days, including today. With `--until`, both ends count the days ago."""
+    """Parse --since. Without --until, `7d` means the last seven days including today; with it, seven days ago."""
     day = _day(text, "--since")
     if day and text and text.endswith("d") and until is None:
         return min(day + timedelta(1), datetime.now(UTC).date())

@@ -43,7 +43,7 @@ def set_(*, role: RoleOption = "operator", state: State = None) -> None:
     if sys.stdin.isatty():
 
         def good(typed: str) -> str:
-            known.check(parsed_role, typed)  # before the confirmation prompt
+            known.check(parsed_role, typed)  # reject a bad password before asking to repeat it
             return typed
 
         text = typer.prompt(

@@ -176,7 +176,7 @@ def show_progress(*, check: bool) -> Iterator[Callable[[HostReport], None]]:
     with Progress(*columns, console=Console(stderr=True), disable=not live) as progress:
 
         def show(report: HostReport) -> None:
-            # Not before the first change: until then the host may still be refused.
+            # Announce the SSH move only with the first change: until then, a safety check may refuse the host.
             if report.changes and report.name not in printed:
                 printed[report.name] = 0
                 if report.moving and not check:
@@ -205,7 +205,7 @@ def _summary(reports: list[HostReport], *, check: bool, diff: bool) -> None:
         if diff:
             for text in report.diffs:
                 screen.print(Text(clean(text.expandtabs(4))))
-    # A table would wrap the lines that a refusal offers for the fleet file.
+    # Print multi-line refusals outside the table, which would wrap the lines that they offer for the fleet file.
     listed = {each.name for each in reports if each.outcome is HostOutcome.REFUSED and "\n" in each.message}
     rows = (
         (

@@ -100,7 +100,8 @@ def move(
             registry_move.move(old, new, directory, SystemClock(), overwrite=replace, dry_run=dry_run)
         )
     finally:
-        if directory.path.exists() and (owner := owner_for(directory.lock)):  # run with sudo
+        # Under sudo, give the files to the state directory's owner.
+        if directory.path.exists() and (owner := owner_for(directory.lock)):
             for path in {*directory.path.rglob("*")} - before | {
                 *directory.path.glob("*.json"),
                 *directory.policies.glob("*"),
@@ -131,7 +132,8 @@ def _target(text: str) -> Settings:
 
 
 def _identity(settings: RegistrySettings) -> object:
-    """All `gateways://` URLs name the same file in the state directory."""
+    """A value that is equal for settings that name the same registry. All `gateways://` URLs are equal, because they
+    use the same file in the state directory."""
     return bool(settings.gateways) or (settings.url, settings.datacenter, settings.kubeconfig)
 
 

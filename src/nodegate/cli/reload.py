@@ -9,7 +9,8 @@ from nodegate.core.views.formats import plural
 from nodegate.core.views.reload import ReloadDocument
 
 TIMEOUT = 180.0
-"""Seconds. HAProxy may need two minutes to validate the configuration of a large fleet on a busy machine."""
+"""Seconds to wait for the reload. HAProxy may need two minutes to validate the configuration of a large fleet on a busy
+machine."""
 
 
 def reload(*, options: JsonOptions) -> None:
@@ -21,7 +22,7 @@ def reload(*, options: JsonOptions) -> None:
     try:
         document = options.call(ReloadDocument, "POST", "reload", timeout=TIMEOUT)
     except Unsafe as error:
-        error.exit_code = BadDocument.exit_code  # errors in a file, as for `config check`
+        error.exit_code = BadDocument.exit_code  # the same exit code as `config check`
         raise
     if options.printed(document):
         return

@@ -145,7 +145,7 @@ def _serve(gauge: Gauge, address: str) -> None:
 
 
 def _show(readings: tuple[Reading, ...], *, json_: bool) -> int:
-    """Returns the exit code."""
+    """Print the readings, and return the exit code for the worst of them."""
     if json_:
         document = {"at": time.time(), "ports": [reading.document() for reading in readings]}
         print(json.dumps(document), flush=True)

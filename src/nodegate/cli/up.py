@@ -99,7 +99,7 @@ def up(
     """
     signal.signal(
         signal.SIGHUP, lambda *_: None
-    )  # the daemon's handler is installed only after the slow imports
+    )  # ignore SIGHUP until the daemon installs its handler, after the slow imports
     from nodegate.cli.common.detection import mixed_chains, mixed_chains_text, with_kinds
     from nodegate.cli.common.kinds import use_config_kinds
     from nodegate.cli.common.settings import settings_for
@@ -187,7 +187,7 @@ def haproxy(config: ConfigFile = None, state: State = None) -> None:
     from nodegate.haproxy.runtime.driver import HaproxyDriver
 
     settings = fit_listeners(settings_for(config, os.environ), own_families())
-    unblock_output()  # HAProxy writes its warnings from the threads that serve requests
+    unblock_output()  # HAProxy's request threads write warnings, and must not block
     HaproxyDriver(settings, state or default_state_dir(os.environ)).become()
 
 

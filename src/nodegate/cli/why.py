@@ -69,5 +69,6 @@ def _facts(found: Explanation) -> dict[str, object]:
     }
     for name, texts in lists.items():
         for number, text in enumerate(texts):
-            facts[" " * len(facts) if number else name] = text  # further rows have blank, but distinct names
+            # Continuation rows need blank but distinct names.
+            facts[" " * len(facts) if number else name] = text
     return facts

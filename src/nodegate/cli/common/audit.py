@@ -25,7 +25,8 @@ def user_name() -> str:
 
 
 def record_change(directory: Path, kind: Kind, subject: str, text: str, **data: str) -> None:
-    """Record a change that a command has made in the state directory. A failure is a warning: the change is made."""
+    """Record in the audit log a change that a command has made in the state directory. A failure only prints a warning,
+    because the change has already been made."""
     with acting(Actor(ActorType.OPERATOR, user_name(), via="cli")):
         try:
             spool(directory, audit_event(Instant(time.time()), kind, subject, text, **data))

@@ -1,4 +1,4 @@
-"""Arranges the settings that `init` and `setup` write, so that one pool serves both of IOTA's APIs. Pure."""
+"""Arranges the settings that `init` and `setup` write, so that one pool serves IOTA's JSON-RPC and gRPC APIs. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ def split_grpc_only(nodes: Sequence[NamedNode]) -> tuple[list[NamedNode], list[N
 
 
 def with_grpc(settings: Settings, named: Sequence[NamedNode], grpc_only: Sequence[NamedNode]) -> Settings:
-    """Add gRPC to `settings`, whose nodes are the `named` ones, in order. A URL that was found anyway adds no node."""
+    """Add the gRPC endpoints to `settings`, whose nodes correspond to `named`, in order. A URL in `grpc_only` adds no
+    node if it was already detected as a named node's gRPC port."""
     nodes = []
     pools = dict(settings.pools)
     pool_of_chain = {}

@@ -38,7 +38,7 @@ ERRORS = {error.code: error for error in (Unavailable, Refused, NotFound, Confli
     412: Conflict,
     421: Refused,
 }
-"""Status → error. A 422 with faults is a BadDocument."""
+"""The error class for each HTTP status. A 422 with a list of faults raises BadDocument instead."""
 
 
 class AdminClient:
@@ -108,7 +108,8 @@ class AdminClient:
         version: int | None = None,
         wait: float | None = None,
     ) -> NodeDetail:
-        """Update fields of a node, with `version` only if the record is unchanged. `wait` as in the API."""
+        """Update fields of a node; with `version`, only if its record still has that version. `wait` is the admin API's
+        parameter: how many seconds to wait for the change to take effect."""
         headers = {}
         if version is not None:
             headers = {"If-Match": f'"{version}"'}

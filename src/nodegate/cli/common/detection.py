@@ -32,7 +32,7 @@ T = TypeVar("T")
 TIMEOUT = 10.0
 """Seconds to detect a node's kind: a user is waiting, but the node or this machine may be busy."""
 MAX_CONCURRENT_PROBES = 32
-"""Nodes of a list that are probed concurrently, each over about twenty connections."""
+"""Maximum number of nodes that are probed concurrently. Each probe opens about twenty connections."""
 
 
 class NamedNode(NamedTuple):
@@ -48,7 +48,8 @@ class NamedNode(NamedTuple):
 
 
 def with_kinds(nodes: Sequence[str], *, with_grpc: bool = False) -> list[NamedNode]:
-    """Add the kind to each `--node` value that lacks one, and on request its gRPC port. Prints and raises as `find_node`."""
+    """Detect the kind of each `--node` value that lacks one, and with `with_grpc` its gRPC port. Prints and raises like
+    `find_node`."""
 
     async def named(text: str) -> NamedNode:
         scheme, separator, _ = text.partition("://")
@@ -63,7 +64,7 @@ def with_kinds(nodes: Sequence[str], *, with_grpc: bool = False) -> list[NamedNo
 
 
 async def grpc_port_of(node: Node, chain: str | None, ports: Sequence[int] | None = None) -> int | None:
-    """As `find_grpc`, and print what it finds."""
+    """Detect the node's gRPC port, and print it if there is one."""
     port = await find_grpc(node, chain, SteadyClock(), ports=ports)
     if port is not None:
         note(f"It also has gRPC, on port {port}")

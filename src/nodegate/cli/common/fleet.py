@@ -120,7 +120,7 @@ def pools_listing(rows: Sequence[PoolRow]) -> Listing:
 
 
 def deprioritised_listing(pools: Sequence[PoolRow]) -> Listing:
-    """One row for each pool and each reason for which it has deprioritised nodes."""
+    """A table of the deprioritised nodes, with one row per pool and reason."""
     rows = ((pool.name, row.reason.value, _node_names(row)) for pool in pools for row in pool.deprioritised)
     return Listing(("POOL", "DEPRIORITISED", "NODES"), rows, below=("NODES",))
 

@@ -14,7 +14,7 @@ MAX_NAME_COLUMNS = 26
 """An option with a longer name gets its description on the next line."""
 
 METAVARS_BY_TYPE = {int: "N", float: "SECONDS", Path: "FILE"}
-"""Placeholders for the values of options that name none. A string's is the option's name, as in `--pool POOL`."""
+"""Default metavars, by an option's type. A string option uses its own name, as in `--pool POOL`."""
 
 
 def complete_help(command: Any, path: str) -> None:
@@ -31,14 +31,14 @@ def complete_help(command: Any, path: str) -> None:
 
 
 def value_types(command: Any) -> dict[str, Any]:
-    """The type of one value of each parameter, from the command's own annotations: Typer's description is private."""
+    """The value type of each parameter, by name. It comes from the annotations, because Typer's types are private."""
     if command.callback is None:
         return {}
     return {name: _value_type(hint) for name, hint in get_type_hints(command.callback).items()}
 
 
 def _value_type(hint: Any) -> Any:
-    """`int` for `list[int] | None`."""
+    """Strip `list` and `None` from a type hint: `list[int] | None` gives `int`."""
     while get_origin(hint) in {list, Union, UnionType}:
         (hint,) = set(get_args(hint)) - {NoneType}
     return hint

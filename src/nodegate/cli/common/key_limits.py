@@ -25,7 +25,7 @@ def restriction(name: str, metavar: str | None, text: str) -> Any:
 
 
 def _annotation(limit: str) -> Any:
-    """The type and the option of a limit, as Typer takes them."""
+    """Build the annotation from which Typer derives the option for `limit`."""
     wording = WORDINGS[limit]
     option = f"--{wording.option}"
     if limit in FLAGS:

@@ -56,7 +56,8 @@ def use_checked_kinds(files: KindFiles) -> None:
 
 
 def tunnel_warnings() -> list[Fault]:
-    """The keys of the active kind files, which must be valid, that let a WebSocket pass unchecked."""
+    """A warning for each setting in the active kind files that lets WebSocket traffic bypass the firewall. The files
+    must be valid."""
     from nodegate.core.policy.tunnels import ADVICE, UNCHECKED, tunnel_keys
     from nodegate.nodes.kinds.policies import load_policy
 

@@ -1,4 +1,4 @@
-"""Terminal output: tables that fit any width, prompts, and all of `plain`. No business logic."""
+"""Terminal output: tables that fit any width, and prompts. Also re-exports the functions of the module `plain`."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def confirm() -> None:
 
 GAP = "  "
 MAX_STYLED_ROWS = 1000
-"""Longer listings are printed without colours: they are for `grep` and `less`, and should be fast."""
+"""Listings with more rows are printed without colours, for speed: they are read with `grep` or `less`."""
 
 
 class Listing:

@@ -1,4 +1,4 @@
-"""Messages and JSON on the terminal. They need no layout, so the daemon does not load Rich for them."""
+"""Prints messages and JSON. Separate from `output`, so that the daemon can print without importing Rich."""
 
 from __future__ import annotations
 

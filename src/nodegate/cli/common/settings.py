@@ -124,7 +124,7 @@ def _assign_pools(
         kinds.setdefault(node.pool, node.kind)
     pools: dict[str, dict[str, object]] = data.setdefault("pools", {})  # type: ignore[assignment]
     assigned = []
-    numbers: dict[str, dict[str, int]] = {}  # by kind and chain
+    numbers: dict[str, dict[str, int]] = {}  # the pool's number, by kind and chain
     for node, chain in declared:
         if kinds.setdefault("main", node.kind) == node.kind:
             pool = "main"

@@ -52,7 +52,7 @@ def until(
     deadline = time.monotonic() + within
     with _progress() as report:
         while True:
-            is_last = time.monotonic() >= deadline  # checked first: a poll may be slow
+            is_last = time.monotonic() >= deadline  # before the poll, which may be slow
             node = poll()
             if done(node):
                 return node
@@ -63,8 +63,8 @@ def until(
 
 
 def until_drained(daemon: AdminClient, node_id: str, within: float) -> NodeDetail:
-    """Wait until the node is drained and has no requests in flight at any API. Raises Unavailable if one of them takes over
-    `within` seconds."""
+    """Wait until the node is drained and none of its APIs has requests in flight. Raises Unavailable if an API takes
+    longer than `within` seconds."""
 
     def wait_for(name: str) -> NodeDetail:
         return until(
@@ -97,7 +97,7 @@ def until_gone(daemon: AdminClient, node_id: str, within: float) -> None:
 
 @contextmanager
 def note_on_interrupt(sentence: str) -> Iterator[None]:
-    """On Ctrl-C, print which changes remain."""
+    """On Ctrl-C, print `sentence`, which tells the user which changes remain in effect."""
     try:
         yield
     except KeyboardInterrupt:

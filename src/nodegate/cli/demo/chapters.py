@@ -15,7 +15,7 @@ from nodegate.core.views.models import NodeRow
 from nodegate.tools.lab.faults import FaultName
 
 Chapter = Callable[[Stage], Awaitable[None]]
-"""Raises Unavailable with an explanation if the gateway does not behave as promised."""
+"""One step of a demo story. It raises Unavailable with an explanation if the gateway does not behave as promised."""
 
 
 async def _opening(stage: Stage) -> None:
@@ -87,7 +87,7 @@ async def _drain(stage: Stage) -> None:
     await stage.gateway.call_api(lambda client: client.revise(stage.names[0], {"intent": "drain"}))
     await stage.node(stage.names[0], lambda row: not row.serving and not row.sessions, "to drain")
     took = time.monotonic() - began
-    # Its last responses may still be waiting in the clients' sockets.
+    # Wait for more responses first: the drained node's last ones may still be unread in the clients' sockets.
     await stage.wait_for_responses(stage.load.report().ok + CONNECTIONS)
     before = stage.load.report()
     await stage.wait_for_responses(before.ok + 100)

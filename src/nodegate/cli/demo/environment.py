@@ -41,17 +41,17 @@ MAX_LOG_LINES = 15
 DEFAULT_PORTS = (14267, 9780, 9790)
 """The usual ports for clients, the admin API and the registration page."""
 RANDOM_PORTS = range(20_000, 32_000)
-"""Below the range that Linux assigns to outgoing connections."""
+"""Ports to pick from at random. They lie below Linux's ephemeral range, which outgoing connections use."""
 START_ATTEMPTS = 3
 REQUESTS_PER_SECOND = 100.0
 CONNECTIONS = 50
-"""Each is a separate client with sticky sessions; there are enough that every node gets some."""
+"""Connections of the client load. Each is a client with a sticky session; there are enough to reach every node."""
 
 PROVIDER = "provider"
 """Node id of the paid provider."""
 
 NO_CACHE_HEADERS = {"Cache-Control": "no-cache"}
-"""Sends every request to a node."""
+"""Request headers that bypass the cache, so that every request reaches a node."""
 
 SETTINGS = """\
 # The demo's gateway: probes are more frequent than in production, to keep the demo short.
@@ -86,7 +86,8 @@ public_url = "{url}"
 networks = ["127.0.0.0/8"]
 first_weight = 1.0
 """
-"""Continues the pool's table in `SETTINGS`. The volunteer starts at its full weight, so that it soon has clients."""
+"""Settings for the volunteer's chapter; the first lines belong to the pool's table in `SETTINGS`. The volunteer starts
+at full weight, so that it soon gets clients."""
 
 SCALING = """
 [pools.main.scaling]
@@ -131,8 +132,8 @@ class DemoGateway:
         return f"{self.url}/join"
 
     async def start_on_free_ports(self, *, prefer_defaults: bool, mailbox: Mailbox | None = None) -> None:
-        """The first start; a `mailbox` enables the registration page. Another program may take a free port before
-        nodegate binds it. Raises as `start`."""
+        """Start the gateway for the first time, retrying on other ports if another program takes one first. A `mailbox`
+        enables the registration page. Raises like `start`."""
         for attempt in range(1, START_ATTEMPTS + 1):
             ports: Sequence[int]
             if prefer_defaults and attempt == 1:
@@ -156,7 +157,7 @@ class DemoGateway:
         return None
 
     async def start(self) -> None:
-        """Start it and wait until it is healthy. Raises as `raise_if_exited` and `until`."""
+        """Start the gateway and wait until it is healthy. Raises like `raise_if_exited` and `until`."""
         with self.log.open("wb") as log:
             self._process = await self._run("up", "-c", str(self.config), output=log)
         await until(
@@ -183,7 +184,7 @@ class DemoGateway:
         await (await self._run("down", output=asyncio.subprocess.DEVNULL)).wait()
 
     async def restart_with(self, settings: str) -> None:
-        """Add to its nodegate.toml and restart nodegate alone, as after an upgrade. Raises as `start`."""
+        """Append `settings` to nodegate.toml and restart nodegate while HAProxy keeps running. Raises like `start`."""
         with self.config.open("a", encoding="utf-8") as file:
             file.write(settings)
         await self._end(signal.SIGTERM)
@@ -324,22 +325,22 @@ class Stage:
     began: float
     on_event: Callable[[DemoEvent], None]
     subscribers: Subscribers | None = None
-    """Only for EVM nodes."""
+    """The clients that subscribe to new blocks; None unless the nodes are EVM nodes."""
     provider: LabProvider | None = None
-    """Serves the last node of the lab, where the story has a provider."""
+    """The simulated provider in front of the lab's last node; None if the story has no provider."""
     mailbox: Mailbox | None = None
     """Receives the registration page's mails. Only for IRI nodes."""
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The ids of the first nodes, such as iri-1."""
+        """The ids of the lab's initial nodes, such as iri-1."""
         return tuple(node.id for node in self.lab.nodes)
 
     def report(self, chapter: str, text: str, took: float | None = None) -> None:
         self.on_event(DemoEvent(at=time.monotonic() - self.began, chapter=chapter, text=text, took=took))
 
     async def until(self, poll: Callable[[], Awaitable[T]], condition: Callable[[T], bool], what: str) -> T:
-        """As `until`, but fails immediately if the gateway or the lab has exited."""
+        """Poll until `condition` holds, like the module's `until`, but fail at once if the gateway or lab exits."""
         return await until(poll, condition, what, self.gateway.raise_if_exited, self.lab.raise_if_exited)
 
     async def wait_for_responses(self, count: int, node: str | None = None) -> None:

@@ -44,7 +44,7 @@ async def lying_volunteer(stage: Stage) -> None:
 
 
 async def _join(stage: Stage, node: LabNode) -> str:
-    """Return the id that the registration page gives the node."""
+    """Register `node` on the registration page, wait until it serves, and return its id."""
     assert stage.mailbox is not None
     began = time.monotonic()
     await register(stage.gateway.page_url, node, stage.mailbox)
@@ -63,9 +63,11 @@ async def _join(stage: Stage, node: LabNode) -> str:
 
 
 async def _lies_until_suspended(stage: Stage, name: str) -> int:
-    """Read a balance, and count the false ones. Audits keep their usual sampling rate, so that takes some dozens.
+    """Request balances until the node `name` is suspended, and return the number of false responses.
 
-    Only one call is in flight, so that a busy machine is not overloaded."""
+    Audits keep their usual sampling rate, so this takes a few dozen lies. Only one call is in flight, so that a busy
+    machine is not overloaded.
+    """
     wallets = cycle(WALLET_ADDRESSES)
     wallet = next(wallets)
     lies = 0
@@ -77,7 +79,7 @@ async def _lies_until_suspended(stage: Stage, name: str) -> int:
             if not response.ok:
                 raise Unavailable(f"a wallet's request failed with {response.status}: {body}")
             if body["balances"] == TRUE_BALANCES:
-                wallet = next(wallets)  # sticky sessions keep this one away from the volunteer
+                wallet = next(wallets)  # this wallet's sticky session is on an honest node
             else:
                 lies += 1
 

@@ -14,7 +14,7 @@ from nodegate.tools.lab.remote import LabNode
 
 OWNER = "volunteer@example.org"
 FORM_ATTEMPTS = 5
-"""The page's check of the node has a fixed timeout, which a busy machine can exceed."""
+"""Attempts to submit the form. The page checks the node with a fixed timeout, which a busy machine can exceed."""
 
 _FORM_TOKEN = re.compile(r'name="form" value="([^"]+)"')
 _CONFIRMATION_LINK = re.compile(r"http://\S+/confirm/\S+")
@@ -22,12 +22,12 @@ MAX_QUOTED_CHARS = 400
 
 
 async def register(page_url: str, node: LabNode, mailbox: Mailbox) -> None:
-    """Raises Unavailable if the page does not accept the node."""
+    """Register `node` and confirm it with the mailed link. Raises Unavailable if the page rejects the node."""
 
     async def links() -> list[str]:
         return _CONFIRMATION_LINK.findall("\n".join(mailbox.texts))
 
-    cookies = aiohttp.CookieJar(unsafe=True)  # the page has an IP address, not a name
+    cookies = aiohttp.CookieJar(unsafe=True)  # accept cookies from an IP address
     async with aiohttp.ClientSession(cookie_jar=cookies, timeout=aiohttp.ClientTimeout(TIMEOUT)) as browser:
         for attempt in range(1, FORM_ATTEMPTS + 1):
             try:

@@ -69,7 +69,8 @@ def join(
     with options.client() as daemon:
         status = daemon.status()
         offer = remote.offer()
-        if offer.page != remote.url:  # otherwise one pool could pass our proof on to another
+        # Insist on the page's own URL: otherwise one pool could forward this gateway's proof to another pool.
+        if offer.page != remote.url:
             raise BadDocument.at(
                 "URL", f"this page's address is {offer.page}; use that if it is the pool you mean"
             )
@@ -139,7 +140,8 @@ def _how_to_remove(page: str) -> str:
 def _apply(
     applications: Sequence[Application], earlier_keys: Sequence[str], title: str, wait: float
 ) -> tuple[Application, str]:
-    """The first application that the pool accepts, and its key. One that has an earlier key is tried first."""
+    """Try the applications in turn, and return the first that the pool accepts, with its key's name. One that can reuse
+    an earlier key is tried first."""
 
     def apply(application: Application) -> tuple[Application, str]:
         note(f'Offering {application.url} to "{title}", for up to {application.capacity:,} calls per second.')
@@ -158,7 +160,8 @@ def _apply(
 
 
 def _own_urls(endpoint: str, page: PoolPage, offer: Offer) -> list[str]:
-    """This gateway's URL in each address family in which it listens and reaches the pool. A firewall may block one."""
+    """This gateway's candidate URLs: one for each address family in which it listens and can reach the pool. Both are
+    offered, because a firewall may block one."""
     host = url_host_port(endpoint)[0]
     seen = [offer.client]
     if offer.client.version == 6 and (host == "::" or not is_ipv6(host)):

@@ -15,7 +15,8 @@ from nodegate.core.views.models import PoolRow
 
 
 def matching_pool(offer: Offer, pools: Sequence[PoolRow], wanted: str | None) -> PoolRow:
-    """The only pool of a kind and chain that the page takes. Raises BadDocument, Refused."""
+    """The local pool whose kind and chain the registration page accepts. Raises Refused if there is none, and
+    BadDocument if there are several or `wanted` is unknown."""
     names = [pool.name for pool in pools]
     if wanted is not None and wanted not in names:
         raise BadDocument.at("--pool", f"there is no pool {wanted!r}{did_you_mean(wanted, names)}")
@@ -25,7 +26,7 @@ def matching_pool(offer: Offer, pools: Sequence[PoolRow], wanted: str | None) ->
         theirs = " or ".join(_describe(kind, chain) for kind, chain in offer.chains.items())
         ours = " and ".join(_describe(pool.kinds[0], pool.chain) for pool in candidates)
         raise Refused(f"{offer.page} takes {theirs}, but this gateway has {ours or 'no nodes'}")
-    if wanted is None:  # a pool's membership includes its companion
+    if wanted is None:  # joining with a pool includes its companion (gRPC) pool
         companions = {companion_name(pool.name) for pool in fitting if pool.up + pool.degraded}
         fitting = [pool for pool in fitting if pool.name not in companions]
     if len(fitting) > 1:
@@ -45,7 +46,8 @@ def _describe(kind: str, chain: str | None) -> str:
 
 
 def public_url(endpoint: str, seen: str) -> str:
-    """The URL of a local `endpoint` for a pool that has `seen` us at this IP address. Raises BadDocument."""
+    """The public URL of the local listener `endpoint`. `seen` is this gateway's IP address as the remote pool sees it.
+    Raises BadDocument."""
     if not endpoint:
         raise BadDocument.at("--url", "give this gateway's public URL")
     parts = urlsplit(endpoint)

@@ -22,7 +22,8 @@ from nodegate.nodes.pool_page import PoolPage
 POLL_INTERVAL = 1.0
 FIRST_CHECK_TIMEOUT = 60.0
 EXPIRY_MARGIN = 120.0
-"""Seconds by which an unconfirmed key outlasts the wait. It expires by itself if the command is killed."""
+"""Seconds that an unconfirmed key stays valid after the wait for confirmation ends. The key has an expiry so that a
+killed command does not leave it valid."""
 
 
 class NotAccepted(Refused):
@@ -45,12 +46,13 @@ class Application:
         return key_name_prefix(self.page.url, self.url, self.email)
 
     def resume(self, key: str) -> bool:
-        """Keep an earlier key, with the new capacity. False if its registration differs or has ended."""
+        """Reuse the registration of an earlier `key`, with the new capacity. Returns False if that registration has
+        other details or has ended."""
         if not key.startswith(self.key_prefix) or not self.page.member(key).is_open:
             return False
         self.daemon.send("PATCH", "keys", key, document={**rate_limits(self.capacity), "expires_at": None})
         member = self.page.refresh(key)
-        # Only a lost secret needs a new registration, which costs the node its probation.
+        # Register again only if the pool's secret is no longer valid: a new registration restarts the node's probation.
         if member.problem and "key-unknown" not in member.problem:
             raise Unavailable(f"{member.problem}; run this command again to give the pool the capacity")
         return member.is_open and not member.problem
@@ -65,7 +67,7 @@ class Application:
             "expires_at": iso(Instant(time.time() + wait + EXPIRY_MARGIN)),
             **rate_limits(self.capacity),
         }
-        # Valid keys come first, so that failed attempts do not displace them.
+        # List valid keys first: the list is truncated, and keys of failed attempts must not displace them.
         valid = {each.key for each in self.daemon.status().memberships}
         earlier = [
             f"{each.name}:{each.proof}"
@@ -93,7 +95,8 @@ class Application:
         return key
 
     def first_check(self, key: str) -> Member:
-        """The registration, once the pool has judged the node's health or waits for its operator."""
+        """Wait until the pool has evaluated the node's health or needs its operator's approval, and return the
+        registration. After a timeout, return it as it is."""
         pending = {"approved", "joining", "checking"}
         return self._poll(key, lambda member: member.status not in pending, FIRST_CHECK_TIMEOUT)
 
@@ -130,7 +133,7 @@ class Application:
 
 
 def withdraw(daemon: AdminClient, page: PoolPage, key: str) -> str:
-    """Revoke the key, and tell the pool. Returns why that still has the registration, or ""."""
+    """Revoke the key and notify the pool. Returns why the pool still has the registration, or "" if it has ended."""
     daemon.send("DELETE", "keys", key)
     try:
         forms = ({"proof": each.proof} for each in _pool_keys(daemon) if each.name == key)
@@ -145,5 +148,5 @@ def withdraw(daemon: AdminClient, page: PoolPage, key: str) -> str:
 def _pool_keys(daemon: AdminClient) -> tuple[PoolKey, ...]:
     try:
         return daemon.call(PoolKeys, "GET", "pool-keys").keys
-    except NotFound:  # the running gateway is 0.6.0
+    except NotFound:  # a running daemon of 0.6.0 lacks this route
         return ()

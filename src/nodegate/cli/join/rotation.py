@@ -12,8 +12,11 @@ from nodegate.nodes.key_handover import HANDOVER_GRACE, ask_pool, hand_over
 
 
 def rotate_pool_key(daemon: AdminClient, membership: MembershipRow, grace: float, *, yes: bool) -> IssuedKey:
-    """Raises Unsafe, before any change, if the pool cannot take the secret and the user does not confirm. Raises
-    Unavailable if the pool then fails to take it."""
+    """Rotate the key of `membership`, and send the new secret to its pool.
+
+    Raises Unsafe, before any change, if the pool cannot accept the secret and the user does not confirm. Raises
+    Unavailable if the handover fails.
+    """
     readiness = ask_pool(membership)
     if readiness.obstacle:
         output.note(readiness.obstacle)

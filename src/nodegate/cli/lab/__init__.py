@@ -246,7 +246,8 @@ def habits() -> None:
 
 
 def shutdown_event() -> asyncio.Event:
-    """An event that SIGINT and SIGTERM set. Create it first, so that an early signal leaves nothing behind."""
+    """Return an event that SIGINT and SIGTERM set. Call this before starting anything, so that an early signal still
+    leads to a clean shutdown."""
     shutdown = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, shutdown.set)

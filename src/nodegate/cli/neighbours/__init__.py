@@ -243,7 +243,8 @@ def watch_neighbours(
 
 
 def _token(file: Path | None) -> str | None:
-    """The token from the file or the environment, None for none. Raises Refused, Unavailable, BadDocument."""
+    """Read the JWT from `file`, or else from the environment; None if there is none. Raises Refused, Unavailable or
+    BadDocument."""
     try:
         if file is None:
             text = os.environ.get(JWT_VARIABLE, "")

@@ -87,7 +87,7 @@ class GatewayReporter:
 
 
 MAX_SHOWN_EVENTS = 5
-"""Events under the live table."""
+"""Number of recent events shown under the live table."""
 
 
 def run(
@@ -99,8 +99,8 @@ def run(
     as_json: bool,
     reporter: GatewayReporter | None,
 ) -> bool:
-    """Watch for `seconds` (None: until Ctrl-C), and return whether a neighbour is dead at the end, or none has had
-    anything new for the grace period."""
+    """Watch for `seconds` (None: until Ctrl-C). Returns True if, at the end, a neighbour is dead or no neighbour has
+    sent anything new for the grace period."""
     epoch = time.time() - time.monotonic()
 
     def now() -> Instant:

@@ -88,7 +88,7 @@ def list_nodes(
                 while True:
                     try:
                         live.update(nodes_listing(fetch().nodes, wide=wide), refresh=True)
-                    except Unavailable as error:  # temporary
+                    except Unavailable as error:  # the daemon may be restarting
                         live.update(output.cell(str(error)), refresh=True)
                     time.sleep(interval)
         while True:
@@ -209,7 +209,7 @@ def add_node(
         warn_duplicate_addresses([node], known)
 
         def look() -> NodeDetail:
-            # Not found until the next reconciliation reads the registry, which a HAProxy reload delays.
+            # A new node is not found until the next reconciliation reads the registry, which a reload can delay.
             with suppress(NotFound):
                 return daemon.node(added.id)
             return added

@@ -162,7 +162,7 @@ def set_nodes(
             version = None
             if (
                 limits or label
-            ):  # replaced as a whole, so the version guards against losing a concurrent change
+            ):  # limits and labels are replaced as a whole, so the version detects a concurrent change
                 before = daemon.node(node_id)
                 version = before.version
             if limits:

@@ -1,4 +1,4 @@
-"""`nodegate nodes errors`: the nodes' errors that the error table lacks."""
+"""`nodegate nodes errors`: lists the node errors that match no entry in the policy's error table."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from nodegate.common.systemfile.text import UnusableFile, read_text
 
 @dataclass(frozen=True, slots=True)
 class LocalFiles:
-    """`includes.Files` on this machine."""
+    """Implements `includes.Files` on the local file system."""
 
     main: PurePath
 

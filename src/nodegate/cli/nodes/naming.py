@@ -35,7 +35,7 @@ def _suggest(typed: str, rows: Sequence[NodeRow]) -> str:
 
 
 def companions_of(node_id: str, rows: Iterable[NodeRow]) -> list[NodeRow]:
-    """The row of the node's second API, if it has one."""
+    """The row of the node's companion (its second API, such as gRPC), as a list of zero or one."""
     name = companion_name(node_id)
     return [row for row in rows if row.source is Source.COMPANION and row.id == name]
 

@@ -115,7 +115,7 @@ class _Roll:
 
     @property
     def left(self) -> list[str]:
-        """The nodes still to do, including one whose command failed."""
+        """The ids of the nodes that remain to be rolled, including one whose command failed."""
         return [node.id for node in self._nodes if node.id not in {*self.done, *self.skipped}]
 
     def check(self) -> None:
@@ -124,7 +124,7 @@ class _Roll:
             self._require_spare(node)
 
     def run(self) -> None:
-        """Raises NodegateError with the reason to stop."""
+        """Roll the selected nodes one at a time. Raises NodegateError with the reason if the roll must stop."""
         for selected in self._nodes:
             node = next((row for row in self._daemon.nodes().nodes if row.id == selected.id), None)
             if node is None or node.intent is not Intent.SERVE:
@@ -140,7 +140,7 @@ class _Roll:
         self._check_pools()
 
     def _drain(self, node: NodeRow) -> None:
-        """Drain the node. On any failure it serves again, since the command has not run yet."""
+        """Drain the node. On any failure, return it to service, since the command has not run yet."""
         self._require_spare(node)
         self.drained = node.id
         try:
@@ -175,7 +175,8 @@ class _Roll:
         probes: set[str | None] = set()
 
         def proven(now: NodeDetail) -> bool:
-            """Require a probe that began after the command: the previous one and the one in flight do not count."""
+            """True once a probe that began after the command finds the node recovered. The first two results do not
+            count: one is from before, and one may have been in flight."""
             probes.add(None if now.observed is None else now.observed.at)
             return len(probes) > 2 and has_recovered(now, node.status)
 

@@ -90,7 +90,7 @@ def export_nodes(
 
 
 def _without_suspended(rows: Sequence[NodeRow]) -> tuple[NodeRow, ...]:
-    """For a format without intents, from which a suspended node would serve again."""
+    """Leave out suspended nodes. In an export format without intents, an import would let them serve again."""
     for row in rows:
         if row.suspended:
             output.note(f"{row.id}: its owner is suspended; it is left out")
@@ -98,7 +98,7 @@ def _without_suspended(rows: Sequence[NodeRow]) -> tuple[NodeRow, ...]:
 
 
 def _declared(daemon: AdminClient, pool: str | None) -> Sequence[NodeRow]:
-    """The nodes without their companions, which an import brings back through the labels."""
+    """The nodes to export. Companions (a node's second API) are left out: an import recreates them from labels."""
     return [row for row in daemon.nodes(pool=pool).nodes if row.source is not Source.COMPANION]
 
 
@@ -233,7 +233,8 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
         raw = read_bytes(Path(file))
         text = text_of(raw, errors="replace")
         form = choose_format(given, FORMS) or form_of(text, file)
-        if form in {"json", "yaml", "toml"}:  # the other formats allow only ASCII values
+        # Decode these formats strictly. The others allow only ASCII values, so invalid bytes elsewhere do no harm.
+        if form in {"json", "yaml", "toml"}:
             text = text_of(raw)
     except UnusableFile as error:
         raise error.of(name) from error

@@ -93,7 +93,7 @@ def _encode_user_data(path: Path | None) -> str | None:
         raw = read_bytes(path)
     except UnusableFile as error:
         raise error.of(path, "--user-data") from error
-    with suppress(UnusableFile):  # an archive
+    with suppress(UnusableFile):  # binary data, such as an archive, stays as it is
         text = read_text(path)
         if text.startswith("#"):
             raw = text.encode()

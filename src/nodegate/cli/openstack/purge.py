@@ -111,7 +111,7 @@ def purge(
     else:
         if not yes and not apply:
             _confirm(purge_plan)
-            purge_plan = _recheck(connection, purge_plan)  # the prompt may have waited for hours
+            purge_plan = _recheck(connection, purge_plan)  # the cloud may have changed during the prompt
         results += _run(connection, purge_plan, parallel)
     results += [
         Result(resource=each, outcome=Deletion.STAYED, why=why)

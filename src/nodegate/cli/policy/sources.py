@@ -29,9 +29,9 @@ class ResolvedPolicy:
     version: str | None = None
     pools: tuple[str, ...] = ()
     key_required_pools: tuple[str, ...] = ()
-    """Those of the pools that `gateway.key_required` applies to."""
+    """The subset of `pools` to which `gateway.key_required` applies."""
     document: Document | None = None
-    """The operator's document of an active policy."""
+    """The operator's policy document; set only for a gateway's active policy."""
 
 
 def resolve_policy(

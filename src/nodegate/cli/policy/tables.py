@@ -70,7 +70,8 @@ def _values(policy: Policy, name: str, method: Method) -> tuple[object, ...]:
 
 
 def policy_facts(policy: Policy, key_required_pools: Sequence[str] = ()) -> dict[str, object]:
-    """`key_required_pools` are its pools that `gateway.key_required` applies to."""
+    """The policy's general rules as display texts, by label. `key_required_pools` are its pools to which
+    `gateway.key_required` applies."""
     client = policy.client
     budget = policy.budget
     networks = [(word, getattr(client, word)) for word in ("allowed", "denied", "trusted")]

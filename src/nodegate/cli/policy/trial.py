@@ -166,7 +166,7 @@ def _as_enforced(found: ResolvedPolicy, pools: Collection[str]) -> tuple[Policy,
 
 
 def _load_stored_keys(options: DaemonOptions) -> None:
-    """Let the guard recognise the local gateway's keys. Without them, it refuses each as unknown."""
+    """Load the local gateway's API keys into the guard, which would otherwise refuse each of them as unknown."""
     state = options.state or default_state_dir(os.environ)
     refresh_keys(Paths(directory=state / "haproxy").api_keys)
 

@@ -79,7 +79,8 @@ def setup(
         )
     preflight.check_system()
     grpc = grpc and questions.checked("--grpc", grpc, Annotated[int, Field(ge=1, le=65_535)])
-    # These have no answer to take back, so an empty value, as from a script's unset variable, means the default.
+    # These options are not stored, so there is nothing for an empty value to clear. It means the default, because it
+    # may come from a script's unset variable.
     node, install_node = node or None, install_node or None
     admin = questions.checked("--admin", admin, User) if admin else None
     stored = read_answers()
@@ -106,7 +107,7 @@ def setup(
         note("\nThe plan:")
         for number, line in enumerate((*pending, *draft.plan), start=1):
             note(f"  {number}. {line}")
-        # A script that only continues an earlier run has nobody to ask.
+        # A script needs --yes only if it brings new answers; it may continue an earlier run without confirmation.
         if may_prompt or (has_new_answers and not yes):
             confirm()
     with note_on_interrupt("the server keeps what was changed; the same command goes on from there"):
@@ -121,6 +122,7 @@ def _release(version: str, network: str) -> Release:
 
 
 def _has_own_https(stored: Answers, settings: Settings | None) -> bool:
-    """Whether this command, and not the owner, has added HTTPS. Up to 0.8.0 it kept the settings of a withdrawn domain."""
+    """True if `setup`, and not the owner, configured HTTPS. A missing certificate file counts too, because releases up
+    to 0.8.0 kept the HTTPS settings after the domain was removed."""
     file = settings.gateway.tls_certificate if settings else None
     return stored.domain is not None or (file is not None and not file.exists())

@@ -1,4 +1,5 @@
-"""Drafts the files of `nodegate setup`. A changed answer changes only what it has added, so the owner's edits stay."""
+"""Drafts the files that `nodegate setup` writes. A changed answer updates only the settings that it added, so the
+owner's edits are kept."""
 
 from __future__ import annotations
 
@@ -41,21 +42,22 @@ NEW_ADMIN = "admin"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Choices:
-    """The answers that the files themselves record. None leaves a value as it is, or as it is found."""
+    """The answers that are stored in nodegate.toml and the fleet file, rather than in `Answers`. None keeps the current
+    or detected value."""
 
     node: NamedNode | None = None
     """A running node, which replaces the one in nodegate.toml."""
     release: Release | None = None
-    """The node to install instead."""
+    """The release of the node to install, as an alternative to `node`."""
     grpc: str | None = None
-    """The port of the node's gRPC; empty for none."""
+    """The port of the node's gRPC API; an empty string means no gRPC."""
     admin: str | None = None
     ends_https: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Draft:
-    """What the server is to become."""
+    """The server's desired state: the files that `setup` will write, and the plan that it shows."""
 
     config: str
     """The text of nodegate.toml."""
@@ -63,7 +65,7 @@ class Draft:
     fleet_text: str
     fleet: Fleet
     url: str
-    """At which clients reach the first pool."""
+    """The public URL at which clients reach the first pool."""
     plan: tuple[str, ...]
     replaces_node: bool
     ends_https: bool
@@ -78,15 +80,16 @@ def has_text(file: Path, text: str) -> bool:
 
 
 def stored_settings() -> Settings | None:
-    """Raises BadDocument."""
+    """Load the server's nodegate.toml; None if there is none. Raises BadDocument."""
     return load_settings(CONFIG, {}, try_files=False) if CONFIG.exists() else None
 
 
 def draft(stored: Answers | None, before: Settings | None, answers: Answers, choices: Choices) -> Draft:
-    """Draft the files, and the plan that leads to them from the `stored` answers and the settings `before`. Without those
-    settings, the `choices` must have a node or a release.
+    """Draft the new files, and the plan of changes from the `stored` answers and the current settings `before`. If
+    `before` is None, `choices` must have a node or a release.
 
-    Raises BadDocument for an invalid file, and Conflict if it has several nodes, of which one is to be replaced."""
+    Raises BadDocument for an invalid file, and Conflict if a node is to be replaced but the file has several.
+    """
     config = _config(answers, choices, before)
     settings = _settings_of(config)
     address = next(iter(machine.own_addresses()), socket.gethostname())
@@ -175,8 +178,11 @@ def _fleet_text(address: str, choices: Choices) -> str:
 
 
 def _ports(before: Settings | None, settings: Settings) -> plan.Ports:
-    """Decide about the ports of the host's other programs. A firewall that runs gains only the ports that the gateway
-    has left to one of them, because the owner may want the rest closed."""
+    """Decide which ports of the host's other programs the firewall leaves open.
+
+    A firewall that already runs gains only ports that another program has taken over from the gateway, because the
+    owner may want the rest closed.
+    """
     listening = machine.ports_at_risk(
         list(public_ports(settings)), list(public_ports(before)) if before else ()
     )
@@ -216,7 +222,7 @@ def _names_of(settings: Settings) -> list[str]:
 
 
 def _is_same(stored: NodeSettings, given: NodeSettings) -> bool:
-    """True if `given` names the `stored` node, with no other password."""
+    """True if `given` has the URL and kind of the `stored` node, and either the same password or none."""
     urls = {node.url.replace("://localhost:", "://127.0.0.1:", 1) for node in (stored, given)}
     return len(urls) == 1 and stored.kind == given.kind and given.key in {None, stored.key}
 
@@ -227,7 +233,7 @@ def _settings_of(config: str) -> Settings:
 
 
 def _loaded(load: Callable[[Path], T], file: Path, text: str) -> T:
-    """What `load` will make of `file` once that has this `text`."""
+    """Apply `load` to `text` as if it were the content of `file`, without writing `file`."""
     if has_text(file, text):
         return load(file)
     with tempfile.TemporaryDirectory() as folder:
@@ -237,7 +243,7 @@ def _loaded(load: Callable[[Path], T], file: Path, text: str) -> T:
 
 
 def _local_nodes(settings: Settings) -> list[tuple[str, int]]:
-    """The kind and the port of each node's API on this host. IOTA's gRPC has the kind of its node."""
+    """The kind and port of each node API on this host. An IOTA node's gRPC port is listed under its primary kind."""
     own = machine.own_addresses()
     found = []
     for node in settings.nodes:

@@ -21,7 +21,7 @@ def leave_former(before: Answers, gateway: DaemonOptions) -> None:
 
 
 def join_chosen(before: Answers, answers: Answers, url: str, gateway: DaemonOptions) -> str | None:
-    """Join the pool, unless it has this gateway under these answers. Returns an explanation if that fails."""
+    """Join the pool, unless the gateway is already a member with these answers. Returns an explanation on failure."""
     assert answers.pool is not None
     assert answers.email is not None
     own = [each for each in _memberships(gateway) if _is_at(each, answers.pool)]
@@ -48,7 +48,7 @@ def _is_current(membership: MembershipRow, before: Answers, answers: Answers, ur
         )
     if (before.domain, before.email) != (None, answers.email):
         return False
-    # Without a domain, only the pool knows the gateway's address. If it is outdated, the pool's checks fail.
+    # Without a domain, only the pool knows the registered address. If it is outdated, the pool's health checks fail.
     with suppress(NodegateError):
         return PoolPage(membership.page).member(membership.key).status != "out"
     return True

@@ -48,10 +48,11 @@ def node_or_version(node: str | None, version: str | None, *, may_ask: bool) -> 
 
 
 def other_node(settings: Settings, node: str | None, version: str | None) -> NamedNode | str | None:
-    """Like `node_or_version`, for a host that has these `settings`. None if its nodes stay."""
+    """The replacement for the configured node: a running node or a version to install, as from `node_or_version`. None
+    if the nodes in `settings` stay."""
     if node is not None:
         kind, url = node.split("=", 1) if "=" in node.partition("://")[0] else ("", node)
-        # The stored node need not respond now.
+        # A node that is already configured is not probed, so it may be down.
         is_stored = any(
             each.url.rstrip("/") == url.rstrip("/") and kind in {"", each.kind} for each in settings.nodes
         )
@@ -69,7 +70,7 @@ def other_node(settings: Settings, node: str | None, version: str | None) -> Nam
 
 
 async def _local_nodes() -> list[NamedNode]:
-    """The nodes on the ports that are usual for a kind. Other programs' ports get no request."""
+    """Detect the nodes on this host. Only the kinds' usual ports are probed, so that other programs get no requests."""
     usual = dict.fromkeys(conventions_of(kind).port for kind in adapters())
     listening = machine.local_ports()
     found = {}

@@ -1,4 +1,4 @@
-"""The steps of `nodegate setup`. Each runs another command's code, and only if its result is still missing."""
+"""The steps of `nodegate setup`. Each reuses another command's code, and is skipped if its work is already done."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ from nodegate.tools.host.versions import is_older, upgrade_advice
 from nodegate.tools.render.systemd import CONTROL
 
 CALL_TIMEOUT = 30.0
-"""Seconds until the gateway must serve. It loads a new certificate within ten."""
+"""Seconds to retry the test call through the gateway, which may take ten seconds to load a new certificate."""
 AGAIN = "sudo nodegate setup"
 SETTLED_BY_LOGIN = ("ssh-root-login", "ssh-passwords", "ssh-port", "ssh-tries", "ssh-x11")
 """The rules of `doctor` that fail until the owner has confirmed the new login."""
 
 
 def pending_changes() -> Iterator[str]:
-    """The plan's sentences about the services, if they are not what a first run would make them."""
+    """Plan lines about an existing installation: its settings have no service yet, or its gateway is outdated."""
     if not CONFIG.exists():
         return
     if not Survey().has_unit(CONTROL):
@@ -63,14 +63,16 @@ def pending_changes() -> Iterator[str]:
 
 
 def carry_out(draft: Draft, stored: Answers | None, answers: Answers) -> bool:
-    """Do what is still missing, and report the result. Returns False if something is left to do.
+    """Run the steps that are not done yet, and report the result. Returns False if something is left to do.
 
-    Raises the errors of `install` and `provision`, which must be put right before anything else can follow."""
+    Errors from `install` and `provision` propagate, because the later steps depend on them.
+    """
     before = stored or answers
     if draft.ends_https:
         _retire_certificates()
     _write_files(draft)
-    # The former pool stays an answer until it is left, so that an interruption cannot make the command forget it.
+    # Keep the former pool in the stored answers until the gateway has left it, so that an interrupted run still leaves
+    # it next time.
     leaves_pool = before.pool not in {None, answers.pool}
     _store(
         answers.model_copy(update={"pool": before.pool, "email": before.email}) if leaves_pool else answers
@@ -79,7 +81,7 @@ def carry_out(draft: Draft, stored: Answers | None, answers: Answers) -> bool:
     for package in machine.missing_packages(with_certbot=answers.domain is not None):
         note(f"Installing the package {package}")
         packages.install_package(package)
-    # Before the firewall closes the node's own port.
+    # Start the gateway before the firewall closes the node's own port.
     _heading("Service")
     service_problem = _run_services(draft.settings)
     if leaves_pool:
@@ -115,7 +117,8 @@ def _heading(title: str) -> None:
 
 
 def _write_files(draft: Draft) -> None:
-    """Write the files that differ. nodegate.toml is last, because the next run finds the former ports and nodes there."""
+    """Write the files that have changed. nodegate.toml comes last, because a run after an interruption needs the former
+    ports and nodes from it."""
     CONFIG.parent.mkdir(exist_ok=True)
     if not has_text(FLEET, draft.fleet_text):
         write(FLEET, draft.fleet_text)
@@ -139,7 +142,8 @@ def _running_version() -> str | None:
 
 
 def _run_services(settings: Settings) -> str | None:
-    """Bring the services to this version and these settings. Returns an explanation if HTTPS lacks the system's HAProxy."""
+    """Install or upgrade the services for these settings. Returns an explanation if HTTPS has to use the bundled
+    HAProxy instead of the system's."""
     needs_package = settings.gateway.haproxy is None and settings.gateway.tls_certificate is not None
 
     def lacks_package() -> bool:
@@ -164,7 +168,8 @@ def _retire_certificates() -> None:
 
 
 def _check_security() -> None:
-    """Show the findings of `doctor`, which are the owner's to weigh. Those that the new login settles are left out."""
+    """Show the findings of `doctor`, for information only. SSH findings are left out while the new login awaits
+    confirmation, which will resolve them."""
     show_findings(skipped=SETTLED_BY_LOGIN if machine.awaits_login() else ())
 
 
@@ -207,7 +212,7 @@ def _certify(answers: Answers) -> str | None:
         return None
     resolved = machine.addresses_of(answers.domain)
     advice = partial(plan.certificate_advice, answers.domain, resolved, machine.own_addresses())
-    if not resolved:  # Let's Encrypt limits failed attempts
+    if not resolved:  # do not try: Let's Encrypt rate-limits failed attempts
         note("There is none yet.")
         return advice("")
     paths = certificate.GatewayPaths(config=CONFIG, state=SERVICE_STATE)

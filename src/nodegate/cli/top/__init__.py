@@ -41,6 +41,6 @@ def top(
 
     with options.client() as daemon:
         feed = Feed(daemon, time.monotonic)
-        # Read before switching the screen, so that a wrong address or token is an ordinary error message.
+        # Read before the full-screen interface starts, so that a wrong address or token gives an ordinary error.
         first = feed.read()
         Top(daemon, feed, first, interval=interval).run()

@@ -45,7 +45,7 @@ class Rows(DataTable[Text]):
 
 
 class Top(App[None]):
-    """`nodegate top`. `first` is the data that was read before the screen was switched."""
+    """The application of `nodegate top`. `first` is the initial data, read before the full-screen interface starts."""
 
     CSS = """
     #head { height: auto; max-height: 3; }
@@ -235,7 +235,7 @@ class Top(App[None]):
         self._show_data()
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """In the filter field a slash is text. In a dialog it does nothing, and neither does Tab."""
+        """Disable the filter key (slash) in the filter field, where it is text, and disable it and Tab in dialogs."""
         del parameters
         typing = self.focused is not None and self.focused.id == "filter"
         dialog = len(self.screen_stack) > 1

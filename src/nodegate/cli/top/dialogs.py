@@ -67,7 +67,7 @@ class Help(ModalScreen[None]):
 
 
 BAN_SECONDS = 600.0
-"""Duration of a ban made here; `nodegate clients ban` accepts any."""
+"""Duration of a ban made from `top`; `nodegate clients ban` allows other durations."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

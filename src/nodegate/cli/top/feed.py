@@ -58,7 +58,7 @@ def client_key(row: ClientRow) -> str:
 
 
 class Feed:
-    """Reads the data. Keeps the last counters, for rates, and the newest events."""
+    """Reads snapshots from the admin API. Keeps the previous counters, to compute rates, and the newest events."""
 
     def __init__(self, daemon: AdminClient, now: Callable[[], float]) -> None:
         self._daemon = daemon
@@ -117,7 +117,7 @@ class Feed:
     def _read_events(self) -> None:
         document = self._daemon.call(EventsDocument, "GET", "events", after=self._last, limit=MAX_EVENTS)
         if self._last is not None and document.last < self._last:
-            # Another log: the daemon was started with a new state directory.
+            # The event ids went backwards, so this is a new log: the daemon was started with another state directory.
             self._events.clear()
         self._events.extend(document.events)
         self._last = document.last
@@ -139,7 +139,7 @@ def _banned_client(ban: BanRow) -> ClientRow:
 
 def parsed_methods(text: str) -> dict[tuple[str, str], dict[str, int]]:
     """Counts by kind and method, from the metrics' text. Raises Malformed."""
-    # The whole text has thousands of lines for a large fleet; a few dozen are about methods.
+    # Parse only the few dozen lines about methods: for a large fleet, the whole text has thousands.
     lines = [line for line in text.splitlines() if line.startswith(_PREFIX)]
     found: dict[tuple[str, str], dict[str, int]] = {}
     try:

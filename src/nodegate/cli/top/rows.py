@@ -23,7 +23,7 @@ MAX_ROWS = 200
 CELL_PADDING = 2
 MIN_TEXT_WIDTH = 16
 PREFERRED_TEXT_WIDTH = 36
-"""Width of a pane's free text, such as a node's reasons. Other columns are dropped to reach the preferred one."""
+"""Preferred width of a pane's free-text column, such as a node's reasons. Other columns are dropped to reach it."""
 MAX_TEXT_LINES = 2
 _WORST = {Status.DOWN: 0, Status.UNKNOWN: 1, Status.DEGRADED: 2, Status.UP: 3}
 
@@ -371,4 +371,5 @@ POOLS = Pane(
 )
 PANES = (NODES, METHODS, CLIENTS, EVENTS, POOLS)
 DEFAULT_SORT: Mapping[str, int] = {"nodes": 1, "methods": 3, "clients": 2, "events": 0, "pools": 0}
-"""Unhealthy nodes, much-used methods, clients with the highest cost and the newest events come first."""
+"""The index of each pane's initial sort column. Unhealthy nodes, much-used methods, the costliest clients and the
+newest events come first."""
