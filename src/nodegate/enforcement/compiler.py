@@ -86,7 +86,7 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
         if not method.deny and not method.subscription:
             methods.setdefault(policy.lane(name, method), {})[name] = method
     lane_configs = {name: _lane(policy, each) for name, each in sorted(methods.items())}
-    # Old data is on disk, so these lanes have the concurrency limit of heavy calls.
+    # History lanes get the concurrency limit of heavy calls, because nodes read old data from disk.
     limits = policy.classes.get("heavy", ClassLimits())
     heavy = LaneConfig(concurrency=limits.concurrency, queue_timeout=limits.queue_timeout)
     all_methods = [method for each in methods.values() for method in each.values()]
@@ -179,7 +179,8 @@ def _retry_statuses(methods: Mapping[str, Method]) -> tuple[tuple[str, tuple[int
 
 
 def _may_stream(policy: Policy, method: str) -> bool:
-    """Nothing is known about the responses of an arbitrary HTTP API."""
+    """True if the method's responses may be streams: server-sent events, or anything from the generic `http` kind,
+    whose API is unknown."""
     return method == EVENTS_LANE or policy.kind == "http"
 
 

@@ -44,7 +44,7 @@ from nodegate.haproxy.contract.result_rules import Argument, FillRule, ResultRul
 from nodegate.haproxy.contract.url_calls import Encoding
 
 SMALL_BODY_BYTES = 6144
-"""A body of this size fits into the buffer beside the largest head."""
+"""Size of a request body that always fits into HAProxy's buffer, even beside the largest request head."""
 
 _NEWER_KEYS: dict[str, Any] = {
     "epoch_cache": True,
@@ -53,12 +53,13 @@ _NEWER_KEYS: dict[str, Any] = {
     "blobs": True,
     "args": {"__all__": {"clamped_at"}},
 }
-"""The keys of a method that 0.8.0 lacks. They count towards a policy's version only through the program, where they have
-an effect, because gateways of that release forward clients only between equal versions."""
+"""Method settings that 0.8.0 lacks, and that the digest of the policy's document excludes. They change a policy's
+version only if they change its program, because gateways of 0.8.0 forward clients only between equal versions."""
 
 
 def request_buffer_bytes(policy: Policy) -> int:
-    """Bytes of head and body that a buffer must hold. So must a REST response from a node with more history."""
+    """Bytes that HAProxy's buffer must hold: the head and body of a request. It must also hold a REST response that is
+    fetched from a node with more history."""
     reads = (method.history and "get" in method.http for method in policy.methods.values())
     history_bytes = MAX_HISTORY_BYTES if policy.form == "rest" and any(reads) else 0
     head = policy.head
@@ -140,7 +141,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "ban_after": policy.budget.ban_after,
         **client.networks,
     }
-    if keyless_pools is not None:  # otherwise the program, and so its version, is that of the policy alone
+    if keyless_pools is not None:  # omitted otherwise, so that the version depends only on the policy
         rules["keyless_pools"] = sorted(keyless_pools)
     yield {"t": "client", **rules, "local": client.local, "numbers": _account_limits(policy, None)}
     for name, key in policy.keys.items():
@@ -195,12 +196,13 @@ def _monotonic(policy: Policy) -> dict[str, Any] | None:
 
 
 def _block_fields(policy: Policy, height: str | None, block_hash: str | None) -> str | None:
-    """Where a response names its block, in the format of `shown_block.read`."""
+    """The location of a response's block height and hash, as the `fields` of the guard's `shown_block.read`."""
     if policy.monotonic is not None and policy.monotonic.header is not None:
         return f"@{policy.monotonic.header}"
     if height is None or not policy.describes_blocks:
         return height
-    # Once a node has shown a hash, the guard needs one whenever it asks that node for its head.
+    # Name a hash field only if the head request has one too: once a node has reported a hash, the guard needs one from
+    # every head request to that node.
     if block_hash is None or policy.monotonic is None or policy.monotonic.hash is None:
         return f"{height};"
     return f"{height};{block_hash}"
@@ -230,7 +232,7 @@ _ENCODINGS = {
     "string": Encoding.TEXT,
     "text": Encoding.TEXT,
 }
-"""By an argument's `encoding`, or else its `type`."""
+"""The encoding of a URL argument in JSON-RPC, by the argument's `encoding` or else its `type`."""
 
 _COPIED_FIELDS = {
     "deny",
@@ -345,7 +347,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
     if method.subscription:
         part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}  # for the relay
     if method.subscription and method.class_ == "write":
-        # It is no field of `subscription`, because a relay of 0.8.0 refuses unknown ones there.
+        # This is not a field of `subscription`, because the relay of 0.8.0 rejects unknown fields there.
         part["subscription_writes"] = True
     if method.path is not None:
         part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
@@ -408,7 +410,8 @@ def url_arguments(method: Method) -> dict[str, Encoding]:
 
 
 def _argument(method: Method, path: str | None) -> list[str] | None:
-    """The parts of `path`. If the method's `params` has the first one, that is followed by `|POSITION|NAME…`."""
+    """Split an argument's dotted `path`. If the method's `params` lists the first segment, `|POSITION|NAME…` is
+    appended to it."""
     if path is None:
         return None
     first, *rest = path.split(".")
@@ -416,7 +419,7 @@ def _argument(method: Method, path: str | None) -> list[str] | None:
 
 
 def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
-    """The arguments that list transactions which one node may lack and another may have."""
+    """The paths of the arguments that list transactions, of which a node with little history may lack some."""
     if policy.form != "command" or not method.history:
         return []
     return [path for path, rule in method.args.items() if rule.type == "array"]
@@ -445,7 +448,8 @@ def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
 
 
 def _clamp(rule: ArgRule | None) -> dict[str, int]:
-    """Empty unless the key is set, so that other policies keep the versions that they have in earlier releases."""
+    """The `clamped_at` field of a program entry. It is omitted unless set, so that policies without it keep the version
+    that earlier releases compute."""
     return {} if rule is None or rule.clamped_at is None else {"clamped_at": rule.clamped_at}
 
 

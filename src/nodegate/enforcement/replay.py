@@ -41,8 +41,11 @@ NO_PRICE = "cost unknown without the body; the logged cost or the base price was
 
 
 class Replay:
-    """Feed it log lines in order; `document` returns the result at any time. In `key_required_pools`, the gateway
-    requires an API key under either policy."""
+    """Replays access log lines under two policies. Pass the lines to `feed` in order; `document` returns the result so
+    far.
+
+    In `key_required_pools`, the gateway requires an API key under either policy.
+    """
 
     def __init__(self, before: Policy, after: Policy, key_required_pools: Collection[str] = ()) -> None:
         self._key_required_pools = frozenset(key_required_pools)
@@ -122,7 +125,7 @@ class Replay:
             return rule, None, 0
         if line.body is not None and _body_decides(line) and policy.form != "rest":
             result = validate_body(policy, line.body.encode("utf-8", "surrogatepass"))
-            # An allowed body that is not JSON in the log was truncated by the logger.
+            # If the request was allowed but its logged body is invalid JSON, the logger truncated it.
             truncated = line.verdict != "refused" and (result[0] or "").startswith("json-")
             if result[0] != "range-open" and not truncated:
                 return result
@@ -168,7 +171,8 @@ def _key_refusal(policy: Policy, line: AccessLine) -> str | None:
 
 
 def _body_decides(line: AccessLine) -> bool:
-    """True if the line has a complete body, and was not refused for anything else."""
+    """True if the logged body is enough to re-evaluate the request: it is complete, and any refusal came from a body
+    rule or a simulated limit."""
     if TRUNCATION_MARK in (line.body or ""):
         return False
     return (
