@@ -45,7 +45,7 @@ DESCRIPTION = (
 def api_router() -> APIRouter:
     """All routes. Applications share them, because FastAPI takes most of a second to prepare them."""
     router = APIRouter()
-    # Both are only for the OpenAPI schema: `AdminMiddleware` checks the token before a route runs.
+    # `bearer` and `unauthorized` only feed the OpenAPI schema: `AdminMiddleware` checks the token before a route runs.
     bearer = [Security(HTTPBearer(auto_error=False, description="the file `token` of the state directory"))]
     unauthorized: dict[int | str, dict[str, Any]] = {
         401: {"model": errors.ErrorDocument, "description": "no token, or a wrong one"},

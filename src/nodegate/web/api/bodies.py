@@ -39,7 +39,7 @@ class NodeChanges(NodeDocument):
     @field_validator("key")
     @classmethod
     def _is_used(cls, key: str | None, info: ValidationInfo) -> str | None:
-        """Skip this check: it needs the complete node."""
+        """Disable the inherited check that the key is used: it needs the complete node, not a partial update."""
         return key
 
     def given(self) -> dict[str, Any]:
@@ -75,7 +75,7 @@ class StrictRoute(APIRoute):
 
 
 MAX_FORM_BYTES = 8192
-"""The largest legitimate form has under 1,500 bytes."""
+"""Size limit of a form's body. The largest legitimate form has under 1,500 bytes."""
 MAX_FIELDS = 10
 MAX_FIELD_LENGTH = 1100
 """Characters per field; a password may have 1,024."""

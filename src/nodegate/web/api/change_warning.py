@@ -1,4 +1,4 @@
-"""Warns the caller of a change that the cluster may still lose it, or does not enforce it everywhere yet."""
+"""Warns an API caller when the cluster may still lose a change, or does not enforce it on every gateway yet."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ SHARED_PATHS = tuple(f"/api/v1/{name}" for name in ("nodes", "policies", "bans",
 
 
 async def warn_of_unconfirmed(response: Response, context: GatewayContext, subject: str) -> None:
-    """Name the gateways that do not confirm a change of `subject`. Every route that can restrict access calls this."""
+    """Add a warning header that names the gateways that have not confirmed the change to `subject`. Every route that
+    can restrict access calls this."""
     add_warning(response, await context.unconfirmed(subject))
 
 
@@ -27,7 +28,7 @@ def add_warning(response: Response, warning: str | None) -> None:
 
 
 class ChangeWarning:
-    """Adds the result of `warning`, if there is one, to the response of each successful change of shared state."""
+    """Middleware that adds the result of `warning`, if any, to responses to successful changes of shared state."""
 
     def __init__(self, app: ASGIApp, *, warning: Callable[[], str | None]) -> None:
         self._app = app

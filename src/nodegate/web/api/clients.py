@@ -156,7 +156,7 @@ def clients_document(
 
 
 def _with_kinds(clients: tuple[ClientCount, ...], open_: Open, recent: Recent) -> tuple[ClientCount, ...]:
-    """List a key whose counters span all kinds under the kind that it uses most."""
+    """Assign a kind to each API key whose counters span all kinds: the kind that it uses most."""
     by_use = [*open_, *sorted(recent, key=lambda account: recent[account].requests)]
     kinds = {client: kind for kind, client in by_use if kind}
 
@@ -169,7 +169,8 @@ def _with_kinds(clients: tuple[ClientCount, ...], open_: Open, recent: Recent) -
 
 
 def _untracked(kind: str, client: str) -> ClientCount:
-    """A client that HAProxy does not track: it is exempt, or has long only received notifications."""
+    """Zero counters for a client that HAProxy does not track, because it is exempt or has only received notifications
+    for a long time."""
     return ClientCount(
         kind=kind,
         client=client,

@@ -117,7 +117,7 @@ async def _handle_validation_error(request: Request, error: Exception) -> Respon
             message = "unknown field"
         else:
             message = item["msg"].removeprefix("Value error, ")
-        # Without the names that pydantic gives to the branches of a union.
+        # Drop the names that pydantic adds to the path for the branches of a union.
         fields = [
             part for part in path if part not in {"str", "int", "float", "bool"} and "[" not in str(part)
         ]
@@ -149,7 +149,8 @@ def _allowed(request: Request) -> list[str]:
 
 
 async def _handle_unexpected(request: Request, error: Exception) -> Response:
-    """Runs outside of all middleware, hence the headers; the server logs the trace."""
+    """Respond with a 500. This handler runs outside all middleware, so it adds the security headers itself. The server
+    logs the traceback."""
     log.error("%s %s failed because of an internal error: %r", request.method, request.url.path, error)
     return error_response(500, "an internal error; see the log for details", headers=SECURITY_HEADERS)
 

@@ -69,7 +69,7 @@ async def change(
         if revised == node:
             if (
                 context.require_current is not None
-            ):  # or a stale read would acknowledge a change that is not made
+            ):  # otherwise a stale read could acknowledge a change that was not made
                 await context.require_current(node_id)
             return node
         _must_not_remove_declared(revised)

@@ -10,13 +10,14 @@ from nodegate.core.views.api_keys import IssuedKey
 
 
 async def rotate(keys: ApiKeys, name: str, grace: float) -> tuple[IssuedKey, str]:
-    """The new secret, and a warning if a joined pool has failed to take it.
+    """Rotate the key, and return the new secret with a warning if a joined pool failed to accept it.
 
-    Raises Conflict, before any change, if the pool is known to be unable to."""
+    Raises Conflict, before any change, if the pool is known to be unable to accept a new secret.
+    """
     membership = next((each for each in keys.memberships() if each.key == name), None)
     if membership is None:
         return await keys.rotate(name, grace), ""
-    from nodegate.nodes import key_handover  # most daemons never need its HTTP client
+    from nodegate.nodes import key_handover  # imported lazily: it loads an HTTP client
 
     readiness = await asyncio.to_thread(key_handover.ask_pool, membership)
     if readiness.obstacle:

@@ -1,4 +1,4 @@
-"""`/api/v1/usage`: what API keys were served."""
+"""`/api/v1/usage`: usage reports for API keys."""
 
 from __future__ import annotations
 

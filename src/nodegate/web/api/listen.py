@@ -32,7 +32,7 @@ async def serve(app: ASGIApp, listener: socket.socket, **options: Any) -> None:
         # A copy: uvicorn closes what it is given, and the job may be started again.
         await server.serve(sockets=[listener.dup()])
     finally:
-        for each in getattr(server, "servers", ()):  # which uvicorn leaves open when it is cancelled
+        for each in getattr(server, "servers", ()):  # uvicorn leaves these open when it is cancelled
             each.close()
 
 
@@ -43,13 +43,13 @@ class _Server(uvicorn.Server):
         return nullcontext()
 
     async def main_loop(self) -> None:
-        """uvicorn's own wakes ten times a second, to look for a signal. This one only updates the header `Date`."""
+        """Update the `Date` header once a second. uvicorn's own loop wakes ten times a second to check for signals."""
         while not await self.on_tick(0):  # noqa: ASYNC110 -- it is a timer
             await asyncio.sleep(until_tick(1))
 
 
 MAX_CONCURRENT_REQUESTS = 200
-"""Excess requests get 503, so that the daemon's own work continues."""
+"""Limit of concurrent requests. Excess requests get 503, so that they cannot starve the daemon's own work."""
 HEADER_TIMEOUT = 10.0
 """Seconds for a connection to send request headers: idle connections would use up `MAX_CONCURRENT_REQUESTS`."""
 

@@ -23,7 +23,7 @@ MAX_BODY_BYTES = 65_536
 """Body size limit; a node's record has a few hundred bytes."""
 
 MAX_BODY_BYTES_BY_PATH = {"/api/v1/nodes/import": 32_000_000}
-"""Higher limits by path, for lists of up to 100,000 nodes."""
+"""Higher body size limits, by path. An import may list up to 100,000 nodes."""
 
 MAX_USER_LENGTH = 64
 
@@ -112,14 +112,15 @@ class AdminMiddleware:
         return None
 
     def _is_own_host(self, host: str) -> bool:
-        """Prevent DNS rebinding: reject a name that an attacker points at the loopback. On a listener that other
-        machines can reach, any name may be legitimate, and the token is the protection."""
+        """True if the Host header is acceptable. On a loopback listener, other names are rejected to prevent DNS
+        rebinding. On a listener that other machines can reach, any name may be legitimate, and the token is the
+        protection."""
         name = _host_of(host)
         return name in {"localhost", self._listener} or is_address(name) or not is_loopback(self._listener)
 
 
 def _actor(scope: Scope, proxies: Sequence[str]) -> Actor:
-    """An operator if the CLI names its user, otherwise whoever holds the admin token."""
+    """The request's actor for the audit log: the operator whom the CLI names in a header, or else the admin token."""
     address = (as_forwarded(scope, proxies).get("client") or ("", 0))[0]
     user = unquote(Headers(scope=scope).get(USER_HEADER, ""))[:MAX_USER_LENGTH]
     if user and user.isprintable():
@@ -216,7 +217,7 @@ def client_of(peer: str, headers: Headers, proxies: Sequence[str]) -> str:
 
 
 def _without_port(hop: str) -> str:
-    """Some proxies write the client's port, too."""
+    """Strip the port that some proxies append to an entry of X-Forwarded-For."""
     if is_address(hop):
         return hop
     try:

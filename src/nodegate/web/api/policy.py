@@ -189,7 +189,7 @@ def _require_kind(document: Document, kind: str) -> None:
 REPLAY_BYTES = 2 * CHUNK_BYTES
 """Bytes at the end of the access log that a preview replays: some 4,000 requests, in a quarter of a second."""
 UNKNOWN_CLIENT = "192.0.2.7"
-"""An address that no policy has a reason to name."""
+"""A client address for dry runs, from a documentation range, so that no policy has a reason to list it."""
 
 
 async def preview(context: GatewayContext, kind: str, text: str, file: str = "document") -> PolicyPreview:
@@ -240,7 +240,7 @@ def _locks_out(policy: Policy) -> bool:
 
 
 def ordinary_request(kind: str) -> dict[str, Any]:
-    """A request that every node of the kind supports, keyed by the form's field names."""
+    """A request that every node of the kind supports, as keyword arguments for `dry_run_request`."""
     request = typical_request(kind)
     headers = conventions_of(kind).headers
     return {

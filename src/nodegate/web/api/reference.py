@@ -94,7 +94,7 @@ def _type(field_schema: Mapping[str, Any]) -> str:
 
 
 def _prose(text: str) -> str:
-    """Text with `code` in backquotes."""
+    """Convert text to HTML, with backquoted parts as `<code>`."""
     parts = escape(" ".join(text.split())).split("`")
     return "".join(f"<code>{part}</code>" if number % 2 else part for number, part in enumerate(parts))
 

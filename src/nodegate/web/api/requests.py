@@ -101,7 +101,7 @@ async def show_request(context: Context, id: str) -> Explanation:
 
 
 async def _outages_since(since: Instant, context: GatewayContext) -> list[Outage]:
-    """The first ones in the event log, of nodes that still exist. Empty if the log cannot be read."""
+    """The earliest node-down events after `since`, for nodes that still exist. Empty if the log cannot be read."""
     query = store.Query(first=True, since=since, kinds=(Kind.NODE_DOWN.value,), limit=store.MAX_ROWS)
     try:
         found = await context.alerting.events(query, Seconds(0.0))
@@ -132,7 +132,7 @@ async def _find_lines(context: GatewayContext, wanted: str) -> tuple[AccessLine,
 
 
 async def _stored_key_of(line: AccessLine, context: GatewayContext) -> KeyRow | None:
-    """The key of a refused request; None if it is a policy's, or cannot be read."""
+    """The stored API key of a refused request; None if a policy declares the key, or if it cannot be read."""
     if line.key is None or line.rule is None or context.api_keys is None:
         return None
     try:
@@ -152,7 +152,7 @@ async def _ban_of(line: AccessLine, firewall: Firewall) -> BanRow | None:
     except (Malformed, Unavailable):
         return None
     account = account_of(line)
-    # Of the bans of its address, only an operator's applies to a key.
+    # The address comes last: a ban of the address applies to a request with a key only if an operator made it.
     clients = (account, f"{account}/{address}", address)
     return next((ban for client in clients for ban in bans if ban.client == client), None)
 

@@ -42,7 +42,7 @@ FILES = "/ui/_nicegui/"
 SESSION = "nodegate.session"
 """Key of the session's id in the ASGI scope of a page."""
 PRELOAD = "nodegate.preload"
-"""Set in the scope of a page that no viewer has requested."""
+"""Key in the ASGI scope that marks a page as preloaded, rather than requested by a viewer."""
 NONCE = "nodegate.nonce"
 PARALLEL_CHECKS = 2
 """Concurrent password checks; each takes 64 MiB and a tenth of a second."""
@@ -106,7 +106,7 @@ class DashboardAuth:
             return _text_response("this page accepts no data", 405)
         session = self._session(request)
         if path == LOGIN:
-            self.load()  # while somebody types the password
+            self.load()  # start loading the pages while the user types the password
             if session is None:
                 return self._form(request, nonce)
             return RedirectResponse(HOME, 303)
@@ -255,7 +255,7 @@ class DashboardAuth:
             if message["type"] != "websocket.receive":
                 return message
             if (message.get("text") or "").startswith(AUTOMATIC_MESSAGES):
-                return message  # even after the session's end: the page is about to go to the login
+                return message  # even if the session has ended: the page will redirect to the login
             if self.sessions.get(name, self.now()) is None:
                 return {"type": "websocket.disconnect", "code": 1008}
             self.sessions.change(name, used=self.now())
@@ -279,7 +279,8 @@ def plain_page(name: str, **values: str) -> str:
 
 
 def _cookie_name(connection: HTTPConnection) -> str:
-    """Includes the port: browsers share cookies across ports, and two gateways on a host need separate sessions."""
+    """The session cookie's name. It includes the port, because browsers share cookies across ports and two gateways on
+    one host need separate sessions."""
     server = connection.scope.get("server")
     if not server:
         return "nodegate_0"

@@ -19,11 +19,12 @@ from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.hub import LiveData
 
 POINTS = 180
-"""Points of one line: 20 seconds each, which is about one for three pixels of a screen."""
+"""Points per line in a chart of one hour. Each covers 20 seconds, or about three pixels."""
 UPDATES_PER_REDRAW = 5
-"""Updates between two redraws of a chart: 10 seconds, half a point."""
+"""Page updates between two redraws of a chart: 10 seconds, or half the interval between two points."""
 COLOURS = ("#3b82d6", "#8b6fd6", "#1f9d9d", "#c9679f", "#a3862e", "#5f7486", "#6f9c3d", "#c27a4e")
-"""Readable on light and dark backgrounds. Red, amber and green are left to `FIXED_COLOURS`, where they mean a state."""
+"""Line colours that are readable on light and dark backgrounds. Red, amber and green are reserved for states, in
+`FIXED_COLOURS`."""
 GREY = "#7b8896"
 FIXED_COLOURS = {
     "up": "#2fa36b",
@@ -36,7 +37,7 @@ FIXED_COLOURS = {
     "pool": GREY,
     "this node": COLOURS[0],
 }
-"""Lines with a fixed colour."""
+"""The colours of lines that always look the same, by legend label."""
 
 Lines = Callable[[Instant], Mapping[str, Sequence[Point]]]
 """Returns the points since a time, by legend label."""
@@ -49,7 +50,7 @@ class Plot(Element, component=Path("assets") / "plot.js"):
         self.classes("chart")
 
     def show(self, options: dict[str, Any]) -> None:
-        """Only several lines have a legend."""
+        """Draw the chart from ECharts `options`, with a legend if it has several lines."""
         self.props.update(options=options, legend=len(options["series"]) > 1)
         self.update()
 
@@ -164,7 +165,7 @@ def _options() -> dict[str, Any]:
         "tooltip": {"trigger": "axis", "confine": True, "renderMode": "richText"},
         "xAxis": {
             "type": "time",
-            # The test for overlap ignores `padding`, but not `textMargin`.
+            # ECharts' `hideOverlap` respects `textMargin`, but ignores `padding`.
             "axisLabel": text_style | {"hideOverlap": True, "textMargin": [0, 8]},
             "axisLine": line,
             "axisTick": {"show": False},

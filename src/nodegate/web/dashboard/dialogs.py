@@ -52,14 +52,14 @@ _OWNERSHIPS = {"": "not stated"} | {each.value: each.value for each in Ownership
 
 
 def ownership_select(stated: Ownership | None = None) -> ui.select:
-    """Its value is empty for an ownership that is not stated."""
+    """A dropdown for a node's ownership. The value "" means that the ownership is not stated."""
     return ui.select(_OWNERSHIPS, label="Ownership", value=str(stated or "")).props("outlined dense")
 
 
 async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
     if not may_open_dialog(frame):
         return
-    if row["source"] is Source.COMPANION:  # it follows its node
+    if row["source"] is Source.COMPANION:  # a companion has no record: change its primary node
         rows = node_rows(frame.context.snapshot())
         row = next((each for each in rows if companion_name(each["id"]) == row["id"]), row)
     declared = row["source"] is not Source.REGISTRY
@@ -225,7 +225,7 @@ def _changes(
 
 def _out_of_range(name: str, value: object, allowed: range) -> str:
     """The error message for a number outside of `allowed`, else ""."""
-    if value in allowed:  # a fraction is in no range
+    if value in allowed:  # a range contains no fractions
         return ""
     return f"The {name} must be a whole number from {allowed[0]:,} to {allowed[-1]:,}."
 

@@ -60,7 +60,7 @@ def number(value: int | None) -> str:
 
 
 def percent(share: float | None) -> str:
-    """A share as a percentage, with a decimal below 10%. Only none is 0%, and only all is 100%."""
+    """Format a share as a percentage, with a decimal below 10%. It is never rounded to 0% or 100%."""
     if share is None:
         return "-"
     if 0 < share < 0.0995:
@@ -113,7 +113,7 @@ def spark(points: Sequence[Point], since: Instant, until: Instant, *, from_zero:
 
 _ISO = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z")
 _DAY = 1440
-"""Minutes; no zone is that far from UTC."""
+"""Minutes in a day, the upper bound for a valid UTC offset."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,7 +138,7 @@ class Zone:
         return name if name[:1].isalpha() else f"UTC{name}"
 
     def chart_millis(self, at: Instant) -> int:
-        """Milliseconds for charts, which are drawn as if all times were in UTC."""
+        """The timestamp in milliseconds, shifted by this zone's offset, because charts draw all times in UTC."""
         offset = datetime.fromtimestamp(at, self.info).utcoffset() or timedelta()
         return round((at + offset.total_seconds()) * 1000)
 

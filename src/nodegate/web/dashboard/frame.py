@@ -70,7 +70,7 @@ class Message:
 
 EXPIRED = "/login?expired"
 """Redirect target for an expired session; NiceGUI adds its own prefix."""
-PAGES = (  # each is built by the module of `pages` that its path names
+PAGES = (  # each is built by the module in `pages` that is named after its path
     ("/", "Overview"),
     ("/alerts", "Alerts"),
     ("/nodes", "Nodes"),
@@ -91,7 +91,7 @@ class Frame:
 
     def __init__(self, hub: Hub, client: Client, session: Session) -> None:
         self.hub = hub
-        self.top_clients = 0  # how many the page lists
+        self.top_clients = 0  # the number of clients that the page lists
         self.context = hub.context
         self.client = client
         self.session = session.id
@@ -227,7 +227,7 @@ class Frame:
         self.on_update(show)
 
     def _count_waiting(self, entry: ui.label) -> None:
-        entry.set_text(f"{entry.text} ")  # else screen readers make one word of both
+        entry.set_text(f"{entry.text} ")  # without the space, screen readers join the label and the count
         with entry:
             count = tag("span").classes("count")
 
@@ -270,7 +270,8 @@ async def open_page(hub: Hub, client: Client, request: Request, title: str, here
     frame.build(title, here)
     await build(frame)
     frame.update(await hub.latest())
-    if PRELOAD in request.scope:  # nobody will see it, and an update of 10,000 nodes takes a second
+    # A preloaded page has no viewer, so it gets no updates: with 10,000 nodes, each takes a second.
+    if PRELOAD in request.scope:
         return
     hub.subscribe(client.id, frame.update, lambda: client.has_socket_connection, frame.top_clients)
     client.on_delete(lambda: hub.unsubscribe(client.id))

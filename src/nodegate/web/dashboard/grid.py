@@ -238,7 +238,7 @@ class Grid:
         return fields | {"act": act.text, "act_label": act.label}
 
     def _first(self, rows: list[Any], count: int) -> list[Any]:
-        """The first rows in the chosen order. Of 10,000 nodes only those that are shown are sorted, at each update."""
+        """The first `count` rows in the chosen order. This avoids sorting up to 10,000 rows at each update."""
         if self._sort is None:
             return rows
         name, descending = self._sort

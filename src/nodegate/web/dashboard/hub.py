@@ -105,7 +105,8 @@ class Hub:
         self._has_pages = asyncio.Event()
         self._data: LiveData | None = None
         self._number = 0
-        self._tables_number = 0  # of the refresh whose tables, alerts and registrations are shown
+        # The number of the refresh that supplied the current tables, alerts and registrations.
+        self._tables_number = 0
 
     def subscribe(
         self, name: str, show: Show, is_connected: Callable[[], bool], top_clients: int = 0
@@ -119,12 +120,12 @@ class Hub:
         self._pages.pop(name, None)
         if not self._pages:
             self._has_pages.clear()
-            self._data = None  # thousands of nodes take megabytes
+            self._data = None  # free the data, which takes megabytes in a large fleet
 
     async def latest(self) -> LiveData:
         """The data for a page that is being built; the last data if it is recent."""
         data = self._data
-        # Its age is below zero where the clock was set back.
+        # The age is negative if the clock was set back.
         if data is not None and 0 <= self.context.clock.now() - data.at < DATA_TTL:
             return data
         return await self.refresh()
@@ -164,7 +165,7 @@ class Hub:
             if context.registrations is not None:
                 found = await _read(context.registrations.listed())
                 infrequent["registrations"], infrequent["registrations_error"] = found
-        # Refreshes overlap. Each part comes from the one that started last, because it may follow an action.
+        # Refreshes can overlap. Keep each part from the one that started last, which may reflect a recent action.
         latest = self._data
         number = fresh["number"]
         if latest is None:
@@ -182,7 +183,7 @@ class Hub:
         return self._data
 
     async def _read_clients(self, top: int) -> dict[str, Any]:
-        """Ranking all clients is expensive, so it is done only while a page lists them."""
+        """Read the data about clients. Ranking all clients is expensive, so it is done only while a page lists them."""
         top = max([top, *(page.top_clients for page in self._pages.values())])
         open_ = await read_open(self.context)
         recent = await read_recent(self.context)
@@ -206,8 +207,10 @@ class Hub:
                 log.exception("the dashboard cannot be updated because of an internal error")
 
     async def update_pages(self) -> None:
-        """Read the state once and show it on every connected page. A page that fails is logged and dropped. Nothing is read for
-        pages that were closed, but it is for one that was built in advance and waits for its viewer."""
+        """Read the state once and show it on every connected page. A page that fails is logged and dropped.
+
+        Nothing is read if all pages have disconnected. A page that has not connected yet keeps the data fresh.
+        """
         connected = {name: page for name, page in self._pages.items() if page.is_connected()}
         for page in connected.values():
             page.was_connected = True
@@ -216,7 +219,7 @@ class Hub:
         data = await self.refresh()
         for name, page in connected.items():
             try:
-                page.show(self._data or data)  # an action may have changed it meanwhile
+                page.show(self._data or data)  # an action may have refreshed the data meanwhile
             except Exception:
                 log.exception("a page of the dashboard failed because of an internal error")
                 self.unsubscribe(name)

@@ -111,7 +111,7 @@ async def ask_settings(frame: Frame, row: KeyRow | None) -> None:
     if choice == "save" and isinstance(settings, NewKey):
         await _issue(frame, lambda keys: keys.add(settings.name, settings.settings()))
     elif choice == "save" and row is not None and not isinstance(settings, str):
-        # Only what was edited, so that another operator's change of a different field stays.
+        # Send only the edited fields, so that another operator's concurrent change of a different field is kept.
         changes = {name: getattr(settings, name) for name, text in texts().items() if text != before[name]}
         await frame.run(
             _change, lambda keys: keys.update(row.name, changes), f"{row.name} is changed", row.name

@@ -77,7 +77,7 @@ class UsageCard:
             button("Download CSV", self._download).classes("last")
 
     async def refresh(self) -> None:
-        """Raises NodegateError."""
+        """Reload the table by method and the chart by day. Raises NodegateError."""
         self._methods.show((await self._usage(["method"])).rows)
         usage = await self._usage(["day"])
         self._draw(usage.since, usage.until, {row.day: row.calls for row in usage.rows if row.day})

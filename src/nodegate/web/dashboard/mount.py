@@ -25,7 +25,8 @@ from nodegate.web.dashboard.sessions import Sessions
 log = logging.getLogger("nodegate.dashboard")
 
 EARLY_LOAD_MIN_NODES = 2000
-"""With this many nodes, probing leaves so little CPU that the first viewer would wait ten seconds or more."""
+"""Fleet size from which the pages are loaded at startup. With this many nodes, probing leaves so little CPU that the
+first viewer would wait ten seconds or more."""
 EARLY_LOAD_TIMEOUT = 5.0
 """Maximum seconds that `load_early` waits."""
 

@@ -72,7 +72,8 @@ async def remove(context: GatewayContext, node_id: str, address: str) -> ActionR
     if before is None or removal.guests or not before.address:
         return ActionResult(text=text)
     whole = before.uri if kind is NodeKind.IRI else peer_address(before)
-    # HORNET lists the connection's IP address for a peer that connected before it was added, and not the stored one.
+    # Offer no undo for an IP address. For a peer that connected before it was added, HORNET lists the connection's
+    # address instead of the configured one.
     if whole.startswith("/ip"):
         return ActionResult(text=f"{text}. The node listed it as {whole}")
     return ActionResult(text=text, undo=lambda context: add(context, node_id, whole, before.alias))

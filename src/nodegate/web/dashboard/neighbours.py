@@ -1,4 +1,4 @@
-"""The card with an own node's neighbours. The node is only polled while its page is open."""
+"""The card with an own node's neighbours. The node is polled only while its page is open."""
 
 from __future__ import annotations
 
@@ -43,7 +43,8 @@ _RATES = {"all": "Received", "new": "New", "invalid": "Invalid", "sent": "Sent"}
 
 
 def _is_quiet(track: Track) -> bool:
-    """Two polls can be a moment apart, as after a change, and that says nothing about a neighbour."""
+    """True if the neighbour has been silent for a full poll interval. A shorter silence means nothing, because two
+    polls can be a moment apart, as after a change."""
     return track.quiet >= POLL_INTERVAL
 
 
@@ -199,9 +200,10 @@ def _polling(
     forget: Callable[[], None],
     interval: float,
 ) -> Callable[[], Awaitable[None]]:
-    """Call `read` with the node's current record at each interval. Returns a single poll.
+    """Call `read` with the node's current record at each interval. Returns a function that polls once.
 
-    After an error, that is shown, and `forget` removes the figures that would seem current."""
+    An error is shown on the page, and `forget` then removes the figures that would look current.
+    """
     errors = error_line()
 
     async def poll() -> None:

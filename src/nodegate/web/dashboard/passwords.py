@@ -17,7 +17,8 @@ from nodegate.core.access import Role
 
 FILE = "passwords"
 MIN_PASSWORD_LENGTH = 10
-"""The login's rate limit allows some ten thousand guesses a day."""
+"""Minimum characters of a password. It must resist guessing: the login's rate limit still allows tens of thousands of
+attempts a day."""
 MAX_PASSWORD_LENGTH = 1024
 """Prevents clients from making the hash function process megabytes."""
 
@@ -91,8 +92,8 @@ WINDOW = 60.0
 MAX_FAILURES_PER_CLIENT = 5
 """Failures allowed for one address within `WINDOW`: enough for typing errors."""
 MAX_FAILURES_TOTAL = 30
-"""Failures allowed for all addresses together within `WINDOW`, against guessing from many addresses. More need not be
-remembered."""
+"""Failed logins allowed for all addresses together within `WINDOW`, against distributed guessing. This also bounds the
+number of failures stored."""
 
 
 class Throttle:

@@ -11,9 +11,9 @@ from nodegate.core.access import Role
 from nodegate.web.dashboard.formats import UTC_ZONE, Zone
 
 INTERNAL_PROOF = secrets.token_hex(16)
-"""The proof of nodegate's internal session, which preloads the first pages."""
+"""The `Session.proof` of the internal session that preloads the first pages."""
 MAX_SESSIONS = 1000
-"""At this limit a new session evicts the longest idle one. Each needed a correct password."""
+"""Maximum number of sessions; at the limit, a new one evicts the longest idle. Only a correct login creates one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -44,7 +44,7 @@ async def running(hub: Hub, prefix: str) -> AsyncIterator[ASGIApp]:
     _add(hub, "/keys/{name}", "", key.build)
     app.add_middleware(ScriptNonces)
     app.config.socket_io_js_transports = ["websocket"]
-    # No page uses NiceGUI's process pool. With any other method, creating it starts a helper process of 6 MB.
+    # With any other start method, NiceGUI's process pool starts a 6 MB helper process, although no page uses the pool.
     nicegui.run.process_pool_start_method = "fork"
     host = FastAPI(openapi_url=None, docs_url=None, redoc_url=None)
     ui.run_with(
@@ -81,17 +81,17 @@ async def _preload(hub: Hub, files: ASGIApp, prefix: str) -> None:
     viewer = sessions.begin(Role.VIEWER, INTERNAL_PROOF, now)
     try:
         await preload(files, [f"{prefix}{path}" for path in PRELOADED_PAGES], viewer)
-    except Exception:  # the pages work without it, only more slowly
+    except Exception:  # the pages work without preloading, only more slowly
         log.exception("the dashboard's pages could not be prepared because of an internal error")
     finally:
         sessions.end(viewer)
         for client in list(Client.instances.values()):
-            if client.request.scope.get(SESSION) == viewer:  # others are real viewers'
+            if client.request.scope.get(SESSION) == viewer:  # the other clients belong to real viewers
                 client.delete()
 
 
 def _add(hub: Hub, path: str, title: str, build: Build) -> None:
     @ui.page(path, title=f"{title} · nodegate", response_timeout=BUILD_TIMEOUT)
     async def show(client: Client, request: Request) -> None:
-        name = title or next(iter(request.path_params.values()))  # of a node or a key
+        name = title or next(iter(request.path_params.values()))  # the node's id or the key's name
         await open_page(hub, client, request, name, path.partition("/{")[0], build)

@@ -100,7 +100,7 @@ _EVENT_OF_SIGNAL = {
     "certificate-days": Kind.CERTIFICATE_ENDING.value,
     "policy-faults": Kind.POLICY_FAULT.value,
 }
-"""Signals whose events have another name."""
+"""The event kind for each alert signal whose name differs from it."""
 
 
 def merge_alerts(events: Sequence[Event], rules: Iterable[Rule]) -> list[Event]:

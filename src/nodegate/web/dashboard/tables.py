@@ -74,7 +74,7 @@ def event_key(event: Event) -> str:
 
 
 def alert_caption(event: Event) -> str:
-    """Names the alert that was merged into the event, if any."""
+    """The event's caption, which names the alert that was merged into it; "" if there is none."""
     if "alert" in event.data:
         return f"triggered the alert {event.data['alert']}"
     return ""
@@ -94,7 +94,7 @@ def allow_link(frame: Frame, kind: str, rule: str | None, method: str | None, cl
 
 
 def errors_card(frame: Frame, title: str, empty: str, of: str | None) -> None:
-    """The latest errors of a client, a node or a method, None: of all."""
+    """Add a card with the latest errors of the client, node or method `of`; None shows all errors."""
     with card(title):
         table = Grid(
             frame,
@@ -125,7 +125,7 @@ def errors_card(frame: Frame, title: str, empty: str, of: str | None) -> None:
         chosen = table.period(read)
         with table.tools:
             button("Refresh", read)
-        ui.timer(0, read, once=True)  # once the page is there: the log may have a gigabyte
+        ui.timer(0, read, once=True)  # after the page has loaded: the log may be a gigabyte long
 
 
 def group_errors(requests: Iterable[RequestRow]) -> list[dict[str, Any]]:

@@ -55,7 +55,7 @@ _BY_KIND: dict[str, dict[str, str]] = tomllib.loads(
 
 
 def for_kind(advice: tuple[Advice, ...], kind: str) -> tuple[Advice, ...]:
-    """Add the names of this kind's settings."""
+    """Append the hints for this kind of node, such as its settings' names, to the remedies."""
     hints = _BY_KIND.get(kind, {})
     return tuple(
         replace(each, remedy=f"{each.remedy} {hints.get(each.topic, '')}".strip()) for each in advice
@@ -80,7 +80,7 @@ def advice_on(found: Failure | tuple[Finding, ...]) -> tuple[Advice, ...]:
 
 
 _VERBS = frozenset({"is ", "rep", "doe", "has"})
-"""First letters of findings that start with a verb and need a subject."""
+"""The first three characters of findings that start with a verb, and so need "it" as a subject."""
 
 
 def format_reading(reading: Reading) -> str:

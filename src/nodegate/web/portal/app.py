@@ -118,7 +118,7 @@ class Portal:
         )
 
     def _chains(self) -> dict[str, str]:
-        """By kind, as far as they are known."""
+        """The display name of each pool's chain, by kind. Kinds whose chain is unknown are left out."""
         views = self._context.snapshot().health.pools
         chains = {}
         for kind, pool in self._registrar.kinds.items():
@@ -218,7 +218,8 @@ class Portal:
 
 
 def _owner(request: Request) -> Actor:
-    """Owners are not named: viewers may read events, but not e-mail addresses. The entry's subject identifies them."""
+    """The audit log's actor for an owner's request. It has no name, because viewers may read events but not e-mail
+    addresses; the event's subject identifies the owner."""
     return Actor(ActorType.OWNER, via="portal", address=client_of(request))
 
 

@@ -44,7 +44,8 @@ MAX_ADDRESSES = 3
 PROBE_TIMEOUT = 5.0
 """Seconds per address, as in `nodegate check`."""
 MAX_CONCURRENT_CHECKS = 8
-"""Further checks wait up to `QUEUE_TIMEOUT` seconds; then the page asks the user to try again."""
+"""Maximum number of concurrent node checks. Further ones wait up to `QUEUE_TIMEOUT` seconds; then the page asks the
+user to try again."""
 QUEUE_TIMEOUT = 10.0
 LOOKUP_TIMEOUT = 5.0
 CONNECT_TIMEOUT = 2.0
@@ -68,7 +69,7 @@ class CheckResult:
     facts: str = ""
     responded: bool = False
     grant: Grant | None = None
-    """As the owner's gateway has confirmed it."""
+    """The API key and capacity, as the owner's gateway confirmed them."""
 
     @property
     def passed(self) -> bool:
@@ -248,13 +249,14 @@ class NodeChecker:
 
 
 def _sample(addresses: Sequence[str]) -> tuple[str, ...]:
-    """The first `MAX_ADDRESSES`, with one of each family that the name has."""
+    """Choose up to `MAX_ADDRESSES` of a name's addresses, in order, but including one of each address family."""
     other_family = [each for each in addresses if is_ipv6(each) != is_ipv6(addresses[0])]
     return tuple(dict.fromkeys((addresses[0], *other_family[:1], *addresses)))[:MAX_ADDRESSES]
 
 
 async def reachable_first(addresses: Sequence[str], url: str) -> Sequence[str]:
-    """Allowed `addresses` of the URL's host. If they are of both families, the first to accept a connection leads."""
+    """Order the URL's allowed `addresses` for probing. If they are of both families, the first to accept a connection
+    moves to the front."""
     if has_both_families(addresses):
         with suppress(TimeoutError):
             async with asyncio.timeout(CONNECT_TIMEOUT):
@@ -264,14 +266,14 @@ async def reachable_first(addresses: Sequence[str], url: str) -> Sequence[str]:
 
 
 async def needs_other_address(address: str, addresses: Sequence[str], url: str) -> bool:
-    """Whether a node's `address` is not among its name's any more, or fails while the other family works."""
+    """True if the node's name no longer resolves to `address`, or if that fails while the other IP version works."""
     if address not in addresses:
         return True
     return (await reachable_first(_sample((address, *addresses)), url))[0] != address
 
 
 def node_of(registration: Registration) -> Node:
-    """The node for requests of the page itself."""
+    """Build the node record with which the portal itself sends requests to a registered node."""
     node = Node(
         id="check",
         url=registration.url,

@@ -1,4 +1,4 @@
-"""Which registrations give way to an owner who has proven control of an address. Pure."""
+"""Decides which registrations are displaced by an owner who has proven control of an address. Pure."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from nodegate.web.portal.records import Registration
 
 
 def displaced(claim: Registration, others: Sequence[Registration], *, per_address: int) -> list[Registration]:
-    """Those of the open registrations `others` that end when `claim` is confirmed: any for the same endpoint, and as
-    many at the same address as the limit requires."""
+    """The open registrations among `others` that end when `claim` is confirmed: those that it outranks at the same
+    endpoint, and as many more at the same address as the limit `per_address` requires."""
     if claim.grant is None:
         return []
     weaker = [other for other in others if other.id != claim.id and _outranks(claim, other)]
@@ -22,12 +22,12 @@ def displaced(claim: Registration, others: Sequence[Registration], *, per_addres
 
 def _outranks(claim: Registration, other: Registration) -> bool:
     if other.url == claim.url:
-        return True  # of two proofs, the later one shows who has the address now
+        return True  # the newer claim shows who controls the URL now
     if other.address != claim.address:
         return False
     if other.mailbox == claim.mailbox:
         return other.pool == claim.pool
-    # Behind a shared proxy, a name or a path proves nothing about its neighbours.
+    # A shared proxy can serve several owners by name or path, so control of one URL says nothing about the others.
     hosts = {url_host_port(each.url)[0] for each in (claim, other)}
     has_host = not url_path(claim.url) and (len(hosts) == 1 or any(map(is_address, hosts)))
     return has_host and other.grant is None

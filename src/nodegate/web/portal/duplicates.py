@@ -22,11 +22,13 @@ from nodegate.web.portal.records import Registration
 MAX_CONCURRENT_REQUESTS = 64
 
 ID_LENGTHS = range(24, 129)
-"""A shorter id may come from a counter, which has the same values on other nodes."""
+"""Lengths at which a node's id counts as unique. A shorter id may come from a counter, which yields the same values on
+other nodes."""
 
 
 class Duplicates:
-    """The result may count only against the newcomer, because anybody can copy a node's identity."""
+    """Detects nodes that are already in their pool. A match must count only against the new node, because anybody can
+    copy a node's identity."""
 
     def __init__(self, context: GatewayContext) -> None:
         self._context = context
@@ -34,7 +36,8 @@ class Duplicates:
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
     async def is_in_pool(self, registration: Registration) -> bool:
-        """Raises Unavailable if the registry cannot be read, or this machine cannot probe."""
+        """True if the registration's node seems to be in its pool already. Raises Unavailable if the registry cannot be
+        read, or if this machine cannot probe."""
         kind = audits_of(registration.kind)
         node = node_of(registration)
         others = [
@@ -52,7 +55,11 @@ class Duplicates:
         return False
 
     async def _shares_memory(self, node: Node, others: Sequence[Node], marker: Marker) -> bool:
-        """Another node's word is not enough: the marker must really be gone from this one."""
+        """True if a marker created on `node` can be deleted through one of the `others`, which makes them the same
+        node.
+
+        Another node could falsely report the deletion, so the marker must also be gone from `node`.
+        """
         name = await self._ask(node, Lookup(method=marker.create))
         deletion = Lookup(method=marker.delete, params=(name,))
         is_claimed = _is_unique(name) and True in await self._ask_all(others, deletion)
@@ -62,7 +69,7 @@ class Duplicates:
         return await asyncio.gather(*(self._ask(node, lookup) for node in nodes))
 
     async def _ask(self, node: Node, lookup: Lookup) -> Any:
-        """None after any error."""
+        """Send `lookup` to the node, and return the field that it selects; None after any error."""
         call = Call(method=lookup.method, params=lookup.params)
         request = Question(method="GET", path=lookup.path) if lookup.path else single(call)
         verified = at_verified_url(node, self._context.snapshot().observations.get(node.id))

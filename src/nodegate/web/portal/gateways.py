@@ -1,4 +1,5 @@
-"""Requests to a node that may be its owner's nodegate: whether it would limit the pool, and what it has granted."""
+"""Requests to a node that may be its owner's nodegate, to learn whether it would rate-limit the pool, and what capacity
+it grants."""
 
 from __future__ import annotations
 
@@ -40,7 +41,7 @@ class _Usage(BaseModel):
 
 
 def with_grant(node: Node, grant: Grant | None) -> Node:
-    """The node for requests of the page itself."""
+    """Add the grant's API key and headers to a node record, for the portal's own requests."""
     if grant is None:
         return node
     return replace(node, headers=HEADERS, key=grant.secret, secret=Secret(value=grant.secret))

@@ -46,7 +46,7 @@ def next_state(
             return healthy, None
         return healthy, mail_to(healthy, MailKind.BACK, now)
     if health.status is Status.UNKNOWN:
-        return registration, None  # as after a restart
+        return registration, None  # keep the state while the health is unknown, as after a restart
     reasons = readable("; ".join(health.reasons))
     return _next_state_down(registration, reasons, now, settings, fleet_up=current.fleet_up)
 

@@ -1,7 +1,8 @@
-"""The page's JSON API for `nodegate join`, `leave` and `status`.
+"""The portal's JSON API for `nodegate join`, `leave` and `status`.
 
-It needs no login: a request makes the page ask the owner's gateway, whose response decides. Only a gateway that has moved
-proves itself in the request."""
+It needs no login: a request only makes the portal query the owner's gateway, and that response decides what happens.
+The exception is a request with a proof of the key, which a gateway sends after it has changed its address.
+"""
 
 from __future__ import annotations
 
@@ -41,10 +42,11 @@ from nodegate.web.portal.records import NOT_ENDED, OPEN, Grant, Registration, St
 from nodegate.web.portal.registrations import Registrar
 
 _SECRET = re.compile(rf"{KEY_PREFIX}[A-Za-z0-9]{{20,64}}")
-"""Anything else could be a reference to one of this gateway's files or variables."""
+"""The format of an API key's secret. Any other string could refer to one of this gateway's files or variables."""
 
 _WITHDRAWN = frozenset({"key-revoked", "key-expired"})
-"""An unknown key is not among these: the owner may be about to restore a backup."""
+"""Refusal rules which mean that the owner has withdrawn the key. `key-unknown` does not, because the owner may be about
+to restore a backup."""
 
 
 class Members:
@@ -65,8 +67,8 @@ class Members:
         ]
 
     async def refresh(self, registration: Registration) -> str:
-        """Follow the key on the owner's gateway: take over its capacity, or end the registration with it. Returns why
-        the key could not be read, or ""."""
+        """Read the key's state from the owner's gateway: update the capacity, or end the registration if the key was
+        withdrawn. Returns why the key could not be read, or ""."""
         if registration.grant is None or registration.state not in NOT_ENDED:
             return ""
         found = await self._parts.checker.read_grant(registration, registration.grant)
@@ -84,8 +86,10 @@ class Members:
         await self._store.transact(lambda db: queries.change(db, registration.id, NOT_ENDED, grant=grant))
 
     async def _take_secret(self, registration: Registration, grant: Grant, secret: str) -> str:
-        """Use a rotated key's secret once the registered gateway confirms it. Returns why it does not, or "". Anybody can
-        offer a secret, so a refusal ends nothing."""
+        """Adopt a rotated key's new secret if the registered gateway confirms it. Returns why it did not, or "".
+
+        A refusal does not end the registration, because anybody can offer a secret.
+        """
         if not _SECRET.fullmatch(secret):
             raise Refused("this is not the secret of a key")
         offered = replace(grant, secret=secret)
@@ -100,7 +104,7 @@ class Members:
         problem = await self.refresh(registration)
         if not problem or registration.state not in OPEN:
             return problem
-        # Gateways up to 0.6.0 send no proof. They name their old key from their new address.
+        # Gateways up to 0.6.0 send no proof. Recognise a move by their naming the old key from the successor's address.
         others = await self._store.transact(lambda db: queries.listed(db, OPEN))
         if successor := succession.successor_at(client, registration, others):
             reason = f"its owner replaced it with the gateway {successor.url}"
@@ -185,7 +189,7 @@ class Members:
         return Member()
 
     async def _show(self, request: Request) -> Member:
-        """An unconfirmed registration looks like none, so that bans and owners' limits stay hidden."""
+        """The registration's status. An unconfirmed one is reported as missing, to hide bans and owners' limits."""
         registration = await self._find(request)
         if registration is None or registration.confirmed_at is None:
             return Member()

@@ -66,7 +66,8 @@ class Nodes:
         return await write_with_retry(self.registry, node_id, write)
 
     async def add_label(self, node_id: str, name: str, value: str) -> None:
-        """An operator's value for that label stays, and so do all other labels."""
+        """Add a label to the node, unless it has that label already or has `MAX_LABELS`. An operator's labels are never
+        changed."""
 
         def labelled(node: Node) -> Node:
             if len(node.labels) >= MAX_LABELS:
@@ -113,7 +114,8 @@ class Nodes:
         labels: Mapping[str, str],
         inventory: Inventory,
     ) -> Node:
-        # A node with only gRPC is declared in the pool that has the setting, so that it stops serving without that.
+        # Declare a gRPC-only node in the primary pool, not in its companion, so that it stops serving if that pool's
+        # `grpc` setting is turned off.
         primaries = {companion: pool for pool, companion in companion_pools(self.settings).items()}
         fields = {
             "id": name,
@@ -133,8 +135,11 @@ class Nodes:
 
 
 def _granted(node: Node, grant: Grant) -> Node:
-    """The ownership is stated: in older releases, a node with limits that loses its pinned address would count as a
-    trusted provider."""
+    """Add the grant's key, headers and capacity to the node, and mark it as a third party's.
+
+    Without that mark, older releases would treat a node with limits as a trusted provider if it lost its pinned
+    address.
+    """
     return with_key(replace(node, headers=HEADERS, ownership=Ownership.THIRD_PARTY), grant)
 
 

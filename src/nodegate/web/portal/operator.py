@@ -55,7 +55,7 @@ class Operator:
         return RegistrationsDocument(registrations=tuple(map(self._row, found)), mails=mails)
 
     async def approve(self, registration_id: str) -> RegistrationRow:
-        """If the node waits because its owner is suspended, this lifts the suspension."""
+        """Approve a waiting registration. If it waits because its owner is suspended, also lift the suspension."""
         waiting = await self._store.transact(lambda db: queries.get(db, registration_id))
         if (waiting.state, waiting.reason) == (State.WAITING, OWNER_SUSPENDED) and self._context.suspensions:
             await self._context.suspensions.lift(await self._registrar.owner_label(waiting))
@@ -88,7 +88,8 @@ class Operator:
         return RegistrationBansDocument(bans=await self._store.transact(queries.bans))
 
     async def ban(self, subject: str, reason: str) -> RegistrationsEnded:
-        """An owner's nodes that have no registration are drained."""
+        """Ban `subject`, and end the registrations that the ban covers. A banned owner's nodes without a registration
+        are drained."""
         subjects, unregistered = await self._resolve(subject)
         now = self._clock.now()
         bans, registrations = await self._store.transact(
@@ -122,8 +123,11 @@ class Operator:
         return removed[0]
 
     async def _resolve(self, subject: str) -> tuple[list[str], list[Node]]:
-        """The bans that `subject` stands for, and that owner's nodes without a registration. An owner as `nodes show`
-        names it is banned by its e-mail addresses, which outlast its labels. Raises BadDocument."""
+        """Resolve `subject` into the subjects to ban, and that owner's nodes without a registration. Raises
+        BadDocument.
+
+        An owner label, as in `nodes show`, resolves to the owner's e-mail addresses, because labels can change.
+        """
         typed = subject.strip()
         registrations = await self._store.transact(queries.listed)
         owned = [node for node in await self._nodes() if node.is_third_party and owner_of(node) == typed]
@@ -154,7 +158,8 @@ class Operator:
             return self._context.snapshot().nodes
 
     def _record_ban(self, subject: str, what: str, reason: str | None = None) -> None:
-        """An e-mail address is cut to its first letter and domain, because viewers may read events."""
+        """Record a ban or its lifting in the audit log. An e-mail address is cut to its first letter and domain,
+        because viewers may read events."""
         name, at, domain = subject.rpartition("@")
         shown = subject
         if name:

@@ -74,7 +74,7 @@ class MailOutbox(Outbox[Mail]):
 
     async def refused(self, message: Mail, why: str) -> None:
         """Give up on the mail, and keep it only for the operator to see."""
-        self.works()  # a volunteer's wrong address is no fault of the server
+        self.works()  # a wrong recipient address is not a failure of the mail server
         await self._failed(message, why, None)
 
     async def postpone(self, message: Mail, why: str, until: Instant) -> None:

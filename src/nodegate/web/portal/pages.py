@@ -80,7 +80,7 @@ class Pages:
         if secure:
             self.headers["Strict-Transport-Security"] = "max-age=31536000"
         self._cookie: Any = {"path": f"{self.base}/", "secure": secure, "httponly": True, "samesite": "lax"}
-        """Hides cookies from scripts and from cross-site forms."""
+        """Attributes of all cookies, which hide them from scripts and from cross-site forms."""
         self._templates = Environment(
             loader=PackageLoader("nodegate.web.portal"),
             autoescape=select_autoescape(),  # pages, but not mails, which are plain text

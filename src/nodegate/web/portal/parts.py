@@ -21,7 +21,8 @@ from nodegate.web.portal.tokens import MIN_KEY_CHARS, Signer
 
 @dataclass(frozen=True)
 class PortalParts:
-    """`send` submits a mail to the server; it raises as `alerting.smtp.send`."""
+    """The dependencies that the portal's components share. `send` submits a mail to the server, and raises like
+    `alerting.smtp.send`."""
 
     context: GatewayContext
     send: Callable[[EmailMessage, MailSettings], Awaitable[None]] = send
@@ -33,7 +34,8 @@ class PortalParts:
 
     @cached_property
     def signer(self) -> Signer:
-        """Its key is created in the state directory on first start. Raises Unavailable if it cannot be read."""
+        """The token signer. Its key is created in the state directory on first start. Raises Unavailable if the key
+        cannot be read."""
         path = self.context.directory / "portal.key"
         key = read_token(path)
         if len(key) >= MIN_KEY_CHARS:

@@ -41,7 +41,7 @@ MAX_CLOCK_SKEW = Seconds(60.0)
 
 
 def save(db: DB, registration: Registration) -> None:
-    """Create or replace. An ended registration loses its secret."""
+    """Insert or replace the registration. The grant's secret is erased once the registration has ended."""
     values = {**asdict(registration), "mailbox": registration.mailbox}
     del values["grant"]
     if (grant := registration.grant) is not None:
@@ -96,7 +96,7 @@ def of_owner(db: DB, mailbox: str) -> tuple[Registration, ...]:
 
 
 def siblings(db: DB, registration: Registration) -> list[Registration]:
-    """The owner's other open registrations, under any spelling of the address; the oldest first."""
+    """The owner's other open registrations, under any variant of the e-mail address, the oldest first."""
     return [
         other
         for other in listed(db, OPEN)
@@ -109,7 +109,7 @@ def mark_done(db: DB, registration: Registration, step: str) -> None:
 
 
 def done(db: DB) -> set[tuple[str, str]]:
-    """The steps that must not be repeated, each with its registration's id."""
+    """The one-time steps that are already done, as pairs of registration id and step."""
     return {(row["registration"], row["step"]) for row in db.execute("SELECT * FROM done")}
 
 
@@ -166,7 +166,8 @@ def add_mail(db: DB, mail: Mail) -> None:
 
 
 def due_mails(db: DB, now: Instant) -> tuple[Mail, ...]:
-    """Mails to try now, most overdue first. A wait beyond the maximum delay means a wrong clock, and is due."""
+    """The mails to try now, most overdue first. A mail scheduled beyond the maximum retry delay is due too, because the
+    clock was wrong."""
     rows = db.execute(
         "SELECT * FROM mails WHERE given_up = 0 AND (next_at <= ? OR next_at > ?) ORDER BY next_at, id LIMIT ?",
         (now, now + MAX_RETRY_DELAY + MAX_CLOCK_SKEW, MAIL_BATCH_SIZE),
@@ -293,7 +294,8 @@ def adopt_bans(db: DB, later: Decisions) -> list[str]:
 
 
 def adopt_endings(db: DB, later: Decisions, now: Instant) -> list[Registration]:
-    """End the registrations that another store has rejected or banned, and return them. Their owners know already."""
+    """End the registrations that another store has rejected or banned, and return them. No mail is queued, because
+    their owners were already notified."""
     rejected = {each.id: each.reason for each in later.rejected}
     ended = []
     for each in listed(db, NOT_ENDED):
@@ -387,7 +389,7 @@ _HELD_TABLE = """
         FROM registrations WHERE state = 'rejected' OR state = 'removed' AND reason = 'removed by the operator';
     COMMIT;
 """
-"""Nodes that need an operator's approval to return. The table was added later; older releases ignore it."""
+"""SQL for the table of nodes that need an operator's approval to return. Releases without this table ignore it."""
 _DONE_TABLE = (
     "CREATE TABLE IF NOT EXISTS done (registration TEXT, step TEXT, PRIMARY KEY (registration, step))"
 )
@@ -402,8 +404,9 @@ _PREDECESSORS_TABLE = """
         PRIMARY KEY (successor, predecessor)
     )
 """
-"""Older releases ignore these three as well."""
-# FULL: a used link or a ban must survive a power cut. "nodp" distinguishes the file from the registry's.
+"""SQL for the table of registrations that a new one succeeds. Older releases ignore it, like `done` and `grants`."""
+# synchronous=FULL, because a used link or a ban must survive a power cut. The application id ("nodp") distinguishes the
+# file from the registry's.
 _FORM = DatabaseSpec(
     name="the portal's store",
     application=0x6E6F6470,

@@ -38,10 +38,13 @@ class Grant:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Registration:
-    """A request to add one node. `counted_as` is `address` as the limits count it. `node_id` is set once the node is in
-    the registry (at `joined_at`); `weight` is the last one written there. `paused` predates the registry's `by_owner`,
-    to which `Watch` migrates it. `out_since` is when the node went down, and `told_at` when its owner was notified
-    (before confirmation: when the link was mailed)."""
+    """A request to add one node.
+
+    `counted_as` is `address` as the limits count it. `node_id` is set once the node is in the registry (at
+    `joined_at`); `weight` is the last one written there. `paused` is a legacy field, which `Watch` migrates to the
+    registry's `by_owner`. `out_since` is when the node went down, and `told_at` when its owner was notified (before
+    confirmation: when the link was mailed).
+    """
 
     id: str
     email: str
@@ -63,7 +66,7 @@ class Registration:
     out_since: Instant | None = None
     told_at: Instant | None = None
     grant: Grant | None = None
-    """With one, the owner has proven control of the address."""
+    """The API key from `nodegate join`, if any. It proves that the owner controls the address."""
 
     @property
     def mailbox(self) -> str:
@@ -81,8 +84,11 @@ class Registration:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Predecessor:
-    """An earlier registration that a joining gateway calls its own. The claim alone can only count against the newcomer.
-    If it is proven, the earlier one is replaced, and passes on the label `owner` of its node."""
+    """An earlier registration that a joining gateway claims as its own.
+
+    An unproven claim can only count against the new registration. With a proof, the new one replaces the earlier one
+    and inherits its node's `owner` label.
+    """
 
     registration: Registration
     is_proven: bool
@@ -90,7 +96,8 @@ class Predecessor:
 
 
 def owner_address(email: str) -> str:
-    """Identifies an owner for limits, bans and votes. It grants no access: at some domains, `a+b@` is not `a@`."""
+    """Normalise an e-mail address to identify its owner for limits, bans and votes. The result must not grant access:
+    at some domains, `a+b@` and `a@` are different mailboxes."""
     name, _, domain = email.lower().rpartition("@")
     name = name.partition("+")[0] or name
     if domain in {"gmail.com", "googlemail.com"}:

@@ -50,7 +50,7 @@ class Registrar:
     """Registers nodes. All methods may raise Unavailable (store, registry)."""
 
     def __init__(self, parts: PortalParts, wake_outbox: Callable[[], None]) -> None:
-        """`wake_outbox` sends new mails at once."""
+        """`wake_outbox` is called to have newly queued mails sent at once."""
         self._parts = parts
         self._context = parts.context
         self._store = parts.store
@@ -177,7 +177,7 @@ class Registrar:
                 raise LinkExpired(LINK_USED)
             current = queries.get(db, token.subject)
             if current.state is not State.UNCONFIRMED:
-                return current, False  # by an earlier mail's link
+                return current, False  # already confirmed with an earlier mail's link
             other = queries.conflicting(db, current, per_address=self._settings.nodes_per_address)
             banned = queries.banned(db, current)
             if not banned and other and (other.url, other.mailbox) == (current.url, current.mailbox):
@@ -206,13 +206,13 @@ class Registrar:
         return await self.admit(confirmed)
 
     async def _claim(self, registration: Registration, grant: Grant) -> None:
-        """End the registrations that give way to this one. Raises Refused if its proof no longer holds."""
+        """End the registrations that this one displaces. Raises Refused if its grant is no longer confirmed."""
         found = await self._parts.checker.read_grant(registration, grant)
         if not isinstance(found, Grant):
             raise Refused(f"{why_unconfirmed(found)}. If nodegate join has ended, run it again")
 
         def work(db: sqlite3.Connection) -> dict[Registration, bool]:
-            """For each, whether it is the same owner's."""
+            """The registrations to displace, each with whether it belongs to the same owner."""
             other, mine = self._obstacles(db, registration)
             if other or len(mine) >= self._settings.nodes_per_owner or queries.banned(db, registration):
                 return {}
@@ -236,7 +236,8 @@ class Registrar:
     def _obstacles(
         self, db: sqlite3.Connection, registration: Registration
     ) -> tuple[Registration | None, list[Registration]]:
-        """The conflicting registration and the owner's other ones, apart from those that would give way."""
+        """The conflicting registration, if any, and the owner's other registrations. Those that this one would displace
+        are ignored."""
         ignored = self._displaced(db, registration)
         other = queries.conflicting(
             db, registration, per_address=self._settings.nodes_per_address, ignored=ignored
@@ -244,7 +245,7 @@ class Registrar:
         return other, [each for each in queries.siblings(db, registration) if each not in ignored]
 
     async def release(self, registration: Registration, state: State, reason: str) -> Registration | None:
-        """`end` on behalf of whoever controls the node. An operator's decision about it stays in effect."""
+        """End a registration on behalf of whoever controls the node. An operator's decision about it still holds."""
         held = await self._nodes.decided_by_operator(registration)
         return await self.end(registration, state, reason, held=held)
 
@@ -277,7 +278,8 @@ class Registrar:
         return await self._store.transact(work)
 
     async def owner_label(self, registration: Registration) -> str:
-        """That of the owner's other or replaced nodes, which an operator may have changed, or else a pseudonym."""
+        """The `owner` label for the registration's node: that of the owner's other or replaced nodes, which an operator
+        may have changed, or else a pseudonym."""
         labels = await self._owner_labels()
         siblings, predecessors = await self._store.transact(
             lambda db: (queries.siblings(db, registration), queries.predecessors(db, registration))
@@ -286,7 +288,7 @@ class Registrar:
         return next(filter(None, known), self._parts.signer.pseudonym(registration.owner))
 
     async def _owner_labels(self) -> dict[str, str]:
-        """By node id."""
+        """The `owner` label of each node in the registry, by node id."""
         return {
             node.id: node.labels.get(OWNER_LABEL, "") for node in (await self._context.registry.read()).nodes
         }
@@ -412,7 +414,7 @@ class Registrar:
         await self.send_link(registration.email, client, wanted=registration.id)
 
     def _validate(self, form: Mapping[str, str], kind: str) -> FormErrors | tuple[str, str, str]:
-        """E-mail address, URL and pool, or what is wrong with the form."""
+        """Validate the form, and return its e-mail address, URL and pool, or else its errors."""
         faults: dict[str, str] = {}
         email = url = ""
         pool = self.kinds.get(kind, "")

@@ -22,7 +22,7 @@ class PortalService:
     """One portal: its web application, its two jobs, and the operator's actions."""
 
     def __init__(self, parts: PortalParts) -> None:
-        """Raises Unavailable when the signing key cannot be read."""
+        """Create the components. Raises Unavailable if the signing key cannot be read."""
         self.store = parts.store
         self.outbox = MailOutbox(parts)
         self.registrar = Registrar(parts, self.outbox.wake)

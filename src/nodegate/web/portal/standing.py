@@ -1,4 +1,4 @@
-"""Maintains the labels that the rule of trust reads, and tells owners of their suspension."""
+"""Maintains the node labels that decide how far a third party is trusted, and notifies owners of their suspension."""
 
 from __future__ import annotations
 
@@ -44,7 +44,8 @@ class Standing:
                 self._registrar.wake_outbox()
 
     async def _label(self, registration: Registration, node: Node, *, was_established: bool) -> None:
-        """The probation ends only once, so that an operator can remove that label again."""
+        """Add the node's owner label if it is missing, and the probation label once it is earned. That one is added
+        only once, so that an operator can remove it."""
         nodes = self._parts.nodes
         if OWNER_LABEL not in node.labels:
             await nodes.add_label(node.id, OWNER_LABEL, await self._registrar.owner_label(registration))
@@ -55,7 +56,7 @@ class Standing:
     def _notify(
         self, registration: Registration, suspension: Suspension, db: sqlite3.Connection
     ) -> set[tuple[str, str]]:
-        """Queue one mail for all nodes of the mailbox, and return `queries.done`."""
+        """Queue one suspension mail for all nodes of the mailbox, and return the updated set of completed steps."""
         now = self._parts.context.clock.now()
         queries.add_mail(db, mail_to(registration, MailKind.SUSPENDED, now, suspension.lie.difference))
         for each in queries.of_owner(db, registration.mailbox):

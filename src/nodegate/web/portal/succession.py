@@ -1,4 +1,4 @@
-"""What a gateway's earlier registrations mean for its new one. Pure."""
+"""Decides which earlier registrations a returning gateway replaces, and what it inherits from them. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ def is_proof(registration: Registration, proof: str) -> bool:
 
 
 def replaces(new: Registration, old: Registration, proof: str) -> bool:
-    """The same mailbox needs no proof: it must confirm the new one, and can remove the old one on its page anyway."""
+    """True if `new` replaces `old`. The same mailbox needs no proof: its owner must confirm the new registration, and
+    could remove the old one anyway."""
     return old.state in OPEN and old.pool == new.pool and (old.mailbox == new.mailbox or is_proof(old, proof))
 
 
@@ -59,8 +60,12 @@ def related(
 def inherited_objection(
     earlier: Collection[Registration], nodes: Mapping[str, Node], held: Callable[[Registration], str]
 ) -> str:
-    """An operator's decision about one of the `earlier` registrations that a move would escape, or "". `held` returns
-    the decision about an ended one. It is settled once the operator has admitted a later one."""
+    """An operator's decision against one of the `earlier` registrations, which a change of address must not evade; ""
+    if there is none.
+
+    `held` returns the decision about an ended registration. That no longer counts once a later registration was
+    admitted.
+    """
     admitted = max((each.joined_at or 0.0 for each in earlier), default=0.0)
     for each in earlier:
         node = nodes.get(each.node_id or "")

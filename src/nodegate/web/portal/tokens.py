@@ -23,7 +23,7 @@ MIN_KEY_CHARS = 32
 class Purpose(StrEnum):
     CONFIRM = "confirm"  # the mail address is proven, the node may join
     OWNER = "owner"  # opens the owner's page
-    SESSION = "session"  # keeps it open
+    SESSION = "session"  # the session cookie of the owner's page
     FORM = "form"  # CSRF token of a form
 
 
@@ -67,7 +67,7 @@ class Signer:
         return Token(purpose=purpose, subject=subject, nonce=nonce, expires=Instant(float(expires)))
 
     def pseudonym(self, owner: str) -> str:
-        """Without the key, nobody can test a guess of the address."""
+        """A stable pseudonym for an owner's e-mail address. It is keyed, so that nobody can test a guess."""
         digest = hmac.digest(self._key.encode(), f"pseudonym {owner}".encode(), "sha256")
         return f"owner-{digest.hex()[:12]}"
 

@@ -88,7 +88,7 @@ class Watch:
         await self._refresh_grants(registrations, snapshot, now)
 
     async def _remove_banned(self, registrations: Iterable[Registration], snapshot: Snapshot) -> None:
-        """An outdated registry or list can bring a banned owner's node back."""
+        """Remove the nodes of banned owners, which an outdated registry or node list can bring back."""
         banned = {(one.url, one.address): one for one in registrations if one.state is State.BANNED}
         for node in snapshot.nodes if banned else ():
             one = banned.get((node.url, node.address or ""))
@@ -104,7 +104,8 @@ class Watch:
     async def _refresh_grants(
         self, registrations: Iterable[Registration], snapshot: Snapshot, now: Instant
     ) -> None:
-        """Notice the keys that have ended without a word from `nodegate leave`. A healthy node's key works."""
+        """Detect keys that were revoked or expired without a notice from `nodegate leave`. Healthy nodes are skipped,
+        since their keys work."""
         healthy = {name for name, health in snapshot.health.nodes.items() if health.status.is_healthy}
         idle = [
             one
@@ -170,7 +171,7 @@ class Watch:
         if after.state is State.REMOVED:
             await self._nodes.remove(before.node_id)
             return after
-        if before.paused:  # once after an upgrade, see `Registration`
+        if before.paused:  # migrate the legacy field to the registry's `by_owner`
             await self._nodes.change(
                 before.node_id, lambda held: replace(held, by_owner=held.intent is Intent.DRAIN)
             )
@@ -205,7 +206,7 @@ class Watch:
             self._registrar.wake_outbox()
 
     async def _check_moved(self, active: Iterable[Registration], snapshot: Snapshot, now: Instant) -> None:
-        """Find nodes whose name resolves to a new address, which must pass the first one's check before use."""
+        """Follow down nodes whose name resolves to a new address. That must pass the same check as at registration."""
         health = snapshot.health.nodes
         down = (
             one
@@ -224,6 +225,6 @@ class Watch:
 
 
 def _is_still_banned(registration: Registration, db: sqlite3.Connection) -> bool:
-    """False too if somebody else has registered the URL since."""
+    """True if a ban still covers the registration, and nobody else has registered its URL since."""
     is_taken = any(other.url == registration.url for other in queries.listed(db, OPEN))
     return not is_taken and queries.banned(db, registration)

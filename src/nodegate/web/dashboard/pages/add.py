@@ -112,7 +112,7 @@ class _Form:
 
 
 PROBE_TIMEOUT = 10.0
-"""Seconds, as on the command line: the node or this machine may be busy."""
+"""Seconds to detect a node, as on the command line: the node or this machine may be busy."""
 _STRAY_CHARACTERS = " \t\r\n\"'<>,;\u200b\ufeff"
 """Stray characters around an address that was copied from a mail, a chat or a list."""
 

@@ -18,7 +18,7 @@ from nodegate.web.dashboard.grid import Column, Grid, RowAction
 from nodegate.web.dashboard.hub import LiveData
 
 MAX_CLIENTS = 500
-"""Clients that a page can sort and filter; HAProxy may track 100,000."""
+"""Maximum number of clients that the page can sort and filter; HAProxy may track 100,000."""
 BY = {
     "refusals": "Refusals per minute",
     "cost": "Compute units per minute",
@@ -145,7 +145,7 @@ async def build(frame: Frame) -> None:
     def show(data: LiveData) -> None:
         nonlocal shown
         error.set_text(data.tables_error)
-        if data.tables is None:  # the last data stays
+        if data.tables is None:  # keep showing the previous data
             return
         known = data.tables, data.open, data.recent, chosen()
         if known == shown:

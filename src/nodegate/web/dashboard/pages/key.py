@@ -175,7 +175,7 @@ def _activity_cards(frame: Frame) -> Callable[[KeyActivityDocument], None]:
 
 
 def _tile(title: str) -> tuple[ui.label, ui.label]:
-    """Returns the labels for its figure and its caption."""
+    """Add a tile for a key figure, and return the labels for its value and its caption."""
     with ui.element("div").classes("card tile"):
         ui.label(title).classes("title")
         return ui.label("-").classes("figure"), ui.label("").classes("caption")
@@ -190,7 +190,8 @@ def _points(steps: Sequence[ActivityStep], name: str) -> list[Point]:
 
 
 def _per_minute(counts: Sequence[Point], step_seconds: int, now: float) -> list[Point]:
-    """The last step has not ended yet. It counts as a minute at least, so that its first request is no spike."""
+    """Convert counts per step to rates per minute. The unfinished last step is divided by its elapsed time, but by at
+    least a minute, so that its first request causes no spike."""
     return [
         replace(count, value=count.value * 60 / min(step_seconds, max(60, now - count.at)))
         for count in counts
@@ -220,7 +221,7 @@ def _request_cards(frame: Frame) -> Callable[[KeyActivityDocument], None]:
 
     def show(activity: KeyActivityDocument) -> None:
         rows = (*activity.refused, *activity.failed)
-        # Without the key's name, the column of clients shows addresses.
+        # Clear the key's name, so that the client column shows addresses.
         errors.show(group_errors(row.model_copy(update={"key": None}) for row in rows))
         slow.show(activity.slow)
 

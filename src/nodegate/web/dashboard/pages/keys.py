@@ -70,7 +70,7 @@ def _bars(row: KeyRow) -> list[dict[str, str]] | None:
 async def build(frame: Frame) -> None:
     if name := frame.client.request.query_params.get(
         "key"
-    ):  # the address of a key's page in earlier releases
+    ):  # redirect the URL that earlier releases used for a key's page
         frame.client.open(key_page(name).removeprefix(ROOT))
         return
     with_notes = frame.role.may(Right.OWNERS)  # a note may identify a customer

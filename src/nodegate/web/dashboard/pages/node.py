@@ -211,7 +211,8 @@ def _servers(data: LiveData, detail: NodeDetail) -> Iterator[dict[str, Any]]:
 
 
 def _charts(frame: Frame, detail: NodeDetail) -> None:
-    """Height beside that of the pool, which shows whether the node catches up, and latency."""
+    """Add the charts of the node's height and probe latency. The pool's height is drawn too, to show whether the node
+    is catching up."""
     history = frame.context.history
 
     def heights(since: Instant) -> dict[str, Sequence[Point]]:

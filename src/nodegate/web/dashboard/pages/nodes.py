@@ -30,7 +30,7 @@ def _columns(frame: Frame) -> tuple[Column, ...]:
     history = frame.context.history
 
     def line(name: str, row: Mapping[str, Any]) -> tuple[str, str]:
-        # In whole half minutes, the history's own step, so that the line is not sent again at each update.
+        # Round down to the history's step of 30 seconds, so that the line is not sent again at each update.
         until = Instant(clock.now() // 30 * 30)
         since = window(frame.context.snapshot().started_at, until)
         points = history.node_series(row["id"], name, since=since, points=SPARKLINE_POINTS)

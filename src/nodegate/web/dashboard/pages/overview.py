@@ -41,9 +41,9 @@ STATUSES = ("up", "degraded", "down", "unknown")
 MAX_PROBLEMS = 4
 MAX_EVENTS = 6
 MAX_PARTS = 7
-"""Only the most frequent rules or reasons get a line in their chart."""
+"""Maximum number of rules or reasons, the most frequent ones, that get their own line in a chart."""
 FIGURE_SECONDS = 10.0
-"""The key figures are means over this time: the values of single seconds jump too much to be read."""
+"""Seconds over which the key figures are averaged: per-second values fluctuate too much to be read."""
 
 
 async def build(frame: Frame) -> None:
@@ -265,7 +265,7 @@ def _charts(frame: Frame) -> None:
 
 
 def _breakdown(history: past.Charts, whole: str, since: Instant) -> dict[str, str]:
-    """The series `whole`, and its largest parts since then."""
+    """The series names for a chart, by legend label: the total `whole`, and its largest parts since `since`."""
     sums = {}
     for name in history.names():
         if name.startswith(f"{whole}/"):

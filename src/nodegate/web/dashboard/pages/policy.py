@@ -294,7 +294,7 @@ def _show_decision(document: dict[str, Any]) -> None:
 
 
 MAX_DIFFERENCES = 40
-"""Maximum number of differences listed."""
+"""Maximum number of differences that a policy preview lists."""
 
 
 class PolicyChange:

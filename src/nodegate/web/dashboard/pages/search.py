@@ -193,7 +193,7 @@ async def _clients(frame: Frame, data: LiveData, query: str) -> bool:
     account = normalise_client(query)
     try:
         tables = await frame.context.firewall.tables(also=[client_id(account)])
-    except NodegateError:  # the query is no client, or HAProxy is unreachable
+    except NodegateError:  # the query is not a client id, or HAProxy is unreachable
         return False
     document = clients_document(*_only(account, tables, data), top=MAX_TOP, by="requests")
     rows = document.clients
