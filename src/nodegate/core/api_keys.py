@@ -92,8 +92,8 @@ class PlanRecord(_Record):
         return self.created_at == other.created_at and self.revision > other.revision
 
     def restricts(self, older: PlanRecord) -> bool:
-        """True if this is a later version of the plan that allows less, or may do so by a field of a newer release. Rate
-        limits and quotas do not count."""
+        """True if this is a later version of the plan that allows less. A changed field that only a newer release knows
+        counts as a restriction; rate limits and quotas do not."""
         return self.supersedes(older) and _may_allow_less(self, older)
 
     def is_obsolete(self, today: date) -> bool:

@@ -15,7 +15,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from nodegate.common.model.api_keys import KEY_PREFIX
 
 RATE_LIMIT = "rate limit"
-"""The row in which all rate limits are shown."""
+"""The label of the table row in which all rate limits are shown."""
 
 
 def matching(pattern: str, expected: str) -> AfterValidator:
@@ -60,9 +60,10 @@ class Wording:
     metavar: str | None = None
     help: str
     row: str = ""
-    """The row that shows it among a key's facts. Quotas have none, because they are shown with their usage."""
+    """The label of the table row that shows the limit for a key or plan. Quotas have none, because they are shown with
+    their usage."""
     text: str = "{}"
-    """The format of its value in that row."""
+    """The format string for the limit's value in its table row."""
 
 
 class Limits(BaseModel):
@@ -204,7 +205,7 @@ class Limits(BaseModel):
 
 LIMITS = tuple(Limits.model_fields)
 DEFAULTS = Limits().known()
-"""Each limit's value that restricts nothing."""
+"""The default of each limit, which restricts nothing."""
 LISTS = tuple(name for name in LIMITS if isinstance(DEFAULTS[name], tuple))
 FLAGS = tuple(name for name in LIMITS if isinstance(DEFAULTS[name], bool))
 AMOUNTS = tuple(name for name in LIMITS if name not in LISTS + FLAGS)
@@ -217,8 +218,8 @@ LimitName = Annotated[str, matching("|".join(LIMITS), f"one of {', '.join(LIMITS
 
 
 def is_narrower(new: object, old: object) -> bool:
-    """Whether `new` has a flag that `old` lacks, or a list that excludes something more. Amounts do not count. Both have
-    an attribute for each limit."""
+    """Whether `new` restricts more than `old`: it sets a flag that `old` lacks, or a list excludes something that `old`
+    allows. Amounts do not count. Both objects have an attribute for each limit."""
 
     def excludes_more(before: tuple[str, ...], after: tuple[str, ...]) -> bool:
         return bool(after) and not (before and set(before) <= set(after))
@@ -229,7 +230,7 @@ def is_narrower(new: object, old: object) -> bool:
 
 
 def describe(limits: Limits, row: str) -> tuple[str, ...]:
-    """Describe the limits of one row that are set, each item of a list separately."""
+    """Describe the limits that are set and belong to the table row `row`, with one phrase per value or list item."""
     phrases: list[str] = []
     for name, wording in WORDINGS.items():
         value = getattr(limits, name)

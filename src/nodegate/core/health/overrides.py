@@ -32,7 +32,7 @@ def with_overrides(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> R
 
 
 def _findings(facts: ReconcileFacts) -> Iterator[tuple[str, Finding]]:
-    """Yield each finding with its node's id. Pools without findings are skipped, because a fleet may be large."""
+    """Yield each finding with its node's id. Pools without mismatches are skipped, for speed in large fleets."""
     for node in facts.index.failing:
         yield node.id, down("registry check", node.failing)
     for pool, view in facts.health.pools.items():

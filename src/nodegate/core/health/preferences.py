@@ -1,18 +1,18 @@
 """Decides when a trusted node loses the preference (`prefer_trusted`) for a class of calls, and regains it. Pure.
 
-HAProxy passes each call that a trusted node fails or delays on to another node. The loss of the preference spares
+If a trusted node fails or delays a call, HAProxy passes it on to another node. Withdrawing the preference spares
 clients that detour, and relieves an overloaded node.
 
-The daemon has no test call for a payment, so clients' calls take its place in outlier detection: a failure counts if
-another node has then served the call, and the loss lasts as an ejection does. As in the judgement of slowness, several
-clients must be affected for a few seconds. One served call clears the suspicion, so bad requests cannot take the
-preference from a node that serves other clients.
+The daemon cannot probe with a payment, so this outlier detection uses clients' calls instead. A failure counts if
+another node, the *witness*, has then served the call. The loss lasts as long as an ejection would. As in the detection
+of slow nodes, several clients must be affected for a few seconds. One served call clears the suspicion, so bad requests
+cannot take the preference from a node that serves other clients.
 
 A node that fails only some calls thus keeps the preference. That would harm the calls that cannot be repeated, so these
-avoid it while it is *strained*.
+avoid the node while it is *strained*.
 
-A node is also strained while several clients' calls are overdue and it serves none. HAProxy then moves overdue calls
-at once. Overdue calls alone never cause a loss, because every node may be that slow.
+A node is also strained while several clients' calls are overdue and it serves none. HAProxy then moves overdue calls at
+once. Overdue calls alone never cause a loss, because every node may be that slow.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _SYMPTOMS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Streak:
-    """Calls of one class that have fared badly at a node since it last served one."""
+    """The calls of one class that have failed or been overdue at a node since it last served one."""
 
     first_at: Instant
     last_at: Instant
@@ -64,7 +64,7 @@ class Failures(Streak):
     """A streak of failed calls."""
 
     reason: RetryReason
-    """The reason of the last one."""
+    """The reason why the latest call failed."""
     witnesses: frozenset[str | None] = frozenset()
 
 
@@ -78,7 +78,7 @@ class Stall(Streak):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Standing:
-    """What is remembered about one trusted node and class of calls."""
+    """The recent failures, overdue calls and loss of preference of one trusted node, for one class of calls."""
 
     pool: str
     failures: Failures | None = None
@@ -87,11 +87,12 @@ class Standing:
     served: int = 0
     """The calls that the node has served since its loss began or was last extended."""
     affected: Mapping[str, tuple[Instant, str]] = field(default_factory=dict)
-    """By client, the time and witness of its last failed call. Served calls do not clear these, but they expire."""
+    """For each affected client, the time of its last failed call and the node that then served it. Entries expire, but
+    served calls do not clear them."""
 
 
 Standings = Mapping[tuple[str, str], Standing]
-"""By node id and class of calls. A node without recent failures has no entry."""
+"""The standings by node id and class of calls. A node without recent failures has no entry."""
 
 
 def update_standings(
@@ -118,7 +119,7 @@ def update_standings(
 
 
 def losses_of(standings: Standings) -> tuple[LostPreference, ...]:
-    """List the current losses, and those that have ended recently."""
+    """List the current losses of the preference, and those that have ended recently."""
     return tuple(
         LostPreference(
             node_id=node_id,
@@ -209,14 +210,15 @@ def _judged(standing: Standing, trust: Trust, now: Instant) -> Standing:
 
 
 def _have_lasted(failures: Failures, loss: Ejection | None) -> bool:
-    """Whether the failures span a few seconds. After a loss, only the time since the start of its trial counts."""
+    """Whether the failures span at least `CONFIRM_AFTER`. After a loss, only the time since the node's trial period
+    began counts."""
     since = max(failures.first_at, loss.until) if loss else failures.first_at
     return failures.last_at - since >= CONFIRM_AFTER
 
 
 def _are_confirmed(failures: Failures, trust: Trust) -> bool:
-    """Whether enough clients are affected, and other nodes have shown that the calls were valid. Calls that cannot
-    be repeated never have a witness."""
+    """Whether enough clients are affected, and other nodes (witnesses) have shown the calls to be valid by serving
+    them. Calls that cannot be repeated never have a witness, and need none."""
     if len(failures.clients) < MIN_CLIENTS:
         return False
     witnesses = [name for name in failures.witnesses if name is not None]
@@ -224,11 +226,14 @@ def _are_confirmed(failures: Failures, trust: Trust) -> bool:
 
 
 def _are_enough(witnesses: Sequence[str], trust: Trust) -> bool:
-    """A third party could pretend to serve a bad request. So one suffices only if the pool has too few owners to
-    confirm anything."""
+    """Whether these nodes, which served the failed calls, prove that the calls were valid.
+
+    A third party could pretend to serve a bad request, so a single one suffices only if the pool has too few owners to
+    confirm anything.
+    """
     return trust.confirms(witnesses) or not trust.confirms(trust.owners)
 
 
 def _expiry(loss: Ejection) -> Instant:
-    """The end of a loss whose trial gets too few calls to decide."""
+    """The time at which a loss of the preference ends even if the node gets too few calls to prove its recovery."""
     return Instant(loss.until + MAX_EJECTION)

@@ -126,7 +126,7 @@ def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) 
 
 
 def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
-    """Return the ids of the least-pruned nodes whose state or index of transactions reaches less far than another's."""
+    """Return the ids of the least-pruned nodes that keep less state or a shorter transaction index than another."""
     if not any(reach_of(feature, node, facts).lost for node in nodes):
         return set()
     pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in nodes}, nodes, facts)
@@ -137,10 +137,11 @@ def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> 
 def with_receipts_fallbacks(
     wanted: Routing, eligible: Mapping[str, frozenset[str]], facts: ReconcileFacts
 ) -> Routing:
-    """Add to HAProxy's map which lane can serve a pool's receipts and logs in place of the nodes with the longest index,
-    and which nodes with fewer blocks have an even longer one.
+    """Add two entries per pool to HAProxy's holdings map: the lane that can serve receipts and logs in place of the
+    nodes with the longest transaction index, and the nodes that have fewer blocks but an even longer index.
 
-    - `eligible`: the ids of the nodes that may serve each lane, by backend."""
+    - `eligible`: the ids of the nodes that may serve each lane, by backend.
+    """
     if HOLDINGS not in wanted.maps:
         return wanted
     entries = dict(wanted.maps[HOLDINGS])
@@ -166,17 +167,23 @@ def longer_indexes_in(routing: Routing, pool: str) -> tuple[str, ...]:
 
 
 def _lacks_only_transactions(node: Node, facts: ReconcileFacts) -> bool:
-    """True if samples or the operator have shown a short index of transactions. Recent receipts must then not depend on
-    the few nodes with a longer one. A node that reports its own limits lacks old logs' index too, so it is avoided."""
+    """True if samples or the operator show that the node's transaction index is short, and the node itself reports no
+    limit.
+
+    Recent receipts must then not depend on the few nodes with a longer index. A node that reports a limit also lacks
+    the index of old logs, so it is avoided.
+    """
     return bool(reach_of(OLD_RECEIPTS, node, facts).lost) and not _unindexed_height(OLD_RECEIPTS, node, facts)
 
 
 def _receipts_fallback(
     nodes: Sequence[Node], with_blocks: frozenset[str], facts: ReconcileFacts
 ) -> str | None:
-    """Return a lane in which every node has as many receipts and logs as the best, although some have a shorter index.
+    """Return a lane whose nodes all have as many receipts and logs as the best node, although some have a shorter
+    transaction index; None if there is none.
 
-    - `with_blocks`: the ids of the nodes in the lane for old blocks."""
+    - `with_blocks`: the ids of the nodes in the lane for old blocks.
+    """
     if not _short_nodes(OLD_RECEIPTS, nodes, facts):
         return None
     pruned = _confirmed({node.id: _pruned_height(OLD_RECEIPTS, node, facts) for node in nodes}, nodes, facts)
@@ -292,8 +299,8 @@ def _retention(
         _block_parameter(node, facts) is BlockParameter.IGNORED for node in nodes if node.id not in pruned
     ):
         return Retention(old=ALL_BLOCKS, first=first)
-    # A short index of transactions hides nothing from calls that name their block. So only calls by hash, which count
-    # as older than any block, need the lane.
+    # A short transaction index does not affect calls that name their block. So only calls by hash, which count as older
+    # than any block, need the lane.
     if _short_nodes(feature, able, facts):
         in_all = max(in_all, first + 1)
     if feature == OLD_STATE and in_all:
@@ -314,10 +321,12 @@ def _has_state_reach(node: Node, facts: ReconcileFacts) -> bool:
 
 
 def _sampled_state(nodes: Sequence[Node], head: int, facts: ReconcileFacts) -> Retention:
-    """Return how far back a pool keeps state, if its probes take samples of it.
+    """Return how far back a pool keeps state, for pools whose probes sample it.
 
-    Only the blocks whose state all other nodes lack need the least-pruned ones at once. A call for a newer block gets
-    there if its own node has pruned it. No call is refused, because nodes may keep the state of single old blocks."""
+    A call goes straight to the least-pruned nodes only if all other nodes lack its block's state. A call for a newer
+    block is retried there if its first node has pruned it. No call is refused, because nodes may keep the state of
+    single old blocks.
+    """
     short = _short_nodes(OLD_STATE, nodes, facts)
     depths = (reach_of(OLD_STATE, node, facts).lost for node in nodes if node.id in short)
     depth = max(filter(None, depths), default=None)

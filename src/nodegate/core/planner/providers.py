@@ -146,9 +146,11 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
 
 
 def _former_hosts(known: Mapping[str, str], current: Set[str]) -> dict[str, str]:
-    """Return the entries of the latest former nodes that needed only their Host header.
+    """Return the map entries of the most recently removed nodes that needed only their Host header rewritten.
 
-    After a reload, the old worker still has their servers, and its second trips go through the new one."""
+    After a reload, the old worker still has their servers, and sends their requests through the new worker for
+    rewriting.
+    """
     former = [(key, value) for key, value in known.items() if key not in current and is_host_only(value)]
     return dict(former[-MAX_FORMER_HOSTS:])
 
@@ -240,7 +242,7 @@ def _host_only_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
 
 
 def _with_address(paths: str, node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
-    """Surround a map value's three fields about paths with those that say how to connect to the node."""
+    """Build a node's map value from `paths` (its three path fields) and the fields that say how to connect to it."""
     target = endpoint(node.url)
     pool = facts.settings.pool(node.pool)
     host = host_header(node.url)

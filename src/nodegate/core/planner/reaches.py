@@ -1,4 +1,4 @@
-"""Finds the nodes whose state or index of transactions reaches less far back than another node's."""
+"""Finds the nodes whose state or transaction index does not go back as far as another node's."""
 
 from __future__ import annotations
 
@@ -13,27 +13,29 @@ from nodegate.core.planner.holdings import confirmed, is_declared_archive
 _UNKNOWN = Reach()
 
 MAX_LONGER_INDEXES = 2
-"""The most nodes that are tried in turn for a transaction that the nodes with the most blocks have not found."""
+"""Maximum number of nodes with a longer transaction index that are tried in turn, after the nodes with the most blocks
+have not found a transaction."""
 
 
 def reach_of(feature: str, node: Node, facts: ReconcileFacts) -> Reach:
-    """Return how far back a node has the data that one type of history (`feature`) needs besides its blocks."""
+    """Return how far back a node has the state or transaction index that the type of history `feature` needs."""
     reading = facts.last_reading_of(node.id)
     if reading is None or feature not in {OLD_STATE, OLD_RECEIPTS}:
         return _UNKNOWN
     if feature == OLD_STATE:
         return reading.state or _UNKNOWN
-    # Gateways of earlier releases share only this field.
+    # Gateways of earlier releases share only `first_indexed`, not `transactions`.
     if reading.transactions is None and reading.first_indexed is not None:
         return Reach.since(reading.first_indexed, reading.height or _head(node.pool, facts))
     return reading.transactions or _UNKNOWN
 
 
 def short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
-    """Return the ids of the `nodes` that keep less than another one, even one that is down.
+    """Return the ids of the `nodes` that keep less of the history `feature` than another node, even one that is down.
 
-    An unknown node is no reason to avoid the others. It is itself avoided only if they differ, and a trusted one is
-    among the best."""
+    A node whose reach is unknown never makes another count as short. It counts as short itself only if the known
+    reaches differ, and a trusted node is among the best.
+    """
     if not nodes:
         return set()
     pool = nodes[0].pool
@@ -50,12 +52,13 @@ def short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> s
 def longer_indexes(
     nodes: Sequence[Node], lane: Collection[str], pruned: Mapping[str, int], facts: ReconcileFacts
 ) -> list[str]:
-    """Return the ids of the trusted nodes that find the oldest transactions, if no node of the `lane` finds as many.
+    """Return the ids of the trusted nodes with the longest transaction index, if that is longer than any in the `lane`.
 
-    Providers that count calls are left out, because any client could use up their quota with unknown hashes.
+    Metered providers are left out, because any client could use up their quota with unknown hashes.
 
     - `lane`: the ids of the nodes that serve old receipts.
-    - `pruned`: the height up to which each node lacks blocks or receipts, where its index is of no use."""
+    - `pruned`: the height up to which each node lacks blocks or receipts, where its index is of no use.
+    """
     reaches = {node.id: reach_of(OLD_RECEIPTS, node, facts) for node in nodes}
     if not nodes or not all(reaches.get(name, _UNKNOWN).lost for name in lane):
         return []
@@ -76,7 +79,7 @@ def longer_indexes(
 
 
 def _head(pool: str, facts: ReconcileFacts) -> int:
-    """Return the pool's height, or else one that is above all blocks at which a node's data begins."""
+    """Return the pool's height. If that is unknown, return the highest block that any node has reported."""
     if (view := facts.health.pools.get(pool)) and view.height:
         return view.height
     readings = filter(None, (facts.last_reading_of(node.id) for node in facts.index.pools.get(pool, ())))

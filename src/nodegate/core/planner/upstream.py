@@ -102,8 +102,8 @@ class Hosts:
         return name
 
     def kept(self, node: Node, current: Server) -> Server:
-        """Return the running server of a node whose health is unknown, normally unchanged. If its pool has changed the
-        way in which nodes get their Host header, the server follows."""
+        """Return the running server for a node whose health is unknown. It is unchanged, unless the pool has switched
+        to another way of setting the Host header."""
         is_named = node.pool in self.pools
         if current.rewritten or node.id in self.rewritten:
             host = node.id + REWRITE_HOST_SUFFIX if is_named else None

@@ -64,7 +64,7 @@ class ActivePolicy:
     """The pools with this policy in which the setting `gateway.key_required` demands an API key, whatever the policy
     says."""
     document_digest: str = ""
-    """Identifies the operator's document in every release, whereas `version` also depends on the release."""
+    """A digest of the operator's document. Unlike `version`, it is the same in every release."""
     earlier_version: str = ""
     """The version that the same document had before this gateway's last upgrade; empty if unknown."""
 

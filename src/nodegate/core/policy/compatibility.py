@@ -28,7 +28,7 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
         parts = [part for part, table in methods.items() if table.get("part_of") == name]
         has_same_path = overrides.get("path") in (None, methods[name].get("path"))
         if has_same_path and not any(_names_method(own, part) for part in parts):
-            # A subscription's parts are only further paths to it, which must not evade its restriction.
+            # A subscription's parts are only other paths to it, so they must inherit `restricted` too.
             skipped = _NOT_INHERITED - {"restricted"} if methods[name].get("subscription") else _NOT_INHERITED
             inherited = {key: value for key, value in overrides.items() if key not in skipped}
             methods |= {part: merge(_without_failover(methods[part], inherited), inherited) for part in parts}
@@ -36,10 +36,12 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
 
 
 def without_unwanted_subscriptions(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a shipped REST policy without its subscriptions, if the operator's document (`own`) has rules for routes
-    or WebSockets and does not ask for them. A table for one of them, without a path, asks for all.
+    """Remove the subscriptions from a shipped REST policy if the operator's document (`own`) has rules for routes or
+    WebSockets, and does not opt in. It opts in to all of them with a table for any one that has no `path`.
 
-    Those rules may be older than the subscriptions, which would evade a restriction or take over a tunnel."""
+    The operator's rules may predate the shipped subscriptions, which would then evade a restriction or take over a
+    tunnel.
+    """
     own_methods = _table(own, "methods")
     if shipped.get("form") != "rest" or not (own_methods or "websocket" in _table(own, "head")):
         return dict(shipped)

@@ -1,4 +1,4 @@
-"""The rules of access that a companion pool's policy takes over, so that closing one API closes both. Pure."""
+"""The access rules that a companion pool inherits from its primary pool, so that closing one API closes both. Pure."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ _ACCESS_RULES = {
 }
 
 _FORMAT_HEADERS = ("accept", "content-")
-"""Rules for these are about one API's format."""
+"""Name prefixes of headers that describe one API's format. Rules for them are not inherited."""
 
 
 def access_rules(document: Document | None) -> dict[str, Any]:
-    """The part of an operator's valid document that says who may call. A key for certain methods stays with their API."""
+    """Extract the access rules from an operator's valid document. API keys that are limited to certain methods are left
+    out, because those methods belong to one API."""
     data = document.data if document else {}
     rules = {
         table: {name: data[table][name] for name in names if name in data.get(table, {})}
@@ -30,7 +31,7 @@ def access_rules(document: Document | None) -> dict[str, Any]:
         name: rule for name, rule in _tables(head, "headers") if not name.lower().startswith(_FORMAT_HEADERS)
     }:
         rules["head"]["headers"] = headers
-    # gRPC clients cannot send a secret path, so they need another secret.
+    # The primary API is protected by a secret path. gRPC clients cannot send one, so require an API key instead.
     if "/" not in head.get("paths", ["/"]):
         rules["client"]["key_required"] = True
     rules["keys"] = {

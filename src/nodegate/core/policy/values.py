@@ -958,8 +958,8 @@ class Policy(Section):
 
     @property
     def outage_lookups(self) -> tuple[str, ...]:
-        """The methods of `evm` that return one transaction or its receipt. A pruned node returns that whole or not at
-        all, so they count as `hash_lookups` while the least-pruned nodes are down."""
+        """The `evm` methods that return one transaction or its receipt. A pruned node returns such a result completely
+        or not at all, so they are routed like `hash_lookups` while the least-pruned nodes are down."""
         if self.describes_blocks:
             return ()
         return tuple(

@@ -101,7 +101,7 @@ def endpoints_of(settings: Settings, pools: Iterable[str]) -> dict[str, str]:
         if routes := routes_of(pool, settings.pool(pool)):
             name, _, path = routes[0].partition("/")
             if pool in companions:
-                path = ""  # gRPC clients add it
+                path = ""  # gRPC clients add the path themselves
             urls[pool] = f"{scheme}://{host_port(name or host, port)}/{path}".rstrip("/")
     return urls
 
