@@ -24,8 +24,8 @@ HANDSHAKES_SHARE = 1 / 2
 """The share of the granted memory that unfinished TLS handshakes may take."""
 
 MIN_HANDSHAKES = 2300
-"""The unfinished TLS handshakes that even a small machine allows, so that 2,000 devices behind one address can connect
-at the same moment. Theirs need far less memory."""
+"""The number of unfinished TLS handshakes that even a small machine allows, so that 2,000 devices behind one address
+can connect at the same moment. Ordinary handshakes need far less than `HANDSHAKE_BYTES`."""
 
 
 def buffer_size(gateway: GatewaySpec) -> int:

@@ -123,7 +123,7 @@ class GatewaySpec:
 
     @cached_property
     def rewrites_host(self) -> frozenset[str]:
-        """Those of them that need a second trip for it."""
+        """The pools whose nodes get their Host header in a second trip through HAProxy (`providers.host_header`)."""
         return frozenset(name for name in self.pools if self.traffic_of(name).rewrites_host)
 
     @cached_property

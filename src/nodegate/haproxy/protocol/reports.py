@@ -394,8 +394,8 @@ def count_requests(stat: str) -> int:
 
 
 def without_second_trips(info: Info, stat: str) -> Info:
-    """Leave the second trips out of the number of connections and its limit, by the reply to `show stat`. Raises
-    Malformed."""
+    """Subtract the connections of second trips through HAProxy from the number of connections and its limit. `stat` is
+    the reply to `show stat`. Raises Malformed."""
     trips = frontend_counts(stat, "scur").get(rewriting.FRONTEND, 0)
     limit = frontend_counts(stat, "slim").get(CLIENTS, info.max_connections)
     return replace(info, connections=max(0, info.connections - trips), max_connections=limit)

@@ -161,7 +161,8 @@ def _connection_of(text: str) -> Connection | None:
 
 
 def names_of(reply: str, numbers: Container[str]) -> list[str]:
-    """Return the streams' names for runtime commands, for these numbers of requests in the reply to `show sess all`."""
+    """Return the names that runtime commands need for the streams with these request `numbers`, from the reply to `show
+    sess all`."""
     return [name for name, number in re.findall(_HEADING, reply, re.MULTILINE) if number in numbers]
 
 

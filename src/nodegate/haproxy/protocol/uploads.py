@@ -15,7 +15,7 @@ from nodegate.haproxy.config.firewall.connections import kept_of
 from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE
 
 SLOW_SECONDS = 10.0
-"""The age from which an upload counts as slow."""
+"""The age in seconds from which an upload counts as slow."""
 
 SLOW_SHARE = 1 / 4
 """The share of a capacity that slow uploads may keep until the gateway is nearly full."""
@@ -39,7 +39,7 @@ class Upload(NamedTuple):
     number: int
     """HAProxy's number for the request."""
     is_checked: bool
-    """Whether HAProxy knew of a ban or denial when the upload began, and so has decided on it itself."""
+    """Whether HAProxy already knew of a ban or denial when the upload began, and so has handled that itself."""
     may_have_key: bool
 
     @property
@@ -66,17 +66,18 @@ def parse_entry(key: str) -> Upload:
 def excess(used: int, slow: int, *, capacity: int, limit: int) -> int:
     """Return how many of the `slow` uploads must end, if clients use `used` of `capacity` connections or requests.
 
-    - `limit`: the number at which even an address that holds a moderate share is refused more."""
+    - `limit`: the total at which even addresses with a moderate share are refused.
+    """
     beyond_full = used - int(capacity * FULL_SHARE)
-    # Other clients lose keep-alive and room for bursts earlier. Slow uploads end for that only if they are a large part
-    # of the cause.
+    # Well before the gateway is full, other clients lose keep-alive and headroom for bursts. End slow uploads for that
+    # reason only if they are a large part of the cause.
     beyond_kept = min(used - kept_of(limit), slow - int(capacity * SLOW_SHARE))
     return max(0, beyond_full, beyond_kept)
 
 
 def giving_way(slow: Iterable[Upload], count: int) -> list[Upload]:
-    """Choose up to `count` slow uploads to end, always from the address that has most left. Each address keeps a few.
-    Its newest end first, because they have made the least progress."""
+    """Choose up to `count` slow uploads to end, always from the address that has the most left. Each address keeps a
+    few. An address's newest uploads end first, because they have made the least progress."""
     by_network: Mapping[str, list[Upload]] = defaultdict(list)
     for upload in sorted(slow, key=lambda each: each.number):
         by_network[upload.network].append(upload)

@@ -32,10 +32,11 @@ log = logging.getLogger("nodegate.dataplane")
 
 
 class Binaries:
-    """Chooses the binary for each start and reload, and knows what the running worker lacks.
+    """Chooses the HAProxy binary for each start and reload, and tracks which internals the running worker lacks.
 
     - `setting`: the operator's choice, `gateway.haproxy`.
-    - `fixed`: a binary to use without inspecting any. Without one, raises Unsafe if no usable one is found."""
+    - `fixed`: a binary to use without inspecting any. Without one, raises Unsafe if no usable one is found.
+    """
 
     def __init__(
         self, runtime: RuntimeSocket, setting: Path | None, state: Path, fixed: Binary | None = None
@@ -80,7 +81,7 @@ class Binaries:
         """Take note of a new worker, and of a new file at its master's path. Raises Unavailable."""
         if self._worker is None or worker.pid != self._worker.pid:
             await self._ask(worker)
-        # The configuration depends on the version, so that must be known before a reload is planned.
+        # Inspect a replaced binary before a reload is planned, because the configuration depends on its version.
         if (file := fingerprint_of(self._master_path)) != self._master_file:
             self._master_file = file
             with suppress(Refused):
@@ -97,7 +98,7 @@ class Binaries:
         self.next_version = worker.version
         self._master_file = None
         self._master_path = Path(program) if program else self._guess_master_path(libraries or "")
-        # The worker of an earlier release does not report any, and uses all.
+        # A worker that an earlier release started reports no list of internals, and uses all of them.
         self._lacking = frozenset(
             each for each in Internal if enabled is not None and each not in enabled.split()
         )
@@ -150,7 +151,7 @@ class Binaries:
         # A build with a drawback is good enough if the operator has named it, or if it serves already.
         if binary.drawback and path != self._setting and binary.version != running_version:
             raise Unsafe(binary.drawback)
-        # A reload without a trial would turn off what the running worker has.
+        # Reloading into an untested binary would turn off the internals that the running worker uses.
         if binary.untried and self._lacking != frozenset(Internal):
             raise Unsafe(f"{path} {binary.shortcomings[0]}")
         return binary

@@ -87,7 +87,7 @@ class Binary:
     lacking: frozenset[Internal] = frozenset()
     """The internals that have failed their trial."""
     untried: str | None = None
-    """The reason why the binary could not be tried, if so."""
+    """The reason why the trial of the binary's internals could not be run; None if it was."""
     file: Fingerprint | None = None
     """The state of the file when it was inspected."""
     passed_over: tuple[str, ...] = ()
@@ -100,13 +100,14 @@ class Binary:
 
     @property
     def shortcomings(self) -> list[str]:
-        """What the binary lacks and what that costs, in words that follow its name."""
+        """Phrases that say which internals the binary lacks, and the consequences. Each continues a sentence that
+        starts with its name."""
         if self.untried:
             return [f"could not be tried ({self.untried})"]
         return costs_of(self.lacking)
 
     def is_current(self) -> bool:
-        """Whether another inspection would add nothing, because the file is unchanged and has been tried."""
+        """Whether the inspection is still valid: the file is unchanged, and its trial was completed."""
         return self.untried is None and self.file == fingerprint_of(self.path)
 
     @property
@@ -178,9 +179,10 @@ def system_binaries() -> list[Path]:
 
 
 def inspect_binary(path: Path, state: Path | None = None) -> Binary:
-    """Inspect the binary at `path`, and try it if it is new. Raises Unsafe if it is not usable. Blocks.
+    """Inspect the binary at `path`, and test its internals if it is new. Raises Unsafe if it is not usable. Blocks.
 
-    - `state`: a state directory, which may keep the trial's result."""
+    - `state`: a state directory, in which the trial's result may be cached.
+    """
     file = fingerprint_of(path)
     environment = _library_path(path)
     report = _build_report(path, environment)
@@ -258,7 +260,8 @@ def is_preferred(version: str) -> bool:
 
 
 def needs_second_trip(version: str, *, http2: bool) -> bool:
-    """Whether this version of HAProxy needs the second trip for ordinary nodes, which speak HTTP/2 or not."""
+    """Whether this version of HAProxy needs the second trip even for nodes without rewriting. `http2` says whether they
+    speak HTTP/2."""
     return _parse_version(version) >= (NO_HTTP2_RETRY_VERSION if http2 else NO_HOST_HEADER_VERSION)
 
 

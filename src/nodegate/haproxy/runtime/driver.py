@@ -422,7 +422,7 @@ class HaproxyDriver:
         was_blocked = self._binaries.obstacle is not None
         if await self._binaries.needs_reload():
             self.force_reload = True
-        # A reload that has waited for a repaired package need not wait any longer.
+        # The binary is usable again, so a reload that was rejected because of it may be retried at once.
         if was_blocked and self._binaries.obstacle is None:
             self._rejected = None
 

@@ -1,7 +1,8 @@
-"""Hands the guard's shared memory to a new library at an upgrade, so that clients' reads do not go back.
+"""Hands the guard's shared memory over to a new library at an upgrade, so that clients' reads stay monotonic.
 
-The guard keeps its memory's handle in a file beside its library (`guard.lua`). A new library has another name, and would
-start with empty memory."""
+The guard keeps its memory's handle in a file beside its library (`guard.lua`). A new library has another name, and
+would start with empty memory.
+"""
 
 from __future__ import annotations
 

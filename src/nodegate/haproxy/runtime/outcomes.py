@@ -42,7 +42,7 @@ Row = tuple[str, str, str, str]
 """The key of one of the guard's counters: backend, server, outcome, and a detail such as the method's name."""
 
 NodeIds = Mapping[tuple[str, str], str]
-"""By backend and the server's name in HAProxy."""
+"""The nodes' ids, by backend and server name in HAProxy."""
 
 
 class Collected(NamedTuple):
@@ -56,7 +56,7 @@ class Collected(NamedTuple):
     rescues: tuple[RescueCount, ...] = ()
     """The numbers of requests that succeeded only on a retry, by the first attempt's node and the retry's reason."""
     preferred: tuple[PreferredOutcome, ...] = ()
-    """How trusted nodes have fared with the calls that prefer them."""
+    """The outcomes at trusted nodes of the calls that prefer them (`prefer_trusted`)."""
 
 
 class OutcomeCounters:

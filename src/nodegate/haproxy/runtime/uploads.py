@@ -17,7 +17,7 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_counter
 
 BATCH_SIZE = 100
-"""The streams that are confirmed and ended together."""
+"""The number of streams that are checked and ended in one batch."""
 
 
 class ClientUploads:
@@ -82,7 +82,8 @@ class ClientUploads:
         (totals,) = await self._runtime.send([wire.show_entry(TOTALS, ALL_ADDRESSES)])
         requests = read_counter(totals, "conn_cur").get(ALL_ADDRESSES, 0)
         maxconn, capacity = info.max_connections, static.request_capacity
-        # A gateway that is merely busy limits only addresses with many requests, and there may be none.
+        # A gateway that is merely busy limits only addresses with many requests, and there may be none. So use the
+        # lower limit only if an address has been refused.
         limit = busy_level(capacity, maxconn) if is_refusing else capacity
         count = max(
             uploads.excess(info.connections, len(slow), capacity=maxconn, limit=maxconn),
@@ -98,7 +99,7 @@ class ClientUploads:
         return sum([await self._end_batch(batch, listing) for batch in batches])
 
     async def _end_batch(self, numbers: Collection[int], listing: UnfinishedStreams) -> int:
-        # HAProxy gives the name of a finished stream to the next one. So each is confirmed just before it is ended.
+        # HAProxy reuses the name of a finished stream. So each stream is checked again just before it is ended.
         known = listing.descriptors if self._has(Internal.DESCRIPTORS) else {}
         descriptors = [known[each] for each in numbers if each in known]
         queries = [client_sockets.show_descriptor(each) for each in descriptors]

@@ -371,8 +371,9 @@ def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
 def is_never_repeated(lane: LaneConfig | None, traffic: Traffic, *, has_policy: bool) -> bool:
     """Whether HAProxy retries this lane's requests only if they have not reached a node.
 
-    Lanes with non-idempotent writes normally use `disable-l7-retry` for them. But that also prevents a retry after the
-    second trip has reported an unsent request, so these pools restrict `retry-on` instead:
+    Lanes with non-idempotent writes normally use `disable-l7-retry` for them. But that also prevents a retry when the
+    second trip through HAProxy (`providers.rewriting`) reports an unsent request. So these pools restrict `retry-on`
+    instead:
 
     - pools whose providers have rate limits, where a request over the limit must go to another node;
     - pools with `Traffic.rewrites_host`, unless the relay can send their requests again.
@@ -387,8 +388,8 @@ def link_of(gateway: GatewaySpec, name: str, lane: str) -> host_header.Link:
     config = gateway.guarded.lanes(name).get(lane)
     has_policy = gateway.guarded.of(name) is not None
     pool = gateway.pool(name)
-    # A lane waits for a response while the second trip connects. So that must fail before the lane's timeout and, by
-    # default, within the two seconds for which the lane `read` inspects responses.
+    # The lane is already waiting for a response while the second trip connects. So the connect must time out before the
+    # lane does and, by default, within the two seconds for which the lane `read` inspects responses.
     timeouts = (pool.connect_timeout, ack_timeout_for(pool.connect_timeout), 0.8 * pool.server_timeout)
     return host_header.Link(
         connect_timeout=min(timeouts),
@@ -425,7 +426,8 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
 
 
 def lane_connections(gateway: GatewaySpec, name: str, lane: str) -> Connections:
-    """Return the options for the connections that a lane makes itself. Those to the second trip cannot get lost."""
+    """Return the options for the connections that a lane opens itself. If they only lead to the second trip through
+    HAProxy, they are local and need no detection of lost connections."""
     to_nodes = connections_of(gateway, name, lane)
     if gateway.traffic_of(name).rewrites_host:
         return Connections(are_kept=to_nodes.are_kept)

@@ -23,8 +23,8 @@ from nodegate.haproxy.contract.variables import Var
 WRITE_LANE = "write"
 
 PREFERRED_WRITE = "+"
-"""The suffix of a client's key under which the guard remembers the node of its last transaction a second time, if that
-call has preferred trusted nodes (`retries.preference`)."""
+"""The suffix of a client's key for a second entry in the guard's record of which node took the client's last
+transaction. That entry is written only if the call preferred trusted nodes (`retries.preference`)."""
 
 _LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
 """The lanes in which a client stays with the node that took its transaction: those for transactions, nonces, and

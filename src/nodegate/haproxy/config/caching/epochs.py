@@ -18,7 +18,7 @@ class Epoch:
 
     number: int
     first_height: int
-    """A node that has this block is in the epoch."""
+    """A height within the epoch: any node that has this block has reached the epoch."""
     until: float
     """The system clock's time at which caching stops; 0 if the epoch's end is unknown."""
 
@@ -26,7 +26,9 @@ class Epoch:
 def current_epoch(observations: Mapping[str, Observation], trust: Trust, clock_error: float) -> Epoch | None:
     """Return the newest epoch that a pool's serving nodes have reached; None if they report none.
 
-    Trusted nodes decide alone. Without one, all nodes must agree, so that a liar can only stop the caching."""
+    If there are trusted nodes, only they count. Otherwise all nodes must agree, so that a lying node can at most stop
+    the caching.
+    """
     readings = {
         name: reading
         for name, each in observations.items()
@@ -52,6 +54,6 @@ def current_epoch(observations: Mapping[str, Observation], trust: Trust, clock_e
 
 
 def _end_of(reading: Reading, probed_at: float) -> float:
-    """When caching must stop by the system clock. That is sooner if the clock is behind the chain's."""
+    """The system time at which caching for the epoch must stop. It is earlier if the clock is behind the chain's."""
     chain_lead = max(0.0, (reading.head_time or 0.0) - probed_at)
     return max(0.0, (reading.epoch_due or 0.0) - chain_lead - MARGIN_SECONDS)

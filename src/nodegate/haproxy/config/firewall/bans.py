@@ -57,13 +57,13 @@ def if_address_banned(gateway: GatewaySpec) -> Words:
 
 
 def if_ever_banned(client: str, table: str = BANS) -> Words:
-    """Return the condition that the sample `client` has a ban, which may have ended."""
+    """Return the condition that the sample `client` has an entry in the table of bans, even an expired one."""
     return cond(f"{client},in_table({table})")
 
 
 def if_banned_by_operator(network: str) -> Words:
     """Return the condition that an operator has banned the address in the sample `network`. Such a ban applies to all
-    requests, so this needs none, but `Var.SESS_BAN_END` must be set from `ban_end`."""
+    requests, so the condition works before any has arrived. `Var.SESS_BAN_END` must already be set from `ban_end`."""
     is_running = cond(f"date,sub({Var.SESS_BAN_END})", "lt", 0)
     return (*if_found(Var.SESS_BAN_END), *is_running, *cond(f"{network},table_gpc0({BANS})", "eq", 0))
 
@@ -145,7 +145,7 @@ def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
     admitted = f"sc_http_req_rate({TRACK_LONG}),sub({Var.REFUSED})"
     is_mostly_valid = cond(f"{admitted},sub({Var.REFUSED})", "ge", MIN_VALID_SURPLUS)
     yield set_var(Var.EXCUSED, "bool(1)", *if_equals(Var.RULE, *policy.malformed), *is_mostly_valid)
-    # An upload that the daemon has ended, or whose connection has broken, only looks malformed.
+    # An upload that the daemon has ended, or whose connection has broken, looks malformed only because it is truncated.
     yield set_var(Var.REFUSED_BODY, "req.body_len", *if_found(Var.UPLOAD))
     is_cut_off = cond(f"req.hdr_val(content-length),sub({Var.REFUSED_BODY})", "gt", 0)
     yield set_var(

@@ -42,7 +42,7 @@ KEPT_PERCENT = 75
 after each response, so that idle ones cannot lock out new clients."""
 
 ADDRESS_SHARE = 1 / 2
-"""The share of `gateway.maxconn` that one address may have at most, unless that is below `USUAL`."""
+"""The largest share of `gateway.maxconn` that one address may hold. The resulting limit is never below `USUAL`."""
 
 _LIMIT = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
 """The sample for the connection limit of one address. It is the highest limit of all policies, because a new
@@ -51,7 +51,8 @@ connection's policy and API key are still unknown."""
 _HAS_NO_LIMIT = cond(_LIMIT, "ge", UNLIMITED)
 
 _ESTABLISHED = "str(established)"
-"""The key under which connections are counted once their TLS handshake is done. HAProxy does not count handshakes."""
+"""The stick table key under which connections are counted once their TLS handshake is done. Unfinished handshakes are
+derived from this count, because HAProxy has none for them."""
 
 
 def kept_of(limit: float) -> int:
@@ -114,7 +115,8 @@ def _limits_handshakes(gateway: GatewaySpec) -> bool:
 
 
 def _handshake_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that refuse those who hold most while unfinished TLS handshakes nearly fill their memory."""
+    """Yield the rules that refuse the addresses with the most connections while unfinished TLS handshakes nearly fill
+    their share of memory."""
     rule = connection_rule(gateway.settings.gateway)
     yield words(*rule, f"set-var({Var.SESS_ESTABLISHED})", f"{_ESTABLISHED},table_conn_cur({TOTALS})")
     handshakes = f"fe_conn,sub({Var.SESS_ESTABLISHED})"
@@ -123,8 +125,8 @@ def _handshake_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _denial_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that refuse an address more than a few connections, if every policy denies it. Each policy has a
-    rule of its own, because one line cannot test many."""
+    """Yield the rules that limit an address to a few connections if every policy denies it. Each policy has its own
+    rule, because a configuration line has a limited length."""
     rule = connection_rule(gateway.settings.gateway)
     is_undecided = unless_found(Var.SESS_REFUSED)
     for policy in gateway.policies:
@@ -143,7 +145,7 @@ def closing_line(gateway: GatewaySpec) -> Words:
 
 
 def exemptions(gateway: GatewaySpec, address: str) -> Iterator[Words]:
-    """Yield conditions, any of which frees the sample `address` from the limits on what an address holds."""
+    """Yield conditions, any of which exempts the sample `address` from the limits on connections and open requests."""
     for policy in gateway.policies:
         yield _is_listed(address, "networks", policy, "trusted")
         yield if_policys_proxy(policy, address)
@@ -182,7 +184,8 @@ def _limit_conditions(maxconn: int) -> Iterator[Words]:
     share = int(maxconn * ADDRESS_SHARE)
     yield _exceeds(_LIMIT)
     yield (*_has_more_than(max(share, USUAL)), *_HAS_NO_LIMIT)
-    # On a small gateway, or with a higher limit in a policy, the operator lets one address have most connections.
+    # Skip the rule for a nearly full gateway if the gateway is small, or a policy sets a higher limit: the operator
+    # then accepts that one address has most connections.
     if maxconn * FULL_SHARE > USUAL:
         is_crowding_out = if_crowding_out(Var.SESS_CONNECTIONS, "fe_conn", maxconn)
         yield (*is_crowding_out, *_HAS_NO_LIMIT)

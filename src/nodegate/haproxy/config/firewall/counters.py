@@ -55,8 +55,8 @@ TRACK_STRIKES = TRACK_METHOD
 request does not count for its method."""
 
 TRACK_REFUSED_CONNECTION = TRACK_RULE
-"""The stick counter slot that counts by address what is refused because the address holds too much. It reuses the slot
-that counts a policy's refusals, which such a connection or request never reaches."""
+"""The stick counter slot that counts, by address, the refusals for too many connections or open requests. It reuses the
+slot for a policy's refusals, which such a connection or request never reaches."""
 
 THROUGHPUT_SECONDS = 3
 """Seconds over which load shedding counts a lane's completed requests."""

@@ -1,7 +1,7 @@
-"""Whom a nearly full gateway refuses: the addresses that hold most. The rule serves for connections and requests alike.
+"""The rule by which a nearly full gateway refuses the addresses that hold the most connections or requests.
 
-An address may hold only a fraction of what is still free. Each greedy address thus leaves most of the rest to the next,
-and a newcomer always finds room.
+An address may hold only a fraction of the capacity that is still free. Each greedy address thus leaves most of the
+remainder to the next, and a new client always gets in.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ FULL_SHARE = 7 / 8
 """The share of a capacity above which the gateway counts as nearly full."""
 
 FREE_PARTS = 8
-"""On a nearly full gateway, an address may hold one of this many parts of what is free."""
+"""On a nearly full gateway, an address may hold the free capacity divided by this number."""
 
 USUAL = 300
 """The connections or requests that an address may have until the gateway is nearly full."""

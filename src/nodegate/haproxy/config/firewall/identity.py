@@ -16,30 +16,31 @@ from enum import Enum, auto
 from typing import Any
 
 SENT = "/checksum"
-"""After a policy's name, the map key of the checksum that this gateway sends."""
+"""The suffix, after a policy's name, of the map key for the checksum that this gateway sends."""
 ACCEPTED = "/accepts/"
-"""Between a policy's name and a checksum, the map key that exists if this gateway accepts the checksum."""
+"""The infix between a policy's name and a checksum, in a map key that exists if this gateway accepts the checksum."""
 _DOCUMENT = "/document"
 _EARLIER = "/earlier"
 
 
 class Comparison(Enum):
-    """What the gateways of a cluster compare."""
+    """The basis on which the gateways of a cluster compare their policies."""
 
     VERSION = auto()
     """The compiled policies, if all gateways run the same code. Different documents with the same effect match too."""
     DOCUMENT = auto()
     """The operator's documents, during an upgrade."""
     EARLIER_VERSION = auto()
-    """The compiled policies of the release from which this gateway was upgraded. Releases up to 0.8.0 know no other."""
+    """The compiled policies of the release from which this gateway was upgraded. Releases up to 0.8.0 can compare
+    nothing else."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyIdentity:
-    """What identifies a policy, besides its version."""
+    """The digests that identify a policy across releases, in addition to its version."""
 
     document: str = ""
-    """The `document_digest`."""
+    """The digest of the operator's document, from `document_digest`."""
     earlier: str = ""
     """The map entry (`VERSION COUNT`) that this gateway's previous release had for the same document; empty if unknown."""
 
@@ -93,6 +94,6 @@ def recalled_identity(
 
 
 def _checksum(text: str) -> int:
-    """Releases up to 0.8.0 compute the same from a policy's map entry. It has 31 bits, because HAProxy reads a header as
-    a signed integer."""
+    """Return the checksum of a policy's map entry or digest. It must match what releases up to 0.8.0 compute. It has 31
+    bits, because HAProxy reads a header as a signed integer."""
     return zlib.crc32(text.encode()) // 2

@@ -49,11 +49,12 @@ DEFAULT_MAX_UPLOADS = UPLOADS_FACTOR * DEFAULT_MAX_CONCURRENT
 raises it."""
 
 BUSY_SHARE = 1 / 2
-"""The share of the capacity beyond which no address gets more than the usual number of open requests. A few greedy
-addresses thus leave the usual number to all others."""
+"""The share of the request capacity above which each address is limited to `USUAL` open requests. A few greedy
+addresses thus cannot take that many from the others."""
 
 OVERFULL_FACTOR = 3 / 2
-"""Very many addresses with few requests each can exceed the capacity. At this multiple, each may have only one."""
+"""At this multiple of the request capacity, each address may have only one open request. Very many addresses with few
+requests each can exceed the capacity."""
 
 IS_HTTP2 = cond("fc_http_major", "eq", 2)
 
@@ -64,18 +65,18 @@ _COUNTED_KINDS = (if_found(Var.UPLOAD), IS_HTTP2)
 _UPLOAD_ENTRY = (
     f"%rt|%[var({Var.POSTPONED},0)]|%[req.fhdr_cnt(x-api-key)]|%[req.fhdr_cnt(authorization)]|%[pathq,length]"
 )
-"""What follows the client's address in the key of an upload. `protocol.uploads` parses it."""
+"""The format of an upload's stick table key, after the client's address. `protocol.uploads` parses it."""
 
 
 def busy_level(capacity: int, maxconn: int) -> int:
-    """Return the number of all open requests beyond which no address gets more than the usual number."""
+    """Return the total of open requests above which each address is limited to `USUAL`."""
     # With little memory, half of the capacity would be too few for a NAT beside other clients.
     return max(int(capacity * BUSY_SHARE), connections.kept_of(maxconn), min(USUAL, capacity))
 
 
 def early_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the `tcp-request content` rules that count a request. Unlike `http-request` rules, they form a set that the
-    many requests which do not count can leave at once."""
+    """Yield the `tcp-request content` rules that count a request. Unlike with `http-request` rules, one `accept` lets
+    the many requests that do not count skip them all."""
     if not gateway.policies:
         return
     yield from uploads.detection_lines()
@@ -147,7 +148,7 @@ def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
     yield (*cond(held, "gt", USUAL), *cond(total, "gt", busy_level(capacity, options.maxconn)))
     yield if_crowding_out(Var.HELD, total, capacity)
     yield (*cond(held, "gt", 1), *cond(total, "gt", int(capacity * OVERFULL_FACTOR)))
-    # The relay has no memory for this address's large uploads. Refusing each of them there would take its CPU too.
+    # The relay has repeatedly lacked memory for this address's large uploads. Refuse them here, to spare its CPU.
     is_large = (
         *if_found(Var.UPLOAD),
         "!",
@@ -179,11 +180,12 @@ def response_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield words(
         "http-after-response", f"sc-inc-gpc0({TRACK_OPEN})", "if", *if_found(Var.HOLDER), *is_given_up
     )
-    # This spares the daemon the streams of events, which last long but are no uploads once they have a response.
+    # Mark an upload once it has a response, so that the daemon skips it. Event streams stay open for long, but are no
+    # longer uploads.
     yield words("http-after-response", f"sc-inc-gpc0({TRACK_UPLOAD})")
 
 
 def _track(slot: int, key: str, table: str, *when: str) -> Words:
-    # This always holds. Without a condition on the request, HAProxy warns that the rule belongs to the connection.
+    # This condition is always true. Without one on the request, HAProxy warns that the rule belongs to the connection.
     is_request = cond("req.ver", "-m", "found")
     return words("http-request", f"track-sc{slot}", key, "table", table, "if", *when, *is_request)

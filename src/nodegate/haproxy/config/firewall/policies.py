@@ -104,7 +104,7 @@ class EnforcedPolicy:
     """The methods that look something up by hash. If a pruned node finds nothing, the call is retried on a node with
     the longest history."""
     outage_lookups: tuple[str, ...] = ()
-    """The methods that are routed like those only while the nodes with the longest history are down."""
+    """The methods that are routed like `hash_lookups`, but only while the nodes with the longest history are down."""
     has_writing_queries: bool = False
     """Whether the API has a method that serves both reads and transactions, such as a GraphQL endpoint. The guard then
     recognises a transaction by keywords in the body, and HAProxy sends it to a trusted node if one is available."""

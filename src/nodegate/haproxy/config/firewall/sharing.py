@@ -124,8 +124,9 @@ def localpeer_line(sharing: Sharing) -> Words:
 
 
 _OFF_FROM_3_0 = (words(".if", "version_atleast(3.0)"), words("disabled"), words(".endif"))
-"""From 3.0 on, HAProxy hands only one `peers` section over to its next worker. In a cluster, that must be the one with
-the clients' home gateways and the bans. The other's counters then restart at a reload."""
+"""The lines that disable a `peers` section on HAProxy 3.0 and later, which hand only one such section over to the next
+worker. In a cluster, that must be the one with the home gateways and bans, so the other's counters restart at a
+reload."""
 
 
 def sections(sharing: Sharing, paths: Paths) -> tuple[Peers, ...]:

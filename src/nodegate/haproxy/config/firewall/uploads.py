@@ -1,7 +1,7 @@
-"""Waiting for a request's body, which a banned or denied client is not granted.
+"""The rules that wait for a request's body, except for banned or denied clients.
 
-HAProxy normally waits before its other rules. But whether a client is welcome depends on the pool and the API key. So
-for an address that may be unwelcome, the wait is postponed until the guard has seen the headers.
+HAProxy normally waits before its other rules. But whether a client is admitted depends on the pool and the API key. So
+for an address that may be banned or denied, the wait is postponed until the guard has seen the headers.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ BODY_TIMEOUTS = 10
 `gateway.client_timeout`."""
 
 CLIENT_RULES = ("network-denied", "network-not-allowed", "key-required", "key-unknown")
-"""The guard's rules that refuse a request for who sends it. Their response does not depend on the body."""
+"""The guard's rules that refuse a request because of its sender. Their response does not depend on the body."""
 
 _RESTARTS_BODY_TIMER = ("version_atleast(3.3)", "||", "version_atleast(2.8.25)", "&&", "version_before(2.9)")
-"""The HAProxy versions that are known to give each `wait-for-body` rule its own time. In others, such as Debian 13's, the
-first rule's short time would limit the whole body."""
+"""The condition for the HAProxy versions that are known to give each `wait-for-body` rule its own timer. In others,
+such as Debian 13's, the first rule's short timeout would apply to the whole body."""
 
 _MAY_HAVE_BODY = "may_have_body"
 """The ACL for requests whose headers do not rule out a body. With HTTP/2, they never do."""
@@ -65,7 +65,7 @@ def detection_lines() -> Iterator[Words]:
 
 
 def postponing_lines(gateway: GatewaySpec, address: str) -> Iterator[Words]:
-    """Yield the rules that set `Var.POSTPONED` for an upload if the sample `address` may be unwelcome."""
+    """Yield the rules that set `Var.POSTPONED` for an upload if the sample `address` may be banned or denied."""
     suspicions = [bans.if_ever_banned(f"{address},ipmask(32,64),concat()")]
     for policy in gateway.policies:
         suspicions.append(connections.if_denied(policy, address))
@@ -77,7 +77,7 @@ def postponing_lines(gateway: GatewaySpec, address: str) -> Iterator[Words]:
 
 
 def postponed_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that wait for a postponed body if its client is welcome, and then validate the request again.
+    """Yield the rules that wait for a postponed body unless its client is refused, and then validate the request again.
     They must follow the first validation."""
     postponed = if_found(Var.POSTPONED)
     # A gRPC call is validated by its path alone, and its body is awaited only once it has been admitted.
@@ -100,6 +100,6 @@ def postponed_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield from wait_lines(gateway, *is_welcome)
     has_grown = cond(f"req.body_len,sub({Var.RECEIVED})", "gt", 0)
     is_outdated = (*postponed, *unless_found(Var.UNWELCOME), *has_grown)
-    # If the guard fails, no decision on a part of the body may remain.
+    # Clear the decision on the partial body first, so that it cannot remain in effect if the guard fails.
     yield words("http-request", f"unset-var({Var.DECISION})", "if", *is_outdated)
     yield set_var(Var.DECISION, GUARD, *is_outdated, *gateway.under_any)

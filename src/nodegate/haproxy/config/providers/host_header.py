@@ -1,8 +1,9 @@
 """Gives each node its own Host header on HAProxy 3.3 and later, which refuse to send a server's name in that header.
 
-All nodes of such a pool then take the second trip of `rewriting.py`. A lane's own connection always succeeds there, so
-the second trip reports a failed one in a response. The rules here make the lane treat that response like a refused
-connection. Pools of HTTP/2 nodes need that from 3.2 on, which no longer retries theirs. See docs/decisions/providers.md.
+All requests of such a pool then take a second trip through HAProxy (`rewriting.py`). A lane's connection to the second
+trip always succeeds, so a failed connection to the node is reported in a response. The rules here make the lane treat
+that response like a refused connection. Pools of HTTP/2 nodes need this from 3.2 on, which does not retry refused
+HTTP/2 connections. See docs/decisions/providers.md.
 """
 
 from __future__ import annotations
@@ -28,18 +29,19 @@ UNREACHED_STATUS = 502
 """The status with which the second trip reports a failed connection. Lanes retry repeatable requests on it."""
 
 UNREACHED_ONCE_STATUS = 504
-"""The same for a lane that never repeats a request. It retries on this status, which must therefore have no other
-cause. Only a 5xx makes HAProxy check the node again."""
+"""The status with which the second trip reports a failed connection to a lane that never repeats a request. The lane
+retries on this status, which must therefore have no other cause. It is a 5xx, because only that makes HAProxy check the
+node again."""
 
 _NODES_TIMEOUT_STATUS = 599
-"""Stands for a node's own 504 between the second trip and a lane that retries on 504."""
+"""The status that replaces a node's own 504 on the way from the second trip to a lane that retries on 504."""
 
 _TIMEOUT_MARGIN_MS = 5000
-"""How long the second trip outlasts its lane's timeout. It does not notice that the lane has given up while a frozen
-node blocks an upload."""
+"""The margin by which the second trip's timeout exceeds its lane's. It needs a timeout of its own: while a frozen node
+blocks an upload, it does not notice that the lane has given up."""
 
 _ONCE = ".once"
-"""Ends the name of a link whose lanes never repeat a request."""
+"""The suffix of a link's name if its lanes never repeat a request."""
 
 _IS_UNREACHED = cond(f"res.hdr({UNREACHED})", "-m", "found")
 
@@ -76,12 +78,14 @@ def request_lines(gateway: GatewaySpec, link: Link) -> Iterator[Words]:
 
 def response_lines(link: Link, referrals: Referrals | None) -> Iterator[Words]:
     """Yield a lane's rules for a node that the second trip could not reach. They must precede all checks of responses,
-    which would take the report for the node's own response.
+    which would mistake the report for the node's own response.
 
-    - `referrals`: the lane's way to the relay, if that can send its requests again."""
+    - `referrals`: the lane's rules for consulting the relay; None if the relay cannot resend its requests.
+    """
     yield words("tcp-response", "content", "lua.nodegate_mark_down", "if", *_IS_UNREACHED)
     yield words("tcp-response", "content", "accept", "if", *_IS_UNREACHED)
-    # HAProxy has now retried what it can. It keeps no copy of a request that is large, or must not be sent twice.
+    # HAProxy's own retries are exhausted here, so the relay must resend. HAProxy keeps no copy of a request that is
+    # large, or must not be sent twice.
     if referrals is not None:
         yield referrals.action("http-response", "resend", *_IS_UNREACHED)
         yield words("http-response", f"set-var({Var.UNREACHED})", "int(1)", "if", *_IS_UNREACHED)
@@ -103,7 +107,7 @@ def frontend_lines() -> Iterator[Words]:
 
 
 def backend_lines(link: Link) -> Iterator[Words]:
-    """Yield the lines with which the second trip's backend for `link` keeps connections, and limits their waits."""
+    """Yield the lines for connection reuse and timeouts in the second trip's backend for `link`."""
     yield link.connections.reuse_line()
     if link.has_streams:
         yield NO_DELAY
@@ -112,11 +116,11 @@ def backend_lines(link: Link) -> Iterator[Words]:
 
 def unreached_lines(link: Link, *, http2: bool) -> Iterator[Words]:
     """Yield the lines with which the second trip reports a failed connection to the lane."""
-    # Its backends have no queue, so HAProxy's own 503 means that it could not connect.
+    # The second trip's backends have no queue, so HAProxy's own 503 means that it could not connect.
     yield words("http-error", "status", 503, "hdr", UNREACHED, 1)
     if http2:
-        # HAProxy takes a failed HTTP/2 connection for an invalid response. But only a completed handshake gives the
-        # kernel a round-trip time.
+        # HAProxy reports a failed HTTP/2 connection as an invalid response (502). The round-trip time tells them apart:
+        # the kernel has one only after a completed handshake.
         has_no_handshake = (*cond("status", 502), *cond("bc_rtt(us)", "eq", 0))
         yield words("http-error", "status", 502, "hdr", "grpc-status", GRPC_CODES[502])
         yield words("http-after-response", "set-header", UNREACHED, 1, "if", *has_no_handshake)

@@ -107,7 +107,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
         lines=(
             words("bind", paths.providers_socket, "mode", "600"),
             words("bind", paths.providers_by_header_socket, "mode", "600", "name", BY_HEADER),
-            # Where all requests come here, the lanes' idle connections need room too.
+            # If all requests take the second trip, the limit must also cover the lanes' idle connections.
             words("maxconn", sizing.trips_of(traffic) * gateway.settings.gateway.maxconn),
             words("timeout", "client", _NO_TIMEOUT),
             *([CLEAR_HTTP2] if any(each.http2 for each in traffic.values()) else []),

@@ -26,7 +26,7 @@ def sampling_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     rates = (REQUESTS_PER_WATCHED, CALLS_PER_SAMPLE // REQUESTS_PER_WATCHED)
     if lane == WRITE_LANE and gateway.traffic_of(pool).audits_writes:
         rates = (1, 1)
-    elif gateway.traffic_of(pool).grpc:  # only its executions are audited
+    elif gateway.traffic_of(pool).grpc:  # for gRPC, only transaction executions are audited
         return ()
     return (
         words("filter", "lua.nodegate_sample", gateway.paths.subscriptions_socket, *rates, MAX_SAMPLE_BYTES),

@@ -66,16 +66,19 @@ BACKEND = "grpc:"
 """The name of the backend that hands gRPC calls to the relay. Its server is not a node."""
 
 OPTIONAL_BACKEND = f"{BACKEND}optional"
-"""The same for the calls that only Shared needs there. They bypass the relay while it is down."""
+"""The name of the backend for the gRPC calls that can do without the relay: lookups and small transaction executions.
+They bypass the relay while it is down."""
 
 MAX_OPTIONAL_RATE = 500
-"""Such calls per second that the relay takes. Further ones go straight to a node, so the relay limits no pool's throughput."""
+"""The maximum calls per second that go through `OPTIONAL_BACKEND`. Further ones go straight to a node, so that the
+relay does not limit a pool's throughput."""
 
 MAX_OPTIONAL_CLIENT_RATE = 100
-"""The same for one address, so that a busy one leaves room for the others."""
+"""The maximum calls per second from one address that go through `OPTIONAL_BACKEND`, so that a busy client leaves
+capacity for others."""
 
 _OPTIONAL = "optional"
-"""Beside `CALL` and `STREAM`, the value of `txn.grpc` for these calls."""
+"""The value of `txn.grpc` for calls that go through `OPTIONAL_BACKEND`. Its other values are `CALL` and `STREAM`."""
 
 FRONTEND = "grpc"
 """The name of the frontend through which the relay sends gRPC calls back to HAProxy, on their way to a node."""
@@ -87,7 +90,7 @@ MAX_PAUSE_SECONDS = 330.0
 """How long a client may leave a stream unread, as an indexer does while its database is busy."""
 
 _PAUSE_FACTOR = 11
-"""Turns the default `client_timeout` into that pause."""
+"""The factor that scales the default `client_timeout` to `MAX_PAUSE_SECONDS`."""
 
 EXPOSED_HEADERS = "grpc-status, grpc-message, grpc-status-details-bin, *"
 """Response headers that cross-origin pages may read, including all that nodes send."""
@@ -113,8 +116,9 @@ def call_lines() -> Iterator[Words]:
 def pause_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield a frontend's lines that let the reader of a gRPC stream pause.
 
-    HAProxy 2.8 has only one timeout for all of a frontend's clients, and a stalled response keeps its slot at a node. So there
-    the timeout is raised only if all pools speak gRPC, and in proportion to the operator's."""
+    HAProxy 2.8 has only one timeout for all of a frontend's clients, and a stalled response keeps its slot at a node.
+    So on 2.8 the timeout is raised only if all pools speak gRPC, and in proportion to the operator's `client_timeout`.
+    """
     lasting = _lasting_paths(gateway)
     usual = gateway.settings.gateway.client_timeout
     if not lasting or usual >= MAX_PAUSE_SECONDS:
@@ -171,7 +175,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _optional_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Select lookups and small executions, in pools in which another node may have what one lacks."""
+    """Yield the rules that send lookups and small transaction executions through the relay while it has capacity. They
+    apply to pools in which one node may have data that another lacks."""
     own_rate = f"var({gateway.client_network}),table_http_req_rate({OPTIONAL_BACKEND})"
     has_room = (
         *cond(f"be_sess_rate({OPTIONAL_BACKEND})", "lt", MAX_OPTIONAL_RATE),
@@ -256,9 +261,9 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     lines = (
         *optional.lines,
         stick_table(48, "10k", "2s", "http_req_rate(1s)"),
-        # The method's slot is free, because it is counted when the call returns.
+        # Reuse the method's stick counter slot: the method is counted only when the relay sends the call back.
         words("http-request", f"track-sc{TRACK_METHOD}", f"var({gateway.client_network})"),
-        # The relay removes these, unless it is bypassed.
+        # The relay removes these internal headers, but it may be bypassed.
         *(words("http-response", "del-header", name) for name in GRPC_RESPONSE_HEADERS),
     )
     lines = with_fallback_lines(lines, gateway.paths.subscriptions_socket, gateway.paths.grpc_socket)
@@ -301,6 +306,6 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def resumed_limits_line() -> Words:
-    """Return the rule by which a call is repeated, or a stream resumed, even while its client's other calls exceed a limit.
+    """Return the rule that exempts a repeated call or a resumed stream from its client's rate and concurrency limits.
     It must follow the rule in which the guard validates the call."""
     return set_var(Var.DECISION, f"var({Var.DECISION}),{WITHOUT_LIMITS}", *if_found(Var.RESUMED))

@@ -31,7 +31,7 @@ MAX_DIRECT = 4
 """The uploads that may stream to nodes at the same time."""
 
 MAX_RELAYED_REST_BYTES = 2**20
-"""The largest REST body that is handed over. A client's larger ones could exceed its share of the relay's memory."""
+"""The largest REST body that is handed to the relay. Larger ones could exceed a client's share of its memory."""
 
 _SMALL_BODY_BYTES = 2048
 """A body of this size does not fill the buffer, even after the largest headers."""
@@ -44,8 +44,8 @@ _ARE_TOO_MANY = cond(f"sc_conn_cur({TRACK_UNBUFFERED})", "gt", MAX_DIRECT)
 
 
 def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that send such an upload to the relay while too many others stream. They must follow the wait
-    for the body."""
+    """Yield the rules that send an upload which exceeds HAProxy's buffer to the relay, while too many others stream to
+    nodes. They must follow the wait for the body."""
     policies = [
         policy
         for policy in gateway.policies
@@ -66,8 +66,12 @@ def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _if_eligible() -> Words:
-    """Return the condition that an admitted request may be such an upload, and that the relay would not harm its client.
-    A relayed request counts twice as concurrent, so clients with a low limit keep the direct way. Exempt ones do too."""
+    """Return the condition that an admitted request may exceed HAProxy's buffer, and can be relayed without harm to its
+    client.
+
+    A relayed request counts twice towards the concurrency limit, so clients with a low limit stay on the direct path.
+    So do exempt clients.
+    """
     return (
         *cond("req.body_len", "gt", _SMALL_BODY_BYTES),
         *grpc.if_admitted(),
@@ -77,7 +81,8 @@ def _if_eligible() -> Words:
 
 
 def _grpc_lines() -> Iterator[Words]:
-    """A gRPC call does not announce its size. It counts if it nearly fills the buffer, together with its metadata."""
+    """Yield the rules that count large gRPC uploads, and relay the excess. A gRPC call does not announce its size, so
+    it counts if its body and metadata nearly fill the buffer."""
     is_call = (*if_found(Var.BUFFERED), IS_GRPC_POOL)
     for sample in ("req.hdrs", "url"):
         yield set_var(Var.BUFFERED, f"{sample},length,add({Var.BUFFERED})", *is_call)

@@ -1,11 +1,12 @@
-"""Calls with `prefer_trusted`: they go to a trusted node, and to the client's sticky node if all are down, failing, too
-slow or full.
+"""Routes calls with `prefer_trusted` to a trusted node, or to the client's sticky node if all trusted nodes are down,
+failing, too slow or full.
 
 Such a call uses its lane's usual backend, not a separate one with only trusted nodes. So HAProxy's own retry can reach
 a third party when the last trusted node dies, and the call counts against the lane's usual connection limits.
 
-`preference.lua` chooses the node, and `preferred_attempts.lua` watches how it fares. The requests that follow a
-preferred transaction to its node are diverted too. They fall back after the node's errors, but have no timer."""
+`preference.lua` chooses the node, and `preferred_attempts.lua` monitors the attempt. The requests that follow a
+preferred transaction to its node are diverted too. They fall back after the node's errors, but have no timer.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +66,8 @@ def preference_of(referrals: Referrals, movable: Sequence[Words], *, is_rest: bo
 
 
 def _request_lines(referrals: Referrals, movable: Sequence[Words], *, is_rest: bool) -> Iterator[Words]:
-    # The gateway's own calls have no arrival time. A pinned request needs the very node that the relay has named.
+    # Skip the gateway's own calls, which have no arrival time, and pinned requests, which need the node that the relay
+    # has chosen.
     is_routable = (*if_found(Var.ARRIVAL), *unless_found(Var.PINNED))
     last_write = f"var({Var.HASH_KEY}),concat({PREFERRED_WRITE}|,{Var.POOL}),lua.nodegate_last_write"
     causes = (_IS_PREFERRED, cond(last_write, "-m", "found"))
@@ -73,8 +75,8 @@ def _request_lines(referrals: Referrals, movable: Sequence[Words], *, is_rest: b
     if movable:
         yield set_var(Var.DIVERTED, "str(movable)", *any_of((*_IS_DIVERTED, *each) for each in movable))
     if is_rest:
-        # A large REST or gRPC body may bypass the relay, so that nobody has a copy of it.
-        # Without a Content-Length, its size so far may still be small.
+        # A large REST or gRPC body may bypass the relay, and then cannot be resent. An incomplete body counts as large:
+        # without a Content-Length, only its size so far is known.
         is_direct = (*if_equals(Var.DIVERTED, "movable"), *unless_found(Var.HAS_EXECUTOR))
         signs = (cond("req.body_size", "gt", MAX_BUFFERED_BODY_BYTES), ("!", *cond("internal.htx.has_eom")))
         yield set_var(Var.DIVERTED, "str(streamed)", *any_of((*is_direct, *sign) for sign in signs))

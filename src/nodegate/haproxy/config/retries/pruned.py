@@ -58,8 +58,9 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
         is_eligible: Words = ()
         if _has_fallback(gateway, pool):
             can_retry = False
-            # The guard leaves these calls in their batch, whose other calls may get incomplete results. And nothing
-            # retries the "not found" of a node that the relay has chosen, as for a quorum.
+            # Batches are excluded: the guard does not split these calls off, and the batch's other calls could get
+            # incomplete results. So are calls whose node the relay has chosen, as for a quorum, because nothing would
+            # retry their "not found".
             is_eligible = (*cond(from_guard(Part.BATCH_SIZE), "-m", "int", "eq", 1), *unless_found(Var.PICK))
         # The methods go into a named ACL, because HAProxy limits the number of words in a line.
         acl = f"hash_lookup:{pool}"
@@ -80,11 +81,12 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Rules that divert calls for receipts and logs from the nodes with the longest index of transactions, which
-    may be one slow node or a paid backup. The daemon names the lane, whose nodes lack only that index. So only their
-    "not found" must be retried.
+    """Rules that divert calls for receipts and logs away from the nodes with the longest transaction index, which may
+    be one slow node or a paid backup.
 
-    The calls are diverted if the daemon says so, or while the nodes with the longest index are down."""
+    The daemon names the fallback lane. Its nodes lack only that index, so only their "not found" must be retried. The
+    calls are diverted if the daemon says so, or while the nodes with the longest index are down.
+    """
     for pool in gateway.pools:
         lanes = gateway.guarded.lanes(pool)
         if not _has_fallback(gateway, pool) or RECEIPTS_LANE not in lanes:
@@ -130,7 +132,8 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]
 
 
 def _may_have_longer_index(gateway: GatewaySpec, pool: str, lane: str) -> bool:
-    """Lookups of transactions leave the main lane as soon as the pool's nodes differ in their blocks."""
+    """Whether a node outside this lane may have a longer transaction index. That never holds for the main lane: lookups
+    leave it as soon as the pool's nodes differ in their blocks."""
     return lane != MAIN_LANE and _has_fallback(gateway, pool)
 
 

@@ -70,7 +70,7 @@ def keeping_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
         return
     if traffic.method_key is None:
         yield set_var(Var.HEADERS, "req.hdrs")
-    # Only a whole body is kept. The size of a chunked one is that of its part so far.
+    # Keep only a complete body. For a chunked one, `req.body_size` covers only the part received so far.
     is_whole = (*cond("req.body_size", "le", MAX_BUFFERED_BYTES), *cond("internal.htx.has_eom"))
     yield set_var(Var.RESEND, "req.body", *is_whole)
 

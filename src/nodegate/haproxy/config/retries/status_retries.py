@@ -16,7 +16,8 @@ METHODS_PER_LINE = 30
 """Maximum method names in one rule, because a configuration line has at most `syntax.MAX_WORDS` words."""
 
 MAX_EMPTY_LIST_BYTES = 512
-"""A longer response is no empty list of blobs. The relay reads the shorter ones, which may be compressed."""
+"""The largest response that may be an empty list of blobs. The relay inspects those up to this size, because they may
+be compressed."""
 
 
 def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:

@@ -1,1 +1,1 @@
-"""Tries a build of HAProxy before nodegate relies on its internals. See docs/decisions/haproxy-internals.md."""
+"""Tests a build of HAProxy before nodegate relies on its internals. See docs/decisions/haproxy-internals.md."""

@@ -19,7 +19,7 @@ from nodegate.haproxy.protocol.streams import Connection
 from nodegate.haproxy.runtime.internals.scratch import Scratch, expect
 
 LATE_CLOSE_SECONDS = 0.1
-"""The time after a request at which a client's close must count as giving up (`half_close.zig`)."""
+"""The delay after a request from which a client's close must count as an abort, not a half-close (`half_close.zig`)."""
 
 _RESPONSE = b"HTTP/1.1 200 OK\r\nConnection: close\r\nX-Mark: response\r\nContent-Length: 4\r\n\r\ndone"
 _UPGRADE = "Connection: upgrade\r\nUpgrade: trial\r\n"
@@ -49,7 +49,7 @@ _RESPONSE_VALUES = {
     "srv_name": "node",
     "txn.mark": "variable",
 }
-"""What the native converters must read for their fetches, and for a variable."""
+"""The value that the guard's native converters must read for each sample fetch or variable."""
 
 
 def _described(names: Collection[str]) -> str:
@@ -242,7 +242,7 @@ def _send_and_close(client: socket.socket, request: bytes) -> None:
         client.setblocking(False)
         with suppress(ssl.SSLWantReadError):
             client.unwrap()
-    # The method of a TLS socket would also discard the session.
+    # Call the base class's method: that of `SSLSocket` would also discard the TLS session.
     socket.socket.shutdown(client, socket.SHUT_WR)
 
 

@@ -19,11 +19,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 TIMEOUT = 10.0
-"""Seconds without a response to a command, after which the machine counts as too busy."""
+"""Seconds without a response to a command, after which the trial is abandoned because the machine is too busy."""
 
 POLL_MS = 20
 MAX_POLLS = 25
-"""The commands to which HAProxy may respond before an awaited event counts as missing."""
+"""The number of commands to which HAProxy may respond before an awaited event counts as missing."""
 
 MAX_CPU_SECONDS = 5
 """The CPU time after which the kernel ends an HAProxy that spins."""
@@ -38,7 +38,7 @@ class Failed(Exception):
 
 
 class CutShort(Exception):
-    """The trial says nothing about the build, because the machine lacked time, memory or disk space."""
+    """The trial was inconclusive, because the machine lacked time, memory or disk space."""
 
 
 def expect(is_as_expected: object, what: str) -> None:
@@ -57,7 +57,7 @@ class Scratch:
     """By name, the addresses of the listeners `plain` and `tls`, and of the `node`."""
     node: socket.socket
     stack: ExitStack
-    """Closes the sockets at the end."""
+    """The stack that closes the trial's sockets when it ends."""
 
     def ask(self, command: str) -> str:
         """Run a runtime command, and return its reply."""
@@ -69,7 +69,7 @@ class Scratch:
                 return reply.read(MAX_REPLY_BYTES).decode(errors="replace")
 
     def settle(self) -> None:
-        """Give HAProxy the turns that it needs to process what it has been sent."""
+        """Let HAProxy's event loop run a few times, so that it processes what it has been sent."""
         for _ in range(3):
             self.ask("show version")
 
@@ -160,7 +160,7 @@ def _start(
     stack: ExitStack, program: Path, environment: Mapping[str, str], folder: Path
 ) -> tuple[Scratch, subprocess.Popen[bytes]]:
     node = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-    # A socket's path has at most 107 bytes, which a long TMPDIR would exceed.
+    # Reach the socket through /proc: a socket's path has at most 107 bytes, which a long TMPDIR would exceed.
     handle = os.open(folder, os.O_RDONLY)
     stack.callback(os.close, handle)
     runtime_path = f"/proc/self/fd/{handle}/runtime"

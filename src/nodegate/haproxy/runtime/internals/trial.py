@@ -21,7 +21,7 @@ from nodegate.haproxy.runtime.internals.scratch import CutShort, Failed, scratch
 log = logging.getLogger("nodegate.dataplane")
 
 ATTEMPTS = 3
-"""How often a trial that is cut short is begun before the caller goes on without a result."""
+"""The number of times that an inconclusive trial is attempted before the caller continues without a result."""
 
 RECORDS = "haproxy-trials.json"
 MAX_RECORDS = 32
@@ -29,15 +29,15 @@ MAX_RECORDS = 32
 
 @dataclass(frozen=True, kw_only=True)
 class Build:
-    """A program of HAProxy."""
+    """An HAProxy executable to be tested."""
 
     path: Path
     version: str
     environment: Mapping[str, str]
     report: str
-    """Its output for `-vv`, which also covers its libraries, and the program behind a wrapper script."""
+    """The output of `haproxy -vv`, which also identifies the libraries, and the program behind a wrapper script."""
     state: Path | None = None
-    """A state directory. It stands in for the user's cache folder, and for the one for temporary files."""
+    """A state directory, as a fallback for the user's cache folder and for the folder for temporary files."""
 
 
 def lacking_in(build: Build) -> frozenset[Internal]:
@@ -66,14 +66,14 @@ def _try(build: Build) -> frozenset[Internal]:
     """Try all internals together and, if that fails, each in a process of its own."""
     if _failure(build, list(Internal)) is None:
         return frozenset()
-    # An HAProxy that cannot even serve without any says nothing about them.
+    # If HAProxy fails even with no internals turned on, the trial is inconclusive.
     if (failure := _failure(build, ())) is not None:
         raise CutShort(failure)
     lacking = set()
     for each in Internal:
         if _failure(build, [each]) is None:
             continue
-        # A failure is kept for good, so it must show twice.
+        # A failure is recorded permanently, so it must occur twice.
         if (failure := _failure(build, [each])) is not None:
             log.info("%s has failed the trial of `%s`: %s", build.path, each, failure)
             lacking.add(each)
@@ -84,7 +84,7 @@ def _try(build: Build) -> frozenset[Internal]:
 
 def _failure(build: Build, tried: Collection[Internal]) -> str | None:
     """Return what goes wrong with these internals turned on; None if nothing does."""
-    # Most commands find a result on record, and must start fast.
+    # Imported lazily: most commands find a recorded result, and must start fast.
     from nodegate.haproxy.runtime.internals.exercises import exercise, files_for
 
     environment = {**build.environment, "LIBRARY": str(library.FILE)}
@@ -98,7 +98,7 @@ def _failure(build: Build, tried: Collection[Internal]) -> str | None:
 
 
 def _digest(build: Build) -> str:
-    """Identify the build together with the code that relies on it."""
+    """Return the key for a trial's result: a digest of the build, the guard's library and nodegate's version."""
     try:
         with build.path.open("rb") as program:
             digest = hashlib.file_digest(program, "sha256")
