@@ -60,12 +60,12 @@ SEARCH_SECONDS = 30.0
 can turn to its own fallback."""
 
 MAX_OVERLAP_SECONDS = 15.0
-"""Seconds after which a drained node's stream is replaced, even if the next node's events have all differed from it."""
+"""Seconds after which a drained node's stream is replaced, even if no overlap with the next node's has been seen."""
 
 MAX_TOPICS = 32
 
 _ORDERED_TOPICS = frozenset({b"head", b"block", b"finalized_checkpoint"})
-"""The topics whose events all nodes send in the same order. Those of the others arrive by gossip."""
+"""The topics whose events all nodes send in the same order. Other events reach each node by gossip, in any order."""
 
 _TOPIC = re.compile(rb"(?:^|[\r\n])event: ?(\w{1,64})")
 _EVENT_END = re.compile(rb"\n\n|\r\r\n?|\n\r\n?")
@@ -234,7 +234,7 @@ class _Events(Handover[_Link, bytes, bytes]):
         self._writing = asyncio.Lock()
 
     async def copy(self, reply: Reply) -> Reply:
-        """Forward this stream and those that continue it, until one ends. Return that one."""
+        """Forward this stream and its successors at other nodes to the client. Return the last one's reply."""
         # If the previous node was lost, this one may be behind it, and send its last events again.
         self.splice.begin(self.now())
         self.splice.finish(self.now())
@@ -255,7 +255,7 @@ class _Events(Handover[_Link, bytes, bytes]):
             return False
         # Nodes with different software encode an event differently, so their streams may never be seen to overlap.
         is_forced = cause is Cause.LOST or self.overlap_seconds >= MAX_OVERLAP_SECONDS
-        # While a slow client holds the current stream up, its silence proves nothing.
+        # While a slow client blocks the current stream, that stream's silence does not show that it has settled.
         return is_forced or (not self._writing.locked() and self.is_settled)
 
     def take_over(self, link: _Link, due: list[bytes]) -> None:

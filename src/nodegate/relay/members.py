@@ -62,7 +62,7 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
         return sorted(serving - self.backups or serving)
 
     def servers_of(self, nodes: Iterable[str]) -> list[str]:
-        """HAProxy's names of those of the `nodes` that are in service."""
+        """HAProxy's server names for the `nodes` that are in service."""
         return [self.servers[node] for node in nodes if node in self.servers]
 
     def is_out(self, server: str) -> bool:

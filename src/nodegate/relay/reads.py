@@ -57,7 +57,7 @@ _RESPONDER: ContextVar[str] = ContextVar("responder")
 """The server that has responded to this task's latest request. aiohttp does not expose a WebSocket's response headers."""
 
 _members_file = cache(MembersFile)
-"""All clients share one reader, because hundreds of subscriptions watch the file."""
+"""Returns the shared reader for a members file. It is shared because hundreds of subscriptions watch the file."""
 
 
 async def first_result(

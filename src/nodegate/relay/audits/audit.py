@@ -82,7 +82,7 @@ class Audit:
         first = await self._consult(witnesses[0], claim, choice)
         if first and not self._lacks_data(witnesses[0], first):
             return await self._judge(witnesses, first, claim, choice)
-        # Other nodes decide only after the first has had the time to catch up.
+        # Ask other nodes only in the last attempt, so that the first witness has time to catch up.
         if not self.last_attempt:
             return Verdict(Outcome.INCONCLUSIVE, first)
         return await self._search(witnesses[0], first, claim, choice)
@@ -94,11 +94,12 @@ class Audit:
         return found.is_absent
 
     async def _search(self, asked: str, first: Testimony | None, claim: Claim, choice: float) -> Verdict:
-        """Have other nodes decide an audit, because the node `asked` lacks the data. `first` is what it has found."""
+        """Have other nodes decide an audit, because the node `asked` lacks the data. `first` is its testimony."""
         trust = self.members.trust
         candidates = self.witnesses.further(asked, first.needs if first else None)
         missed = {asked: first} if first and self._has_missed(asked, first) else {}
-        # A broken node lacks everything. That must neither count against anybody, nor hand its vote to third parties.
+        # Check that the first witness works: a broken node lacks everything. That must neither count against the
+        # audited node, nor leave the decision to third parties.
         if not (candidates or missed) or not await self._responds(asked):
             return Verdict(Outcome.INCONCLUSIVE, first)
         doubts: dict[str, Testimony] = {}
@@ -109,7 +110,8 @@ class Audit:
                 continue
             if found.status < CheckStatus.UNVERIFIABLE:
                 supporters.append(witness)
-                # An execution is rarely too old for a pruned node, so one accomplice must not be able to cover it.
+                # A submitted transaction is rarely too old for a pruned node, so a single accomplice must not be able
+                # to confirm it.
                 if not claim.is_submission or trust.confirms(supporters):
                     return Verdict(Outcome.CONFIRMED)
             elif found.status is CheckStatus.CONTRADICTED:
@@ -124,11 +126,12 @@ class Audit:
         return self._without_decision(asked, first, doubts | missed)
 
     def _without_decision(self, asked: str, first: Testimony | None, doubts: dict[str, Testimony]) -> Verdict:
-        """Reach a verdict on a result that no node has confirmed or disproved. `doubts` has what those nodes have found
+        """Reach a verdict on a result that no node has confirmed or disproved. `doubts` has the testimony of the nodes
         that should have had the data.
 
         Without such nodes, the audited one may be the pool's only archive, and is not to blame. One volunteer alone
-        cannot discredit another either, unless `asked` is a trusted node that has missed the item too."""
+        cannot discredit another either, unless `asked` is a trusted node that also lacks the item.
+        """
         trust = self.members.trust
         is_seconded = first is not None and trust.is_trusted(asked)
         if doubts and (is_seconded or trust.confirms(doubts)):
@@ -215,7 +218,7 @@ class Audit:
         return not found.needs and self.witnesses.keeps_all_of(witness, self.node)
 
     def _has_missed(self, witness: str, found: Testimony) -> bool:
-        """Whether the witness lacks an item, and its own history is no excuse for the audited node."""
+        """Whether the witness lacks an item that it should have, so that its pruning is no explanation."""
         return self.witnesses.has_data(witness, found.needs) if found.needs else found.is_absent
 
     async def _consult_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:

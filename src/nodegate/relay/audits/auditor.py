@@ -320,7 +320,7 @@ def _claims_in(sample: Sample, pool: AuditedPool) -> list[Claim]:
 
 
 def _request_of(query: Query, pool: AuditedPool) -> tuple[str, bytes]:
-    """The target and the body."""
+    """Build the request target and body for a query."""
     if codec := codec_of(pool.kind):
         return cast(tuple[str, bytes], codec.request_of(query.method, query.params))
     body = ""

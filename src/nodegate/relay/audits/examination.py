@@ -81,7 +81,7 @@ transaction contradicts the receipt. This sentinel means that the block lists th
 pruned, which says nothing about the receipt's content."""
 
 _UNKNOWN_HISTORY = Coverage()
-"""A node that may have any old data, so that only an archive keeps as much."""
+"""The coverage of a node with unknown history. It may have any old data, so only an archive surely keeps as much."""
 
 
 def checks_of(claim: Claim, pool: AuditedPool, suspect: Coverage, witness: Coverage) -> list[Check]:
@@ -282,8 +282,8 @@ class Check:
         return can_be_looked_up and height is not None and height <= self._witness.last_final
 
     def _is_unexplained(self, item: Any) -> bool:
-        """Whether an item that the witness cannot find is suspicious, although it passes `_may_be_unknown`. It is if
-        it cannot be pending or orphaned, and the audited node keeps no history that would explain it."""
+        """Whether it is suspicious that the witness cannot find an item, although `_may_be_unknown` allows that. It is
+        suspicious if the item cannot be pending or orphaned, and the audited node's history does not explain it."""
         rule = self._rule
         if rule.may_be_unknown or rule.reads_state:
             return False

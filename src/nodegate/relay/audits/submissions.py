@@ -34,7 +34,8 @@ def as_lookup(claim: Claim, kind: str) -> Claim:
 
 
 def decoded_lookups(sample: Sample, codec: ModuleType) -> list[Claim]:
-    """The same for each transaction that a call without JSON has executed. One that has failed as a whole has no body."""
+    """Return a claim, in the form of a lookup, for each transaction that a call without JSON (gRPC) has executed. A
+    call that has failed as a whole has no response body, and gives none."""
     if not (sample.response or sample.is_truncated):
         return []
     if not (digests := codec.executed_digests(sample.target.partition("?")[0], sample.request)):

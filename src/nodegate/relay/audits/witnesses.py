@@ -50,7 +50,7 @@ class Witnesses:
 
     def further(self, asked: str, need: Need | None) -> list[str]:
         """Choose the nodes to search for data that the node `asked` lacks: a few trusted ones, then a few of other
-        owners. They are those that have the `need`ed history or, if that is not known, more history than `asked`."""
+        owners. They must have the history in `need` or, if that is None, more history than `asked`."""
 
         def may_have_data(node: str) -> bool:
             return self.has_data(node, need) if need else not self.keeps_all_of(asked, node)
@@ -73,7 +73,7 @@ class Witnesses:
         return [witness, *self._owners_beside(witness)][:MAX_OWNER_WITNESSES]
 
     def by_owner(self) -> list[list[str]]:
-        """List each other owner's nodes."""
+        """Group the available nodes by owner, leaving out the audited node's owner."""
         trust = self.members.trust
         groups = trust.by_owner(filter(self._is_available, trust.owners))
         groups.pop(trust.owners[self.suspect], None)
@@ -112,7 +112,7 @@ class Witnesses:
         return self._by_history(node for node in self._trusted() if node != witness)
 
     def _owners_beside(self, witness: str) -> list[str]:
-        """List each further owner's node with the longest history."""
+        """List each owner's node with the longest history, except for the witness's and the suspect's owners."""
         groups = (nodes for nodes in self.by_owner() if witness not in nodes)
         return self._by_history(self._by_history(nodes)[0] for nodes in groups)
 

@@ -20,13 +20,13 @@ from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.requests.sending.job import tried_header
 
 MAX_MERGED_BYTES = 2**20
-"""Two responses are merged only up to the smallest size to which a client can limit a message."""
+"""The largest total size of two responses that are merged. It is the lowest size limit that a client can set."""
 
 MAX_READ_BYTES = 2**16
-"""The ids in a larger request are not read, because that would block the event loop."""
+"""The largest request whose ids are parsed. Parsing a larger one would block the event loop."""
 
 MAX_NOTED_ITEMS = 50
-"""Larger lookups are not remembered, so that one cannot displace many others."""
+"""The most items in a lookup whose responding node is remembered, so that one lookup cannot evict many others."""
 
 _REFUSED = b"8"
 
@@ -38,8 +38,8 @@ _MISSING_STATUSES = frozenset(b"%d" % code for code in MISSING)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lookup:
-    """One client's call. `send` makes its first attempt, and `repeat` a free one with further headers. `read_head` is like
-    `repeat`, but only asks for the node's height."""
+    """One client's gRPC call. `send` makes its first attempt. `repeat` makes a further one, free of charge and with
+    extra headers. `read_head` is like `repeat`, but only asks for the node's height."""
 
     pool: str
     path: str
@@ -50,7 +50,7 @@ class Lookup:
     read_head: Callable[[Pairs], Awaitable[Upstream]]
     whereabouts: Whereabouts
     _parsed: dict[Upstream, list[bool]] = field(default_factory=dict, init=False)
-    """The results of `_items`."""
+    """A cache of the results of `_items`, by attempt."""
 
     async def run(self) -> Upstream | None:
         """Return the attempt with the most complete response. Return None if its node may have pruned the data, and no
@@ -72,7 +72,7 @@ class Lookup:
         return subjects_of(self.path, self.message, at_most) if is_readable else []
 
     def _note(self, first: Upstream) -> None:
-        """Remember the items that the call has sent, or that its node has shown."""
+        """Remember the transactions that the call has submitted, and the items that its node has returned."""
         subjects = self._subjects(first, MAX_NOTED_ITEMS)
         if self.path == EXECUTE:
             self.whereabouts.note_sent(self.pool, subjects)
@@ -90,14 +90,14 @@ class Lookup:
         second = await self.repeat([(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)])
         has_decided = second.kept_from is None if self._count_missing(second) else second.status in _SUCCESS
         best = self._better(first, second)
-        # Monotonic reads ignore that lane, so they learn from another call what the client has now seen.
+        # Monotonic reads ignore the history lane, so a head request tells them which height the client has seen.
         if best is second and not self.is_stream and (height_of(second) or 0) > (height_of(first) or 0):
             server = self.whereabouts.server_of(self.pool, second.node)
             await self.whereabouts.ask(self.pool, server, self.read_head(self._steering(first, server)))
         return best, has_decided or not may_be_old
 
     async def _ask_newer(self, first: Upstream, best: Upstream, subjects: list[bytes]) -> Upstream:
-        """Repeat the call at a node that has just shown a missing item, and then at the highest."""
+        """Repeat the call at a node that has just returned a missing item, and then at the highest node."""
         witness = partial(self.whereabouts.witness, self.pool, self._missing(best, subjects), first.node)
         if self.path.endswith("/GetTransactions") and (server := witness()):
             await self.whereabouts.ask(self.pool, server, self._fill_in(best, server))
@@ -115,29 +115,33 @@ class Lookup:
         return best if other is None else self._better(best, other)
 
     def _steering(self, first: Upstream, server: str) -> Pairs:
-        """The header that makes a call a retry at this server."""
+        """Build the request headers that make a call a retry at this server."""
         lacking = Attempt(self.whereabouts.server_of(self.pool, first.node), RetryReason.BEHIND)
         headers = tried_header([lacking], Advice(server))
         return [(name.encode(), value.encode()) for name, value in headers.items()]
 
     async def _fill_in(self, best: Upstream, server: str) -> None:
-        """Add the transactions of a node that has executed them before their checkpoint, even if it is behind the client.
+        """Merge missing transactions into `best` from a node that has executed them before their checkpoint, even if
+        that node is behind the client.
 
-        Monotonic reads ignore a pinned call. So this is only for what cannot change, and must show no newer checkpoint."""
+        Monotonic reads ignore a pinned call. So this is only for immutable data, and a response from a newer checkpoint
+        is discarded.
+        """
         pinned = await self.repeat([(PICK.encode(), named_pick(server).encode())])
         height = height_of(pinned)
         if height is not None and height <= (height_of(best) or 0):
             self._merge(best, pinned, into=best)
 
     def _better(self, first: Upstream, second: Upstream) -> Upstream:
-        """The more complete attempt. The second gets all items that the first has."""
+        """Return the more complete of two attempts, after merging the first one's items into the second."""
         if second.status not in _SUCCESS:
             return first
         self._merge(first, second, into=second)
         return second if self._count_missing(second) < self._count_missing(first) else first
 
     def _merge(self, attempt: Upstream, other: Upstream, *, into: Upstream) -> None:
-        """Give `into` the message of `attempt` with its missing items from the `other`, if they can be merged."""
+        """Fill the missing items in the message of `attempt` from `other`, and store the result in `into`. Does nothing
+        if they cannot be merged."""
         fits = len(attempt.part) + len(other.part) <= MAX_MERGED_BYTES
         if not (fits and self._items(attempt) and self._items(other)):
             return

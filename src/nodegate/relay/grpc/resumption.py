@@ -1,4 +1,4 @@
-"""A stream of checkpoints that outlives its node. See docs/decisions/subscriptions.md."""
+"""Resumes a gRPC stream of checkpoints at another node when its node is lost. See docs/decisions/subscriptions.md."""
 
 from __future__ import annotations
 
@@ -20,23 +20,26 @@ PAUSES = (0.0, 0.1, 0.4, 0.5, 1.0, 2.0, 2.0, 2.0, 2.0)
 """Seconds before each attempt to resume a stream. Together they outlast the ejection of a node."""
 
 STABLE_SECONDS = 5.0
-"""An attempt has succeeded once it has advanced and lasted this long. The next loss then starts with the first pause again."""
+"""Seconds that a resumed stream must last, with progress, to count as a success. The next loss then starts again with
+the first of `PAUSES`."""
 
 MAX_RESUMING_SECONDS = 30.0
-"""No further attempt starts after this long. One at a hung node takes a minute."""
+"""Seconds after a loss beyond which no further attempt to resume starts. An attempt at a hung node takes a minute."""
 
 _OK = b"0"
 _COMPLETE = ((b"grpc-status", _OK),)
 
 _NODE_GONE = frozenset({_OK, b"8", b"14"})
-"""The statuses with which a node leaves, or which come until it is ejected: OK before the end, RESOURCE_EXHAUSTED and
-UNAVAILABLE."""
+"""The gRPC statuses of a node that is shutting down, or is gone but not yet ejected: a premature OK, RESOURCE_EXHAUSTED
+and UNAVAILABLE."""
 
 _NODE_FAILED = frozenset({b"2", b"5", b"13"})
-"""UNKNOWN, NOT_FOUND and INTERNAL. They get one attempt: it goes to the same node, unless that has just left or pruned the data."""
+"""The gRPC statuses UNKNOWN, NOT_FOUND and INTERNAL. They get only one attempt to resume, because that goes to the same
+node unless it has just left or pruned the data."""
 
 Resume = Callable[[bytes, ExitStack], Awaitable[Upstream | None]]
-"""Sends a request for the rest of a stream, and leaves its clean-up on the stack. None if no node can serve it now."""
+"""A function that requests the rest of a stream, and registers its clean-up on the stack. It returns None if no node
+can serve the stream now."""
 
 
 def height_of(upstream: Upstream) -> int | None:
@@ -74,13 +77,13 @@ class ResumedStream:
         self._resume = resume
         self._held: list[tuple[bytearray, int]] = []
         self._ready: deque[tuple[bytearray, int]] = deque()
-        """Like `_held`, it has pairs of `part` and `remaining`."""
+        """The messages that are ready for the client. As in `_held`, each is a pair of `part` and `remaining`."""
         self._held_bytes = 0
         self._is_part_taken = False
         self._is_in_message = False
         self._is_overflowing = False
         self._attempts = 0
-        """Those to resume the stream since one has last succeeded."""
+        """The number of attempts to resume the stream since the last successful one."""
         self._lost_at = 0.0
         self._resumed_at = 0.0
         self._resumed_from = cursor.next

@@ -43,7 +43,8 @@ CALL_BYTES = 65_536
 one chunk of data in each direction."""
 
 MAX_RESUMED_REQUEST_BYTES = 65_536
-"""The largest request that is kept for as long as its stream, in order to resume that. Real filters are far smaller."""
+"""The largest request that is kept for the lifetime of its stream, so that the stream can be resumed. Real filters are
+far smaller."""
 
 MAX_BASE64_PADDING = 2000
 """The most padding characters in a base64 request. This bounds the work, because each padded part is decoded
@@ -140,7 +141,7 @@ class GrpcProxy:
     async def _call(
         self, request: web.BaseRequest, body: bytes, stack: ExitStack, bill: Bill, further_headers: Pairs = ()
     ) -> Upstream | None:
-        """Send a call. See `Lookup.run`."""
+        """Send a gRPC call to a node, with repeats for missing items. Returns the result of `Lookup.run`."""
         suffix = request.content_type.partition("+")[2] or "proto"
         own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
         headers = [

@@ -1,6 +1,9 @@
-"""Which nodes may have an item that a gRPC lookup has not found: one that has just shown it, or the highest.
+"""Finds the nodes that may have an item which a gRPC lookup has not found: one that has just returned it, or the
+highest.
 
-These are the rules of `routing/lookups.py` and `routing/heads.py`. They start here, because the guard cannot read protobuf."""
+These are the rules of `routing/lookups.py` and `routing/heads.py`. The relay applies them to gRPC itself, because the
+guard cannot read protobuf.
+"""
 
 from __future__ import annotations
 
@@ -23,19 +26,20 @@ from nodegate.relay.routing.heads import HEAD_TIMEOUT, MAX_ASKED
 T = TypeVar("T")
 
 SIGHTING_SECONDS = 10.0
-"""How long it is remembered which node has shown an item. By then, that is in a checkpoint."""
+"""Seconds for which the relay remembers which node has returned an item. By then, the item is in a checkpoint."""
 
 SENT_SECONDS = 60.0
 """How long a transaction counts as just sent. IOTA's libraries poll for as long."""
 
 HEADS_INTERVAL = 0.02
-"""The least seconds between two rounds of asking for heads, which a client's consecutive misses each wait for."""
+"""The minimum seconds between two rounds of asking the nodes for their heads. Each of a client's consecutive misses
+waits for a new round."""
 
 REPEAT_TIMEOUT = 2.0
 """Seconds for a repeat at a node that may have an item. The client's own node has already responded."""
 
 AVOID_SECONDS = 5.0
-"""How long a node gets no such calls after one has timed out."""
+"""Seconds for which a node gets no repeated lookups or head requests after one has timed out."""
 
 MAX_SIGHTINGS = 50_000
 
@@ -48,7 +52,7 @@ class _Sighting(NamedTuple):
 
 
 _Table = OrderedDict[tuple[str, bytes], _Sighting]
-"""By pool and id, the oldest first."""
+"""Sightings by pool and item id, the oldest first."""
 
 
 class Whereabouts:
@@ -59,14 +63,15 @@ class Whereabouts:
         self._shown: _Table = OrderedDict()
         self._sent: _Table = OrderedDict()
         self._avoided: dict[tuple[str, str], float] = {}
-        """Until when, by pool and server."""
+        """The time until which each node is avoided, by pool and server."""
         self._rounds: defaultdict[str, HeadsRound] = defaultdict(HeadsRound)
 
     def note_sent(self, pool: str, digests: Sequence[bytes]) -> None:
         self._note(self._sent, pool, digests, _Sighting("", self._now() + SENT_SECONDS))
 
     def note_shown(self, pool: str, node: str, subjects: Sequence[bytes]) -> None:
-        """A third party's claim is ignored, because it must not draw other nodes' clients."""
+        """Remember that a node has returned these items. Third parties are ignored, so that they cannot attract other
+        nodes' clients."""
         if self._members_of(pool).trust.is_trusted(node):
             self._note(self._shown, pool, subjects, _Sighting(node, self._now() + SIGHTING_SECONDS))
 

@@ -23,7 +23,7 @@ With the default budget, a client with up to 80 KiB may fill it completely, one 
 SPARE_SHARE, SPARE_FILL = 1 / 20, 0.25
 """Two limits for optional buffers, as fractions of the memory budget. Such a buffer is granted only if its client stays
 within `SPARE_SHARE`, and all clients together within `SPARE_FILL`. This keeps most memory free for buffers that
-requests cannot do without. Slow uploads do not count, because they give way to those."""
+requests cannot do without. Slow uploads do not count, because they are ended when a request needs their memory."""
 
 WAIT_TIMEOUT = 10.0
 """Seconds that a request waits for memory from the budget before it fails."""
@@ -106,8 +106,8 @@ class MemoryBudget:
                 waiter.granted.set()
 
     def _end_slow_upload(self, needy: Reservation, size: int) -> bool:
-        """End the largest slow upload of the client that holds most, so that `needy` may get `size` more bytes. Return
-        False if none has to give way to it, or if that could not help."""
+        """End the largest slow upload of the client that holds the most memory, so that `needy` may get `size` more
+        bytes. Return False if no upload has to yield to `needy`, or if ending them all would not free enough."""
         if not self._offers or not self._allows(needy.size + size, self.used - self._offered_bytes + size):
             return False
         client = max(self._offers, key=lambda each: self._held.get(each, 0))

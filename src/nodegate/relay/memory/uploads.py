@@ -20,7 +20,7 @@ MIN_UPLOAD_RATE = 64
 """The bytes per second that a client must sustain while it sends a request's body."""
 
 FAST_UPLOAD_RATE = 16_384
-"""The bytes per second below which an upload falls behind."""
+"""The upload rate, in bytes per second, against which an upload's lag is measured for `SLOW_LAG`."""
 
 SLOW_LAG, SLOW_DURATION = 2.0, 10.0
 """An upload is slow once it is `SLOW_LAG` seconds behind, or has lasted `SLOW_DURATION` seconds. It then ends if another

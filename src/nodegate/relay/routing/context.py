@@ -185,8 +185,8 @@ class RoutingContext:
 
     @cached_property
     def turn(self) -> int:
-        """An offset that spreads requests over equally suitable nodes. A client's writes share theirs, so that one node
-        gets all of its nonces."""
+        """An offset that spreads requests over equally suitable nodes. All writes of a client get the same offset, so
+        that one node sees all of its nonces."""
         if self.is_write:
             return zlib.crc32(self.referral.affinity.encode(errors="surrogateescape"))
         return random.randrange(1000)

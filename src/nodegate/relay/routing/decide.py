@@ -71,7 +71,7 @@ async def _select(ctx: RoutingContext) -> Instruction:
 
 
 async def _find_own_node(ctx: RoutingContext) -> Instruction:
-    # A call that passes trusted nodes over does not follow the client's last transaction either.
+    # A call that falls back from trusted nodes must not follow the client's last transaction to one of them.
     if ctx.referral.diverted:
         ctx.own = await ctx.balanced_node()
     else:

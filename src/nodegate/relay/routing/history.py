@@ -399,7 +399,7 @@ async def _read(ctx: RoutingContext, server: str, call: bytes) -> bytes:
 
 async def _wait_for_height(ctx: RoutingContext, server: str, others: Collection[str]) -> None:
     """Wait until a server is as high as the `others` are now. Raises Unavailable if that takes too long."""
-    # One that has just died may have shown the client its newest block.
+    # Fall back to the recorded height: a node that has just died may have shown the client its newest block.
     newest = max([(await ctx.ask(each)).height or ctx.record.height for each in others])
     for delay in ctx.delays(MAX_WAIT):
         await ctx.pause(delay)

@@ -49,7 +49,7 @@ async def find_state(ctx: RoutingContext) -> Instruction:
 
 
 async def find_blobs(ctx: RoutingContext, fault: RetryReason) -> Instruction | None:
-    """Retry a request for blobs after an error or a short response. Return None to accept that. Raises Unavailable."""
+    """Retry a request for blobs after an error or a short response; None accepts the response. Raises Unavailable."""
     if ctx.referral.status == HTTPStatus.OK:
         return await _check_short_list(ctx)
     if instruction := await _retry(ctx, _BLOBS, fault):
@@ -63,8 +63,8 @@ async def find_blobs(ctx: RoutingContext, fault: RetryReason) -> Instruction | N
 
 
 def ignores_lag(ctx: RoutingContext) -> bool:
-    """True if a lagging node's response to a request for blobs is as good as any, after another node has lacked them:
-    it is empty too, or the request names a block that no fork has put in doubt."""
+    """True if a stale response to a request for blobs is acceptable, after another node has lacked them. It is if the
+    response is empty too, or if the request names a specific block that no fork has put in doubt."""
     if ctx.rules.blobs_segment is None or not ctx.discarded_as(RetryReason.PRUNED, RetryReason.ELSEWHERE):
         return False
     if ctx.referral.status != HTTPStatus.OK:
@@ -146,7 +146,7 @@ def _block_name(ctx: RoutingContext) -> str:
 
 
 def _may_lack_block(ctx: RoutingContext) -> bool:
-    """True if the requested block may be one that only some nodes keep. Otherwise its slot is empty."""
+    """True if the requested block may be so old that only some nodes keep it. Otherwise its slot is empty."""
     name = _block_name(ctx)
     blocks = ctx.query.heights.blocks
     is_recent = name.isalpha() or (name.isdecimal() and int(name[:20]) >= blocks.old)
@@ -167,7 +167,7 @@ async def _commitments(ctx: RoutingContext) -> list[bytes] | None:
 
 
 def _items(values: Sequence[str]) -> set[str]:
-    """The items of a list in a query, whose clients either repeat the name or use commas."""
+    """Parse a list in a query string. Clients either repeat the parameter or separate the items with commas."""
     return {item.strip().lower() for value in values for item in value.split(",")}
 
 

@@ -33,7 +33,8 @@ async def review(ctx: RoutingContext) -> Instruction | None:
     if not lookups.has_found_more(ctx):
         return None
     if witness and len(calls) > 1:
-        # The batch's recent results come from the witness, and each call that it has not found is repeated alone.
+        # Retry the batch at the pruned node that has the client's block, for its recent results. Each call that it does
+        # not find is then repeated alone.
         return await steps.take_in_executor(ctx, Step(RetryReason.BEHIND, Advice(witness), lookups.UNDECIDED))
     block = block_of(ctx.text)
     has_block = await lookups.has_block(ctx, witness, block) if witness and block else None

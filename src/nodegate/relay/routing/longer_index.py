@@ -20,7 +20,7 @@ from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
 
 RECENT_BLOCKS = 16
-"""Every node's index has so many of the newest blocks."""
+"""The number of newest blocks that every node's transaction index covers."""
 
 
 async def search(ctx: RoutingContext) -> Instruction | None:
@@ -36,7 +36,8 @@ async def search(ctx: RoutingContext) -> Instruction | None:
         return await history.repeat_calls_alone(ctx, RetryReason.BEHIND)
     request = NodeRequest(body=referral.body or b"", headers=form_headers(referral))
     for server in members.servers_of(members.longer_indexes):
-        # A client's request would wait until the node has the client's block, but its lag hides no old transaction.
+        # Send this as the relay's own read. A client's request would wait until the node has the client's block, but a
+        # lag does not affect old transactions.
         response = await ctx.read({SERVER: server}, request, MAX_WAIT)
         if response is not None and _is_valid(ctx, response):
             return await _decide(ctx, response)
@@ -53,7 +54,8 @@ async def _decide(ctx: RoutingContext, response: Response) -> Instruction | None
         return None
     if (block := block_of(response.start)) is None:
         return _deliver(ctx, response)
-    # The guard does not see this response, so the client's next read could go to a node without a new block.
+    # Do not deliver a transaction from a recent block: the guard does not see this response, so the client's next read
+    # could go to a node without that block.
     if block.height > (ctx.query.heights.head or 0) - RECENT_BLOCKS:
         return None
     has_block = await lookups.has_block(ctx, ctx.referral.server, block)

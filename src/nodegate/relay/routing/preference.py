@@ -71,8 +71,9 @@ async def fall_back(ctx: RoutingContext) -> Instruction | None:
 
 
 def _stand_in(ctx: RoutingContext) -> OwnNode | None:
-    """Choose any untried node for a call whose sticky node is the trusted one, if that has declined it. The preference
-    has given that node other clients' calls, and its own clients must not pay for the overload."""
+    """Choose any untried node for a call that the client's sticky node has declined, if that is the trusted node
+    itself. The preference has sent that node other clients' calls, and its own clients must not suffer from the
+    overload."""
     referral = ctx.referral
     is_declined = referral.fault == RetryReason.REFUSED or referral.status == HTTPStatus.SERVICE_UNAVAILABLE
     nodes = faults.candidates(ctx, takes_third_party=True) if is_declined and _applies(ctx) else []
@@ -80,8 +81,8 @@ def _stand_in(ctx: RoutingContext) -> OwnNode | None:
 
 
 def _is_nodes_fault(ctx: RoutingContext) -> bool:
-    """True if the response is an error that a correct node would not return. After any other, a third party could
-    invent a result."""
+    """True if the response is an error that a correct node would not return. Other errors get no fallback, because a
+    third party could invent a result."""
     fault = ctx.referral.fault
     return fault in _NOT_TAKEN or (fault in _LACKING and not ctx.is_lack_expected)
 

@@ -88,7 +88,7 @@ async def hand_over(ctx: RoutingContext, reason: RetryReason, server: str = "") 
     """Send the request again through the executor (the relay's retry loop), which can retry a batch's failed calls one by
     one. It starts at `server`, by default the same node. Return None to keep the current response."""
     ctx.discard(reason)
-    # A request that HAProxy has diverted returns to its original lane, or its "not found" would count.
+    # A request that HAProxy has diverted returns to its original lane, or a pruned node's "not found" would be final.
     origin = ctx.referral.history_lane if ctx.referral.lacks_old_item else ""
     response = await execute(ctx, Advice(server or ctx.referral.server, origin))
     return _respond(ctx, response) if response and response.body is not None and is_result(response) else None

@@ -86,7 +86,8 @@ class _Subscription:
     """A subscription that a node has accepted."""
 
     name: _Id
-    """The id that the client has. It is that of the first node, unless the client already had that one."""
+    """The subscription id that the client knows. It is the one that the first node assigned, unless that was already in
+    use on this connection."""
     request: _Request
     declaration: Declaration
     confirmation: str
@@ -108,7 +109,7 @@ class _Link(SocketLink):
     def __init__(self, nodes: Sources, socket: Socket) -> None:
         super().__init__(nodes, socket)
         self.subscriptions: dict[_Id, _Subscription] = {}
-        """By the ids that this node has given them."""
+        """The subscriptions, by the ids that this node has assigned."""
         self.repeated: dict[int, _Subscription] = {}
         """The subscriptions of the previous node that this one has yet to confirm, by the ids of the calls."""
 
@@ -153,13 +154,14 @@ class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
                 await self.follow(self.current)
 
     async def subscribe(self, call: Call, declaration: Declaration) -> _Message:
-        """Raises CallFailed, aiohttp.ClientError and OSError."""
+        """Send a subscribe call, and return the node's response. Raises CallFailed, aiohttp.ClientError and OSError."""
         return await self._exchange(
             _Request(call.method, Raw(_encode(call.params or [])), declaration), call.id
         )
 
     async def unsubscribe(self, call: Call) -> _Message | None:
-        """Return None if the connection has no such subscription. Raises like `subscribe`."""
+        """Send an unsubscribe call to the node, and return its response; None if the connection has no such
+        subscription. Raises like `subscribe`."""
         arguments = dict(call.params) if isinstance(call.params, dict) else dict(enumerate(call.params or ()))
         key, name = next(iter(arguments.items()), (None, None))
         subscription = self._subscriptions.get(name) if isinstance(name, _Id) else None

@@ -248,8 +248,8 @@ class Follower:
 
         Raises Malformed, or Unavailable if no node has the head's ancestors."""
         await self._offering.acquire()
-        # The caller is cancelled if its client leaves, or if its WebSocket moves to another node. The work goes on, or
-        # else a block could be in the chain without ever being published.
+        # Shield the work: the caller is cancelled if its client leaves, or if its WebSocket moves to another node. A
+        # block could otherwise be in the chain without ever being published.
         applying = self._applying.start(self._apply(head, turn))
         applying.add_done_callback(lambda _: self._offering.release())
         return await asyncio.shield(applying)

@@ -58,8 +58,8 @@ _ONLY_SUBSCRIPTIONS = (
 )
 
 _CURSOR = "startAfter"
-"""The argument with which a subscription starts in the past. Another node would start there again, so such a
-subscription is not moved. Its client resumes from its newer cursor."""
+"""The GraphQL argument with which a subscription starts in the past. Such a subscription is not moved, because another
+node would start at that point again. Its client resumes it from a newer cursor."""
 
 # The protocol's close codes.
 _BAD_REQUEST = 4400
@@ -75,7 +75,8 @@ class _Message(msgspec.Struct, omit_defaults=True):
 
 
 class _Operation(msgspec.Struct, omit_defaults=True, rename="camel"):
-    """It is encoded again for the node, which thus cannot read another query than the relay has."""
+    """A client's GraphQL operation. It is re-encoded for the node, so that the node cannot parse a different query than
+    the relay did."""
 
     query: str
     operation_name: str | None = None
@@ -94,7 +95,7 @@ def is_graphql(headers: Mapping[str, str]) -> bool:
 
 class _Subscription(NamedTuple):
     name: str
-    """The client's id."""
+    """The id that the client has given the subscription."""
     payload: bytes
     has_cursor: bool
 
@@ -140,7 +141,8 @@ class GraphqlSession(Handover[_Link, str, _Message]):
         self._is_initialised = False
         self._numbers = count()
         self._subscriptions: dict[str, _Subscription] = {}
-        """By the ids that the nodes get. These are never reused, so a late `complete` ends no newer one."""
+        """The subscriptions, by the ids that the relay uses towards nodes. These are never reused, so that a late
+        `complete` cannot end a newer subscription."""
 
     async def serve(self) -> None:
         """Serve the client's messages until it leaves."""

@@ -32,7 +32,7 @@ RETRY_DELAY = 0.5
 """Seconds between two attempts to subscribe at a next node, multiplied by the number of attempts so far."""
 
 MAX_MOVE_SECONDS = 20.0
-"""Seconds after which a next node is given up if its stream has not joined that of a drained node."""
+"""Seconds after which the next node is abandoned if its stream has not joined the drained node's."""
 
 HELD_EVENT_BYTES = 256
 """Bytes of the memory budget reserved for each held event, in addition to its size."""
@@ -41,14 +41,15 @@ MAX_HELD_BYTES = 64 * 2**20
 """The size of the memory budget for held events, for feeds that belong to a pool and not to a client."""
 
 MAX_MOVES = 250
-"""The most second connections to nodes at a time, for the subscriptions that share a `Spares`."""
+"""The limit on second connections to nodes, per `Spares`, up to which subscriptions may leave a drained node."""
 
 MAX_RECENT_COMPARISONS, MAX_COMPARISONS = 16, 4
-"""The most second connections for comparing silent feeds: with those that have recently fallen silent, and without.
-They are few, because nodes limit their subscribers."""
+"""The maximum number of second connections for comparing silent feeds with another node's. The first limit applies to
+feeds that have recently fallen silent, the second to all others. Both are low, because nodes limit their
+subscribers."""
 
 PAUSE_SECONDS = 5.0
-"""Seconds for which the comparisons leave their places at the nodes to new subscriptions."""
+"""Seconds for which comparisons of silent feeds pause, to free the nodes' subscriber slots for new subscriptions."""
 
 
 class Cause(Enum):
@@ -63,7 +64,7 @@ class Cause(Enum):
 
 
 class Spares:
-    """Counts the second connections to nodes."""
+    """Counts the second connections to nodes, which subscriptions open while they move or compare a silent feed."""
 
     def __init__(self) -> None:
         self.used = 0
@@ -96,7 +97,7 @@ class SocketLink(Link):
         self.reading = asyncio.create_task(self._read(handle))
 
     async def send(self, document: object) -> None:
-        """Raises aiohttp.ClientError and OSError."""
+        """Send a document as JSON. Raises aiohttp.ClientError and OSError."""
         await self.socket.send_str(msgspec.json.encode(document).decode())
 
     def is_leaving(self) -> bool:
@@ -240,7 +241,7 @@ class Handover(ABC, Generic[L, Key, Event]):
                         return
                     await asyncio.sleep(MOVING_INTERVAL)
         finally:
-            # Nothing before the last line waits, because `end` may cancel this task.
+            # Do not await before the last line, because `end` may cancel this task.
             links = [self.current, *filter(None, [self._drop_next()])]
             self.current.reading.cancel()
             self.end()

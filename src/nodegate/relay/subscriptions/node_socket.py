@@ -184,7 +184,8 @@ class NodeSocket(Handover[_Link, Topic, tuple[Topic, bytes]]):
         return self._feed.has_subscribers and self.missed < MAX_MISSED_BLOCKS and not self._unwanted
 
     def is_compared(self) -> bool:
-        """Only pending transactions are compared. Missed heads show in the polls, and the sync status is a node's own."""
+        """True if this feed is compared with another node's while it is silent. That applies only to pending
+        transactions: polls reveal missed heads, and the sync status differs by node."""
         return self._has_pending and self.current is not None and self._reads.has_other(self.current.socket)
 
     async def tick(self, current: _Link) -> None:

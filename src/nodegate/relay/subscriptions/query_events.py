@@ -72,7 +72,7 @@ class Event(NamedTuple):
 
 
 class _Located(msgspec.Struct):
-    """Any of the objects on the way to an event's height."""
+    """A nested object of a CometBFT event that has the event's height, or leads to it."""
 
     height: int = 0
     index: int = 0
@@ -113,19 +113,20 @@ class _Condition(NamedTuple):
     def matches(self, tags: Tags) -> bool:
         if self.tag in tags:
             return any(map(self.accepts, tags[self.tag]))
-        # A tag may name only the type of an attribute, whose value then counts as empty.
+        # A condition may name only an attribute's type, without a key. The value then counts as empty.
         return self.accepts("") and any(tag.rpartition(".")[0] == self.tag for tag in tags)
 
 
 class Query:
-    """A query that a node has accepted. One with a date or a time is not understood, and counts as matching any type."""
+    """A CometBFT event query that a node has accepted. Queries with a date or time are not parsed, and count as
+    matching every event type."""
 
     def __init__(self, text: str) -> None:
         self._conditions = _parse(text)
         on_type = [each for each in self._conditions or () if each.tag == _TYPE_TAG]
         self.ordered_types = [name for name in ORDERED_TYPES if all(each.accepts(name) for each in on_type)]
-        """Those of the `ORDERED_TYPES` that the query may match."""
-        # The other types have no attribute but their name.
+        """The subset of `ORDERED_TYPES` that the query may match."""
+        # Events of the other types have no attribute but their type.
         self.has_other_types = not self.ordered_types or any(
             self.matches({_TYPE_TAG: [name]}) for name in _OTHER_TYPES
         )
@@ -202,7 +203,7 @@ def _events(height: int, block: dict[str, Any], results: dict[str, Any]) -> Iter
         digest = sha256(b64decode(transaction)).hexdigest().upper()
         tags = _tags(outcome.get("events"), {_TYPE_TAG: TX, "tx.hash": digest, "tx.height": str(height)})
         fields = _without_defaults({"height": str(height), "index": index, "tx": transaction})
-        # A node leaves out the numbers that are zero, which it writes as strings.
+        # Omit gas values of "0", as a node does.
         used = {key: each for key, each in outcome.items() if not key.startswith("gas_") or each != "0"}
         value = {"TxResult": {**fields, "result": _without_defaults(used)}}
         yield Event(Position(height, ORDERED_TYPES.index(TX), index), value, tags)

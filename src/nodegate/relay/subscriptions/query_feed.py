@@ -41,7 +41,7 @@ RECOVERY_SECONDS = 10.0
 """Seconds for which another node is sought after a query's node is lost."""
 
 MAX_FETCHED_BLOCKS = 256
-"""The longest gap whose events are derived from blocks."""
+"""The longest gap, in blocks, whose missed events are derived from the blocks."""
 
 FETCH_INTERVAL = 1.0
 """Seconds between two attempts to fill a gap. The next node may not have executed its newest block yet."""
@@ -80,8 +80,8 @@ class BlockEvents:
         self._cache: dict[tuple[str, int], list[Event]] = {}
 
     async def of(self, nodes: Sources, height: int, server: str) -> list[Event]:
-        """Return a block's events, preferably from this server. Raises Unavailable, or NotDerivable if every node
-        that is asked does."""
+        """Return a block's events, preferably from this server. Raises NotDerivable if no node that was asked can ever
+        provide them, and otherwise Unavailable."""
         async with self._locks.setdefault(nodes.pool, asyncio.Lock()):
             if (events := self._cache.get((nodes.pool, height))) is not None:
                 return events
@@ -123,8 +123,9 @@ class _Link(SocketLink):
         """The first height that the node has reported after the subscription. It sends all events of later blocks."""
         self.held: list[tuple[Position, bytes]] = []
         self.repeats_until: Position | None = None
-        """The events up to this position have come from elsewhere. Later ones are not required to be in order, because
-        one member of a panel could then suppress an event by sending the next one first."""
+        """The position up to which events were already delivered from elsewhere, so that this node's are duplicates.
+        Later events need not be in order: otherwise one member of a panel could suppress an event by sending the next
+        one first."""
 
     async def ask_height(self) -> None:
         await self.send({"jsonrpc": "2.0", "id": _STATUS_ID, "method": "status", "params": {}})
@@ -199,7 +200,8 @@ class QueryFeed(Handover[_Link, None, bytes]):
             self.current.reading.cancel()
             return False
         if cause is Cause.SILENT:
-            # The node may merely lag, so it is replaced only if that leaves no gap. Events without a position prove none.
+            # A silent node may merely lag, so it is replaced only if that leaves no gap. Events without a position
+            # cannot reveal one.
             if not self.is_outrun or first is None:
                 return self.is_outrun
         elif self._query.has_other_types and not self._joins_by_content(cause):
@@ -208,7 +210,8 @@ class QueryFeed(Handover[_Link, None, bytes]):
             return True
         missing = self._progress.missing(first, link.height)
         if missing is None:
-            # Neither an event nor a height shows where the nodes are, as in a panel, whose members' status differs.
+            # Neither an event nor a height shows the nodes' positions, so compare the events' content. That happens
+            # with a panel, whose members report different heights.
             return cause is not Cause.LOST and first is None and self._joins_by_content(cause)
         if not missing:
             return True

@@ -1,16 +1,17 @@
-"""How far the subscribers of a CometBFT query have got, and which blocks they would miss at another node. Pure."""
+"""Tracks a CometBFT query's delivered events, and the blocks that a move to another node would miss. Pure."""
 
 from __future__ import annotations
 
 from nodegate.relay.subscriptions.query_events import ORDERED_TYPES, TX, Position, Query, end_of
 
 EXECUTION_SECONDS = 5.0
-"""Seconds after which a node has sent the events of a block that it has reported. It reports a block before it has
-executed it."""
+"""Seconds after reporting a block by which a node is assumed to have sent its events. A node reports a block before it
+has executed it."""
 
 
 class Progress:
-    """The delivered events of one query. The node's height stands in for events while the query matches none."""
+    """The position up to which one query's events have been delivered. While no event matches, the node's height is
+    used instead."""
 
     def __init__(self, query: Query) -> None:
         self._query = query

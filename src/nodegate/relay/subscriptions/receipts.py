@@ -25,7 +25,7 @@ log = logging.getLogger("nodegate.subscriptions")
 METHOD = "eth_getBlockReceipts"
 
 OFFERED_SECONDS, REFUSED_SECONDS = 60.0, 5.0
-"""Seconds for which new subscribers rely on the finding that a node has the method, or that none has."""
+"""Seconds for which it is cached that some node offers eth_getBlockReceipts, and that none does."""
 
 MAX_SEARCHED_NODES = 20
 
@@ -151,7 +151,8 @@ class ReceiptPublisher:
 
 
 def _has_result(response: bytes) -> bool:
-    """A `null` counts too: the node has the method, but not yet the block."""
+    """True if a JSON-RPC response has a result and no error. A `null` result counts: the node has the method, but not
+    yet the block."""
     try:
         fields = msgspec.json.decode(response, type=dict[str, Raw])
     except (ValueError, RecursionError):

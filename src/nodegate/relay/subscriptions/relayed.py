@@ -1,7 +1,9 @@
-"""What the subscriptions share that a node serves itself: CometBFT's (`queries`), GraphQL's, and those of kind files (`declared`).
+"""Shared code for the subscriptions that a node serves itself: CometBFT's (`queries`), GraphQL's, and those of kind
+files (`declared`).
 
 They move to another node when theirs leaves service (`handover`). If notifications may have been missed and cannot be
-fetched, the subscribers' connections are closed."""
+fetched, the subscribers' connections are closed.
+"""
 
 from __future__ import annotations
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 MIN_SECONDS = 20.0
-"""The shortest silence that is suspicious."""
+"""The minimum seconds of silence after which a feed is compared with another node's."""
 
 MAX_SECONDS = 600.0
-"""The silence that is suspicious even in a feed of rare events, and the longest comparison with one node."""
+"""Seconds of silence after which even a feed of rare events is compared, and the longest comparison with one node."""
 
 DECAY = 0.9
 """The factor by which each event lowers the tolerated silence, so that a feed that gets busy is soon watched closely."""

@@ -21,10 +21,11 @@ MAX_LAG_SECONDS = 60.0
 """Seconds for which an event is expected again from a node that is behind. After that, equal content is a new event."""
 
 MAX_RECENT = 16
-"""The events that are remembered per stream while it has one node. A busy stream soon has an overlap without them."""
+"""The number of events that are remembered per stream while it has one node. Few suffice, because a busy stream soon
+overlaps by new events."""
 
 MAX_OVERLAPPING = 4096
-"""The events that are remembered per stream while it has two nodes."""
+"""The number of events that are remembered per stream while it has two nodes."""
 
 
 @dataclass(slots=True)

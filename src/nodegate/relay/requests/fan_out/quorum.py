@@ -80,7 +80,8 @@ class _Round:
     differences: Differences
     query: Query | None = None
     keepers: Collection[str] | None = None
-    """The picks of the least-pruned nodes, if other nodes vote on a call for receipts or logs too."""
+    """The header values that select the least-pruned nodes, if other nodes also vote on a call for receipts or logs;
+    otherwise None."""
     is_lookup: bool = False
     """The call's method is one of `TRANSACTION_LOOKUPS`."""
     doubtful: list[tuple[str, str, str, HttpResponse]] = field(default_factory=list)
@@ -261,8 +262,11 @@ def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> 
 async def _with_enough_voters(
     sender: Sender, lanes: Lanes, decision: Decision, needed: int, members: Members
 ) -> tuple[Decision, list[str] | None]:
-    """Move an EVM call for old receipts to a lane with all nodes if too few keep them, because most hashes are recent.
-    The second result then has the picks of those that do."""
+    """Move an EVM call for old receipts to a lane with all nodes if too few nodes keep them: most hashes are recent, so
+    any node can vote.
+
+    Returns the decision and, if the call was moved, the header values that select the nodes that keep old receipts.
+    """
     if decision.call.lane != RECEIPTS_LANE or not decision.call.method.startswith(_EVM_METHODS):
         return decision, None
     if members.longer_indexes and decision.call.method in TRANSACTION_LOOKUPS:
