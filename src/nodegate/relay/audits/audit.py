@@ -82,24 +82,27 @@ class Audit:
         first = await self._consult(witnesses[0], claim, choice)
         if first and not self._lacks_data(witnesses[0], first):
             return await self._judge(witnesses, first, claim, choice)
-        # Ask other nodes only in the last attempt, so that the first witness has time to catch up.
+        # The first node that repeated the audited call may only be lagging. To give it time to catch up, other nodes
+        # are asked only in the audit's last attempt.
         if not self.last_attempt:
             return Verdict(Outcome.INCONCLUSIVE, first)
         return await self._search(witnesses[0], first, claim, choice)
 
     def _lacks_data(self, witness: str, found: Testimony) -> bool:
-        """Whether another node may be able to verify what this witness could not."""
+        """Whether the node `witness` may have failed to verify an audited result only because it keeps too little
+        history, so that another node should be asked. `found` is the outcome of its check."""
         if found.needs:
             return not self.witnesses.has_data(witness, found.needs) or self.witnesses.is_outdone(witness)
         return found.is_absent
 
     async def _search(self, asked: str, first: Testimony | None, claim: Claim, choice: float) -> Verdict:
-        """Have other nodes decide an audit, because the node `asked` lacks the data. `first` is its testimony."""
+        """Check an audited result on further nodes, because the node `asked` lacks the data, and return the audit's
+        outcome. `first` is the outcome of the check on `asked`, if there was one."""
         trust = self.members.trust
         candidates = self.witnesses.further(asked, first.needs if first else None)
         missed = {asked: first} if first and self._has_missed(asked, first) else {}
-        # Check that the first witness works: a broken node lacks everything. That must neither count against the
-        # audited node, nor leave the decision to third parties.
+        # Search further only if the node that was asked first passes a test call. A broken node lacks all data, which
+        # must neither count against the audited node, nor leave the decision to third parties.
         if not (candidates or missed) or not await self._responds(asked):
             return Verdict(Outcome.INCONCLUSIVE, first)
         doubts: dict[str, Testimony] = {}
@@ -110,8 +113,8 @@ class Audit:
                 continue
             if found.status < CheckStatus.UNVERIFIABLE:
                 supporters.append(witness)
-                # A submitted transaction is rarely too old for a pruned node, so a single accomplice must not be able
-                # to confirm it.
+                # One confirming node is normally enough. A submitted transaction is rarely too old for a pruned node,
+                # so it needs a trusted node or several owners. Otherwise one accomplice could cover a lie.
                 if not claim.is_submission or trust.confirms(supporters):
                     return Verdict(Outcome.CONFIRMED)
             elif found.status is CheckStatus.CONTRADICTED:
@@ -126,12 +129,11 @@ class Audit:
         return self._without_decision(asked, first, doubts | missed)
 
     def _without_decision(self, asked: str, first: Testimony | None, doubts: dict[str, Testimony]) -> Verdict:
-        """Reach a verdict on a result that no node has confirmed or disproved. `doubts` has the testimony of the nodes
-        that should have had the data.
+        """Return the outcome of an audit in which no node has confirmed or disproved the result.
 
-        Without such nodes, the audited one may be the pool's only archive, and is not to blame. One volunteer alone
-        cannot discredit another either, unless `asked` is a trusted node that also lacks the item.
-        """
+        The audited node is blamed only if `doubts` lists nodes that should have had the data. Otherwise it may be the
+        pool's only archive. One volunteer in `doubts` suffices only if the node that was asked first (`asked`) is
+        trusted, and its check (`first`) has not found the item either."""
         trust = self.members.trust
         is_seconded = first is not None and trust.is_trusted(asked)
         if doubts and (is_seconded or trust.confirms(doubts)):
@@ -139,8 +141,9 @@ class Audit:
         return Verdict(Outcome.INCONCLUSIVE, first)
 
     async def _judge(self, witnesses: list[str], first: Testimony, claim: Claim, choice: float) -> Verdict:
-        """Reach a verdict from what the node `witnesses[0]` has found, and from the other witnesses if it has not
-        confirmed the result. The witnesses are either all trusted, or all third parties."""
+        """Decide an audit, given the outcome (`first`) of repeating the audited call on the node `witnesses[0]`. If
+        that node has not confirmed the result, the others in `witnesses` may be asked too. The listed nodes are either
+        all trusted, or all third parties."""
         trust = self.members.trust
         if first.status < CheckStatus.UNVERIFIABLE:
             return Verdict(Outcome.CONFIRMED)
@@ -151,7 +154,8 @@ class Audit:
         accusers, supporters = _sides(heard)
         if not trust.is_trusted(witnesses[0]):
             if not self._is_proven_by_owners(witnesses, accusers, supporters):
-                # A disputed execution is audited again later, which may still prove the lie.
+                # The contradiction proves no lie, but may mark the result as unverifiable. A call that executed a
+                # transaction stays disputed instead, so that a later audit can still prove a lie.
                 is_unverifiable = trust.confirms(accusers) and not supporters and not claim.is_submission
                 return Verdict(Outcome.UNVERIFIABLE, first) if is_unverifiable else Verdict(Outcome.DISPUTED)
         elif supporters:
@@ -172,10 +176,12 @@ class Audit:
     def _is_proven_by_owners(
         self, asked: list[str], accusers: tuple[str, ...], supporters: tuple[str, ...]
     ) -> bool:
-        """Whether the third parties that contradict the audited result prove a lie.
+        """Whether a vote among third parties proves that the audited node has lied. Of the `asked` nodes, `accusers`
+        contradict its result, and `supporters` confirm it.
 
-        The `asked` owners who lack the data count against the accusers. Otherwise two owners could suspend any archive
-        by claiming to be the only other ones. Owners prove nothing if a trusted node keeps as much as they do."""
+        A node that lacks the data counts as a vote against the accusers. Otherwise two owners could get any archive
+        suspended by claiming to run the only other archives. The vote proves nothing if a trusted node keeps as much
+        history as the accusers."""
         trust = self.members.trust
         if trust.elect({name: name in accusers for name in asked}) is not True or trust.confirms(supporters):
             return False
@@ -210,7 +216,8 @@ class Audit:
         return any(each.status >= CheckStatus.UNVERIFIABLE for each in heard.values())
 
     async def _should_know(self, witness: str, found: Testimony) -> bool:
-        """Whether it is suspicious that a further witness could not verify the audited result."""
+        """Whether the node `witness` should have been able to verify the audited result, so that its failure (`found`)
+        makes the result suspicious."""
         if self.members.trust.is_trusted(witness):
             return await self._responds(witness)
         if self._has_missed(witness, found):
@@ -218,7 +225,8 @@ class Audit:
         return not found.needs and self.witnesses.keeps_all_of(witness, self.node)
 
     def _has_missed(self, witness: str, found: Testimony) -> bool:
-        """Whether the witness lacks an item that it should have, so that its pruning is no explanation."""
+        """Whether the node `witness` has not found an audited item although its pruning does not explain that. `found`
+        is the outcome of its check."""
         return self.witnesses.has_data(witness, found.needs) if found.needs else found.is_absent
 
     async def _consult_all(self, witnesses: list[str], claim: Claim, choice: float) -> dict[str, Testimony]:

@@ -224,9 +224,9 @@ class Auditor:
             size += len(body or b"")
             if body is None or size > SPARE_BYTES:
                 return False
-            # The size of the trusted node's response shows whether the audited node has padded its own. But an empty
-            # result says nothing about the true size of a list or block, because the trusted node may just lack the
-            # data. It is accepted only if the call asks for one item, such as a receipt, which is assumed to be small.
+            # A trusted node's response serves as the measure of whether the audited node has padded its own. An empty
+            # list or block is no measure, because the trusted node may just lack the data. So an empty result counts
+            # only if the call asks for one item, such as a receipt, which is assumed to be small.
             is_one_item = all(
                 each.rule.subject and each.rule.items is None for each in items_of(claim, audit.pool)
             )

@@ -1,6 +1,7 @@
-"""Keeps the samples of executed transactions whose audit was undecided, until a trusted node is available.
+"""Queues undecided audits of executed transactions until a trusted node is available to check them.
 
-Third parties execute transactions while the trusted nodes are down, which is also when audits lack a trusted node."""
+Third parties execute transactions while the trusted nodes are down, so the first audit often has no trusted node to
+ask."""
 
 from __future__ import annotations
 

@@ -65,8 +65,8 @@ class Testimony:
     """The block history that a node needs to verify the audited result, such as all blocks for a transaction of unknown
     age. If the node that repeated the call lacks this history, the audit asks another node."""
     is_absent: bool = False
-    """Whether the witness lacks an item that a node with a longer history might have. The result counts against the
-    audited node only if no such node confirms it."""
+    """Whether the node that repeated the audited call lacks an item that a node with a longer history might have. The
+    audited node is blamed only if no node with a longer history confirms the item."""
 
 
 Examination = Generator[Query, Any, Testimony | None]
@@ -74,14 +74,15 @@ Examination = Generator[Query, Any, Testimony | None]
 result (None on failure). It returns the outcome of the check, or None if that node cannot decide."""
 
 _MAY_BE_LISTED = Testimony(CheckStatus.PARTLY_CONFIRMED)
-"""A sentinel that ends the check of an audited item, such as a receipt, without a verdict.
+"""A sentinel that ends the check of an audited item, such as a receipt, as neither confirmed nor refuted.
 
 If another node cannot find a receipt, the audit fetches the receipt's block from that node. A block that omits the
-transaction contradicts the receipt. This sentinel means that the block lists the transaction, or that its list is
-pruned, which says nothing about the receipt's content."""
+transaction refutes the receipt. This sentinel is returned if the block lists the transaction, or if the block's list of
+transactions is pruned. Neither case says anything about the receipt's content."""
 
 _UNKNOWN_HISTORY = Coverage()
-"""The coverage of a node with unknown history. It may have any old data, so only an archive surely keeps as much."""
+"""A stand-in for a node whose history is unknown. Such a node may have any old data, so only an archive node is sure to
+keep as much."""
 
 
 def checks_of(claim: Claim, pool: AuditedPool, suspect: Coverage, witness: Coverage) -> list[Check]:
@@ -259,7 +260,8 @@ class Check:
             # height. So if the node that repeated the call cannot find it, the audit asks a node that has all blocks.
             may_be_old = self._rule.height and height is None and not self._claim.is_submission
             needs = Need((Data.BLOCKS,)) if may_be_old and theirs is None else None
-            # A client may have sent an old transaction again, which only an archive still knows.
+            # Have the audit ask nodes with more history if this node does not know the submitted transaction. The
+            # client may have resent an old transaction, which only an archive node still has.
             is_absent = self._claim.is_submission and theirs is None
             return Testimony(
                 CheckStatus.UNVERIFIABLE, difference, height=height, needs=needs, is_absent=is_absent
@@ -282,8 +284,9 @@ class Check:
         return can_be_looked_up and height is not None and height <= self._witness.last_final
 
     def _is_unexplained(self, item: Any) -> bool:
-        """Whether it is suspicious that the witness cannot find an item, although `_may_be_unknown` allows that. It is
-        suspicious if the item cannot be pending or orphaned, and the audited node's history does not explain it."""
+        """Whether it is suspicious that the node which repeated the audited call cannot find this item. That is so if
+        the item cannot be pending or orphaned, and a longer history of the audited node does not explain the
+        difference."""
         rule = self._rule
         if rule.may_be_unknown or rule.reads_state:
             return False

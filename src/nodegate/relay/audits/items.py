@@ -115,8 +115,8 @@ def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
 
 
 def query_of(lookup: Lookup, values: Mapping[str, Any], *further: Any) -> Query | None:
-    """Build an audit's follow-up call from the template `lookup`, filling placeholders such as `{blockHash}` from
-    `values`. `further` is appended to the call's arguments.
+    """Build an audit's follow-up call from the template `lookup`. Placeholders such as `{blockHash}` are filled from
+    `values`, and the values in `further` are appended to the call's arguments.
 
     Return None unless each inserted value is a boolean, a number or an identifier such as a hash. The values may come
     from a third party, which must not dictate what other nodes are asked."""

@@ -1,4 +1,5 @@
-"""The second attempt at an audit: when it runs, and when its failure counts against an owner."""
+"""Schedules the retry of an inconclusive audit, and decides when an unverifiable result counts against a node's
+owner."""
 
 from __future__ import annotations
 

@@ -202,9 +202,9 @@ def _batch_claims(calls: list[Any], response: Any) -> list[Claim]:
     counts = Counter(map(_id_of, calls))
     by_id: dict[str | None, Any] = {_id_of(call): call for call in calls if counts[_id_of(call)] == 1}
     results = _results(response, len(calls))
-    # A result whose id matches no call could evade the audit, and still reach a client that matches results by
-    # position. So it makes the whole response count as malformed. This applies only if all calls have numeric ids,
-    # which honest nodes echo reliably.
+    # Treat the whole response as malformed if one of its results has an id that matches no call. Such a result would
+    # evade the audit, but still reach a client that matches results by position. This rule applies only if all calls
+    # have numeric ids, which honest nodes echo reliably.
     has_strays = all(map(str.isdecimal, counts)) and any(name not in counts for name, _ in results)
     if has_strays or response is UNREADABLE:
         return [claim for call in calls for claim in _call_claims(call, UNREADABLE)]

@@ -63,11 +63,13 @@ class Witnesses:
         ]
         if chosen or need:
             return chosen
-        # The probes do not show every gap, such as an index that is off or late. So one more node is tried.
+        # No node is known to keep more history than the one already asked. Try one more anyway, because the probes do
+        # not reveal every gap, such as an index that is disabled or lagging.
         return [*trusted, *owners][:1]
 
     def panel_of(self, witness: str) -> list[str]:
-        """List the nodes that judge a result together with this witness, which comes first."""
+        """List the nodes that vote on an audited result, beginning with `witness`. If that node is trusted, the others
+        are too. Otherwise each belongs to a different owner."""
         if self.members.trust.is_trusted(witness):
             return [witness, *self._trusted_beside(witness)][:MAX_TRUSTED_WITNESSES]
         return [witness, *self._owners_beside(witness)][:MAX_OWNER_WITNESSES]
@@ -80,8 +82,9 @@ class Witnesses:
         return list(groups.values())
 
     def has_data(self, witness: str, need: Need) -> bool:
-        """Whether the witness keeps as much of the needed history as any other node. The nodes of the suspect's owner
-        do not count, because its own claim to be an archive must not excuse it."""
+        """Whether the node `witness` keeps as much of the history in `need` as any other node. Nodes of the audited
+        node's owner are left out of the comparison, so that this owner cannot escape blame by claiming to run the only
+        archive."""
         servers = self.members.servers
         owners = self.members.trust.owners
         suspects = {servers.get(node) for node, owner in owners.items() if owner == owners[self.suspect]}
@@ -89,8 +92,8 @@ class Witnesses:
         return availability(need, [servers[witness]], holdings) is Availability.HAS
 
     def is_outdone(self, witness: str) -> bool:
-        """Whether another owner's node claims to keep far older blocks than the witness. Routing ignores such a claim
-        until it is confirmed, but an audit can test it by asking."""
+        """Whether another owner's node claims to keep far older blocks than the node `witness`. The claim may be
+        unconfirmed: routing would ignore it, but an audit can test it by asking that node."""
         starts = (self.pool.coverage(node).starts.get(BLOCKS) for node in self._owners_beside(witness))
         coverage = self.pool.coverage(witness)
         return any(start is not None and is_before_history(start, coverage) for start in starts)
@@ -112,7 +115,8 @@ class Witnesses:
         return self._by_history(node for node in self._trusted() if node != witness)
 
     def _owners_beside(self, witness: str) -> list[str]:
-        """List each owner's node with the longest history, except for the witness's and the suspect's owners."""
+        """List one node per owner: the one with the longest history. The owners of the audited node and of the node
+        `witness` are left out."""
         groups = (nodes for nodes in self.by_owner() if witness not in nodes)
         return self._by_history(self._by_history(nodes)[0] for nodes in groups)
 
