@@ -145,8 +145,8 @@ class Admission:
             methods |= {each.query.method for each in candidates}
             self._start(cache, node, candidates, is_stored=True)
             if not for_client and (tasks := self._tasks_of(cache, keys)):
-                # To bound memory, the background job waits until a second node has confirmed the results loaded so far,
-                # before it loads more.
+                # To bound memory, load no more stored results until a second node has confirmed those loaded so far.
+                # This wait applies only to the background job, not to a client's request.
                 await asyncio.wait(tasks)
         if methods:
             await self.wait_for(cache, keys, max(map(self._witnesses.usual_seconds, methods)))
@@ -241,8 +241,8 @@ class Admission:
                     group = _Group(
                         cache=cache, node=node, method=method, witnesses=witnesses, is_stored=is_stored
                     )
-                    # The new task has a second node confirm the group's results. It starts running only after this
-                    # method has returned, so the loop can still add results to the group.
+                    # Start the task that has a second node confirm this group of results. The loop can still add
+                    # results to the group, because the task only begins to run after this method has returned.
                     groups[key] = group, self._tasks.start(self._admit(group))
                 group, self._pending[name] = groups[key]
                 group.candidates.append(candidate)
@@ -343,7 +343,8 @@ class Admission:
         return block is not None and evidence.transaction_count(block) == 0
 
     async def _look_up(self, cache: PoolCache, node: str, call: CacheableCall) -> int | Finding:
-        """The height of the block or transaction whose hash the call names."""
+        """Look up the height of the block or transaction whose hash the call names, from the cache or a node. If the
+        height cannot be found, return the reason instead."""
         assert isinstance(call.block, str)
         name = (cache.name, cache.state.identity, call.block)
         if name in self._heights:
@@ -492,8 +493,8 @@ def _block_candidate(cache: PoolCache, call: CacheableCall, response: bytes | by
     if call.method == logs.METHOD or _has_own_fields(cache, call):
         return None
     result = unparsed_result(response, call.id)
-    # The result was sliced out of the response without parsing, so it may be invalid JSON. The height check below
-    # parses only objects and arrays. For any other result, the caller must parse the whole response.
+    # Accept only a non-empty object or array. The result was sliced out of the response without parsing, so it may be
+    # invalid JSON, and the height check that follows would detect that only in objects and arrays.
     if result is None or bytes(memoryview(result)[:1]) not in (b"{", b"[") or is_empty(result):
         return None
     if height_of(result, call.block) != call.block:

@@ -117,7 +117,7 @@ class Backend(Protocol):
         """Add to the pools' hit and miss counts, and mark the keys in `used` as recently used."""
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Delete the entries with these keys."""
+        """Delete the cache entries with these keys."""
 
     def delete(self, selection: Selection) -> int:
         """Delete the selected entries, and return their number."""

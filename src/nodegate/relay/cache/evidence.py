@@ -102,7 +102,7 @@ def _agree(query: Query, first: Buffer, second: Buffer, comparison: Comparison) 
         return False
 
 
-# Detection of silently truncated logs
+# The following functions detect whether a node has silently truncated its result for `eth_getLogs`.
 
 
 def may_be_truncated(count: int) -> bool:
@@ -140,7 +140,7 @@ def logs_within(span: Span, wider: bytes) -> tuple[bytes, bool]:
     return msgspec.json.encode(inside), len(inside) < len(heights)
 
 
-# Checks that a block's body matches its header
+# The following code checks that a block's transactions are consistent with its header.
 
 
 class _Block(msgspec.Struct, rename="camel"):

@@ -93,8 +93,8 @@ class Nodes:
         with suppress(OSError):
             async with asyncio.timeout(EVIDENCE_TIMEOUT):
                 with await self._client.request(method, target, headers.items(), body, reuse=True) as reply:
-                    # A response from another node counts as a failure. HAProxy picks another node if the requested one
-                    # has just left service.
+                    # Fail if a node other than the requested one has responded. HAProxy substitutes another node if the
+                    # requested one has just left service.
                     if reply.status != HTTPStatus.OK or reply.headers.get(SOURCE) != node:
                         return None
                     chunks = []

@@ -117,7 +117,8 @@ _DAMAGE_CODES = {
     sqlite3.SQLITE_NOTADB,
     sqlite3.SQLITE_CONSTRAINT,
     sqlite3.SQLITE_MISMATCH,
-    # The SQL statements are fixed, so a generic error means that the file's schema is wrong.
+    # SQLite's generic error counts as damage to the file. The cache's SQL statements are fixed, so this error means
+    # that the file's schema is wrong.
     sqlite3.SQLITE_ERROR,
     # SQLite treats a file as read-only if its header names an unknown format version.
     sqlite3.SQLITE_READONLY,
@@ -171,8 +172,8 @@ class SqliteBackend:
         except _ERRORS as error:
             if code_of(error) in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_INTERRUPT}:
                 return None
-        # The database file is damaged or has been replaced. Returning None makes the caller use `get`, which reopens
-        # it.
+        # The database file is damaged or has been replaced. Close the event loop's connection, so that the caller falls
+        # back to reading in a thread, which reopens the file.
         self._close_nowait()
         return None
 
@@ -325,7 +326,8 @@ class SqliteBackend:
         self._disconnect(thread)
         prepare_directory(self._path.parent)
         if self._inode() is None:
-            # A deleted database may have left its journal, which must not be applied to the new one.
+            # The database file is missing. Delete any journal that it has left, so that SQLite does not apply that
+            # journal to the new file.
             self._discard()
         db = sqlite3.connect(self._path, timeout=LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
         self._connections[thread] = db, self._inode() or 0

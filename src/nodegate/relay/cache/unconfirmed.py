@@ -21,7 +21,8 @@ from nodegate.relay.jsonrpc import Buffer
 
 KEY_PREFIX = "?"
 KEYS_END = "@"
-"""The exclusive upper bound for a scan of unconfirmed entries' keys: the character that follows their prefix."""
+"""The exclusive upper bound for a range scan over the keys of unconfirmed cache entries. These keys all begin with "?",
+and "@" is the next ASCII character."""
 
 QUIET_SECONDS = 1.0
 """Seconds without a new result to cache, after which a sustained run of cache misses counts as finished. A second node

@@ -78,7 +78,8 @@ _SHRINK = "evict(tonumber(ARGV[2]))"
 
 _MAKE_ROOM = "evict(0.9 * (tonumber(redis.call('HGET', sizes, 'total')) or 0))"
 
-# A server that has reached its `maxmemory` refuses a script without this flag.
+# The first line of the Lua scripts that delete entries. Without this flag, a Valkey server that has reached its
+# `maxmemory` would refuse to run them.
 _ALLOW_OOM = "#!lua flags=allow-oom"
 
 _GET = """#!lua flags=no-writes

@@ -200,7 +200,8 @@ class Writer:
                 if self._pending.get(key) is group:
                     del self._pending[key]
             group.written.set()
-            # The written batch's values would otherwise stay in memory during the wait.
+            # Free the values that were just written, which would otherwise stay in memory until the next batch of
+            # writes.
             del group
             with suppress(TimeoutError):
                 async with asyncio.timeout(WRITE_INTERVAL):
