@@ -20,11 +20,12 @@ PAUSES = (0.0, 0.1, 0.4, 0.5, 1.0, 2.0, 2.0, 2.0, 2.0)
 """Seconds before each attempt to resume a stream. Together they outlast the ejection of a node."""
 
 STABLE_SECONDS = 5.0
-"""Seconds that a resumed stream must last, with progress, to count as a success. The next loss then starts again with
-the first of `PAUSES`."""
+"""Seconds that a resumed gRPC stream must last, with at least one new checkpoint, to count as stable. If a stable
+stream breaks, the backoff between attempts to resume it starts from the beginning."""
 
 MAX_RESUMING_SECONDS = 30.0
-"""Seconds after a loss beyond which no further attempt to resume starts. An attempt at a hung node takes a minute."""
+"""Seconds after a gRPC stream has lost its node, after which the relay starts no further attempt to resume it. Limiting
+only the number of attempts would not do, because one attempt at a hung node takes a minute."""
 
 _OK = b"0"
 _COMPLETE = ((b"grpc-status", _OK),)
@@ -34,8 +35,9 @@ _NODE_GONE = frozenset({_OK, b"8", b"14"})
 and UNAVAILABLE."""
 
 _NODE_FAILED = frozenset({b"2", b"5", b"13"})
-"""The gRPC statuses UNKNOWN, NOT_FOUND and INTERNAL. They get only one attempt to resume, because that goes to the same
-node unless it has just left or pruned the data."""
+"""The gRPC statuses UNKNOWN, NOT_FOUND and INTERNAL. A stream that ends with one of them gets only one attempt to
+resume. Further attempts would be futile: they go to the same node, unless that node has just left service or pruned the
+data."""
 
 Resume = Callable[[bytes, ExitStack], Awaitable[Upstream | None]]
 """A function that requests the rest of a stream, and registers its clean-up on the stack. It returns None if no node
@@ -47,19 +49,22 @@ def height_of(upstream: Upstream) -> int | None:
 
 
 def has_begun(upstream: Upstream) -> bool:
-    """Whether a node has accepted the call, even if it was lost or shut down before its first message."""
+    """Whether a node has accepted this streaming gRPC call. That includes a node that sent its headers, but was lost or
+    shut down before its first message."""
     is_cut_short = upstream.trailers is NODE_LOST or upstream.status == _OK
     return upstream.status is None or (is_cut_short and height_of(upstream) is not None)
 
 
 class ResumedStream:
-    """Reads like an `Upstream`, but continues at another node when one ends the stream early. A context manager.
+    """A gRPC stream of checkpoints that continues at another node if its node ends it early. It is a context manager,
+    and is read like an `Upstream`.
 
-    A checkpoint's messages are held back until its end marker, so that the next node can start it again. One that does not fit
-    is passed on as it arrives, and the stream then fails if its node is lost within it.
+    A checkpoint's messages are buffered until the checkpoint is complete, so that a new node can send it again from its
+    start. A checkpoint that is too large to buffer is passed on as it arrives, and the stream fails if the node is lost
+    in the middle of it.
 
-    - `stack`: has the clean-up of `first`.
-    - `reservation`: the memory for the messages that are held back."""
+    - `stack`: closes the call `first`.
+    - `reservation`: the memory for the buffered messages."""
 
     def __init__(
         self, first: Upstream, stack: ExitStack, cursor: Cursor, reservation: Reservation, resume: Resume
@@ -72,12 +77,14 @@ class ResumedStream:
         self._upstream: Upstream | None = first
         self._stack = stack
         self._cursor: Cursor | None = cursor
-        """None once the stream cannot be resumed any more."""
+        """Tracks the next checkpoint that the client needs, from which another node would resume the stream. None once
+        the stream can no longer be resumed."""
         self._reservation = reservation
         self._resume = resume
         self._held: list[tuple[bytearray, int]] = []
         self._ready: deque[tuple[bytearray, int]] = deque()
-        """The messages that are ready for the client. As in `_held`, each is a pair of `part` and `remaining`."""
+        """The gRPC messages that are ready to be sent to the client. Each item is a message or a piece of one, with the
+        number of that message's bytes that are still to come."""
         self._held_bytes = 0
         self._is_part_taken = False
         self._is_in_message = False
@@ -97,7 +104,8 @@ class ResumedStream:
         self._reservation.release()
 
     async def start(self) -> None:
-        """Read up to the first message for the client. Without one, `status` is set."""
+        """Read the stream's first message into `part`. If the stream ends without a message, store its gRPC status in
+        `status`."""
         await self.advance()
         if not self.part:
             self.status = dict(self.trailers).get(b"grpc-status", b"2")
@@ -152,7 +160,8 @@ class ResumedStream:
         self._held_bytes = 0
 
     async def _successor(self, ended: Upstream) -> Upstream | None:
-        """Return the call that continues the stream. If there is none, set `trailers` and return None."""
+        """Resume the stream after the gRPC call `ended` has ended, and return the new call. If the stream is complete
+        or cannot be resumed, store its final status in `trailers`, and return None."""
         self.trailers = ended.trailers
         status = dict(ended.trailers).get(b"grpc-status", b"2")
         cursor = self._cursor

@@ -87,7 +87,7 @@ class GrpcProxy:
         }
         self._budget = budget
         self._stream_counts: Counter[bytes] = Counter()
-        """The open streams by account."""
+        """The number of open gRPC streams of each client, by the identity under which HAProxy limits that client."""
         self._resumable: set[ResumedStream] = set()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -129,19 +129,21 @@ class GrpcProxy:
     async def _first_call(
         self, request: web.BaseRequest, upload: Reservation, stack: ExitStack, bill: Bill
     ) -> tuple[Upstream | None, Cursor | None]:
-        """Read the request and send it. Also return its cursor, if it is a stream that can be resumed. Raises Malformed,
-        OverBudget and TimeoutError."""
+        """Read a client's gRPC request, and send it to a node. Return the node's response and, for a stream that can be
+        resumed, a cursor that tracks the stream's position. Raises Malformed, OverBudget and TimeoutError."""
         body = await _message(request, upload)
         cursor = None
         if request.path == RESUMABLE_PATH and len(body) <= MAX_RESUMED_REQUEST_BYTES:
-            with suppress(Malformed):  # the node decides what is wrong with it
+            # A request that the relay cannot parse is still forwarded, so that the node returns its own error.
+            with suppress(Malformed):
                 cursor = Cursor(body)
         return await self._call(request, body, stack, bill), cursor
 
     async def _call(
         self, request: web.BaseRequest, body: bytes, stack: ExitStack, bill: Bill, further_headers: Pairs = ()
     ) -> Upstream | None:
-        """Send a gRPC call to a node, with repeats for missing items. Returns the result of `Lookup.run`."""
+        """Send a gRPC call to a node, repeat it at others while items are missing, and return the most complete
+        response. Return None if a missing item may have been pruned, and no node could rule that out."""
         suffix = request.content_type.partition("+")[2] or "proto"
         own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
         headers = [
@@ -173,7 +175,8 @@ class GrpcProxy:
     async def _resumable_stream(
         self, request: web.BaseRequest, first: Upstream, cursor: Cursor, calls: ExitStack, stack: ExitStack
     ) -> ResumedStream:
-        """Start a stream that continues `first` at other nodes. `calls` has the clean-up of the calls so far."""
+        """Wrap the gRPC stream `first` so that it continues at another node if its node is lost, and read its first
+        message. `calls` closes the calls to nodes that were made so far. The new stream is closed with `stack`."""
 
         async def resume(body: bytes, calls: ExitStack) -> Upstream | None:
             with _free_bill(request) as free:
@@ -210,7 +213,8 @@ class GrpcProxy:
 
 
 def _free_bill(request: web.BaseRequest) -> Bill:
-    """The bill for a further attempt. The client pays for its call once, so this one is never committed."""
+    """Return a throwaway bill for a repeat of a gRPC call. It is never committed, so that the client pays only for the
+    first attempt."""
     return Bill.of(request.headers)
 
 

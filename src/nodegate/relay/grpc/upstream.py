@@ -167,8 +167,9 @@ class Upstream:
             self.headers += status
 
     def _read_trailers(self, trailers: Pairs) -> None:
-        # If the node is a third party's, drop all trailers but the gRPC status. HAProxy filters only its headers, so it
-        # could otherwise inject headers: the trailers of a response without messages reach the client as headers.
+        # If the node is a third party's, drop all trailers but the gRPC status. HAProxy filters such a node's headers,
+        # but not its trailers. The node could use trailers to inject headers, because the trailers of a response
+        # without messages reach the client as headers.
         is_screened = NO_SNIFFING in self.headers
         self.trailers = [pair for pair in trailers if not is_screened or pair[0] in _STATUS_TRAILERS]
 

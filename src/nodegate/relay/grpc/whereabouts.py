@@ -1,9 +1,8 @@
-"""Finds the nodes that may have an item which a gRPC lookup has not found: one that has just returned it, or the
-highest.
+"""Chooses the node at which to repeat a gRPC call that has not found an item, such as a transaction.
 
-These are the rules of `routing/lookups.py` and `routing/heads.py`. The relay applies them to gRPC itself, because the
-guard cannot read protobuf.
-"""
+The candidates are a node that has recently returned the item, and the node with the highest head. `routing/lookups.py`
+and `routing/heads.py` have the same rules for other protocols. gRPC needs its own code, because the guard cannot read
+protobuf."""
 
 from __future__ import annotations
 
@@ -26,20 +25,24 @@ from nodegate.relay.routing.heads import HEAD_TIMEOUT, MAX_ASKED
 T = TypeVar("T")
 
 SIGHTING_SECONDS = 10.0
-"""Seconds for which the relay remembers which node has returned an item. By then, the item is in a checkpoint."""
+"""Seconds for which the relay remembers which node has returned an item, such as a transaction, over gRPC. After that
+time the item is in a checkpoint, so other nodes have it too."""
 
 SENT_SECONDS = 60.0
-"""How long a transaction counts as just sent. IOTA's libraries poll for as long."""
+"""Seconds after its submission for which a transaction counts as too new to have been pruned. IOTA's client libraries
+poll for a submitted transaction for this long."""
 
 HEADS_INTERVAL = 0.02
-"""The minimum seconds between two rounds of asking the nodes for their heads. Each of a client's consecutive misses
-waits for a new round."""
+"""The minimum seconds between two rounds of asking all nodes for their heads. It is short, because each gRPC call that
+has not found an item waits for a new round."""
 
 REPEAT_TIMEOUT = 2.0
-"""Seconds for a repeat at a node that may have an item. The client's own node has already responded."""
+"""Seconds to wait when a gRPC call is repeated at another node that may have a missing item. It can be short, because
+the client can still get the first node's response."""
 
 AVOID_SECONDS = 5.0
-"""Seconds for which a node gets no repeated lookups or head requests after one has timed out."""
+"""Seconds for which the relay stops asking a node for missing items or for its head, after such a request has timed
+out."""
 
 MAX_SIGHTINGS = 50_000
 
@@ -52,7 +55,8 @@ class _Sighting(NamedTuple):
 
 
 _Table = OrderedDict[tuple[str, bytes], _Sighting]
-"""Sightings by pool and item id, the oldest first."""
+"""Maps (pool, id of an item such as a transaction) to the node that has recently returned the item, if any, and the
+time at which the entry expires. The oldest entry comes first."""
 
 
 class Whereabouts:
@@ -63,15 +67,16 @@ class Whereabouts:
         self._shown: _Table = OrderedDict()
         self._sent: _Table = OrderedDict()
         self._avoided: dict[tuple[str, str], float] = {}
-        """The time until which each node is avoided, by pool and server."""
+        """The time until which a node that has timed out is not asked for missing items or for its head, by pool and
+        server name."""
         self._rounds: defaultdict[str, HeadsRound] = defaultdict(HeadsRound)
 
     def note_sent(self, pool: str, digests: Sequence[bytes]) -> None:
         self._note(self._sent, pool, digests, _Sighting("", self._now() + SENT_SECONDS))
 
     def note_shown(self, pool: str, node: str, subjects: Sequence[bytes]) -> None:
-        """Remember that a node has returned these items. Third parties are ignored, so that they cannot attract other
-        nodes' clients."""
+        """Remember that a node has returned the items with the ids in `subjects`, so that calls which miss them
+        elsewhere can be repeated there. Third parties are ignored, so that they cannot attract other nodes' clients."""
         if self._members_of(pool).trust.is_trusted(node):
             self._note(self._shown, pool, subjects, _Sighting(node, self._now() + SIGHTING_SECONDS))
 
@@ -83,15 +88,17 @@ class Whereabouts:
         return self._members_of(pool).servers.get(node, node)
 
     def witness(self, pool: str, subjects: Sequence[bytes], lacking: str) -> str | None:
-        """The server of a node that has just shown one of these items, other than the node `lacking`."""
+        """Return the server name of a node that has recently returned one of the items with the ids in `subjects`, or
+        None. The node `lacking`, which has just failed to find them, is excluded."""
         servers = self._responsive(pool)
         nodes = (each.node for each in self._current(self._shown, pool, subjects))
         return next((servers[node] for node in nodes if node != lacking and node in servers), None)
 
     async def highest(self, pool: str, lacking: str, height: int) -> str | None:
-        """The server of the highest trusted node, if that is above the `height` at which the node `lacking` has responded.
+        """Return the server name of the trusted node with the highest head, or None unless that head is above `height`.
 
-        That may be the same node, which has got further checkpoints since."""
+        `lacking` is the node that did not find an item when it was at `height`. It may be chosen itself, if it has
+        advanced since."""
         members = self._members_of(pool)
         nodes = members.first_tier(
             [node for node in self._responsive(pool) if members.trust.is_trusted(node)]
@@ -107,7 +114,8 @@ class Whereabouts:
     async def ask(
         self, pool: str, server: str, call: Awaitable[T], seconds: float = REPEAT_TIMEOUT
     ) -> T | None:
-        """Await a call to the server. After these seconds, return None and avoid the server for a while."""
+        """Await `call`, a request to `server`, and return its result. If it times out after `seconds`, return None, and
+        stop asking that server for a while. A distant server gets extra time."""
         try:
             async with asyncio.timeout(seconds + self._members_of(pool).allowance(server)):
                 return await call
