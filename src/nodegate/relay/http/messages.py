@@ -126,8 +126,8 @@ class Content:
         self._chunks.append(chunk)
         self._size += len(chunk)
         if self._waiter is not None and not self._waiter.done():
-            # A waiting reader is woken. No backpressure is needed in this case, because the reader takes the data
-            # before the socket is read again.
+            # Wake the waiting reader. The connection need not be paused, because that reader takes the data before the
+            # socket is read again.
             self._waiter.set_result(None)
         elif self._size > MAX_UNREAD_BYTES:
             self._limit_unread()

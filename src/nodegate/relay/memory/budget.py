@@ -59,7 +59,8 @@ class MemoryBudget:
         """The bytes that each client has reserved."""
         self._waiters: list[_Waiter] = []
         self._offers: dict[str, dict[Reservation, Callable[[], None]]] = {}
-        """By client, the reservations of slow uploads, each with the function that ends it."""
+        """The memory reservations of slow uploads, which other requests may take over, by client. Each reservation maps
+        to a callback that aborts its upload."""
         self._offered_bytes = 0
 
     def reserve(self, client: str) -> Reservation:
@@ -106,13 +107,15 @@ class MemoryBudget:
                 waiter.granted.set()
 
     def _end_slow_upload(self, needy: Reservation, size: int) -> bool:
-        """End the largest slow upload of the client that holds the most memory, so that `needy` may get `size` more
-        bytes. Return False if no upload has to yield to `needy`, or if ending them all would not free enough."""
+        """Abort one slow upload to free memory, so that the reservation `needy` can grow by `size` bytes. The victim is
+        normally the largest upload of the client that holds the most memory. Return False if no upload may be aborted,
+        or if aborting all of them would not free enough."""
         if not self._offers or not self._allows(needy.size + size, self.used - self._offered_bytes + size):
             return False
         client = max(self._offers, key=lambda each: self._held.get(each, 0))
         if self._held.get(client, 0) <= self._held.get(needy.client, 0) + size:
-            # A client's slow uploads also give way to its own requests, unless those are slow too.
+            # No client with a slow upload holds more memory than the requesting client would. So abort one of the
+            # requesting client's own slow uploads, unless this request is a slow upload too.
             client = needy.client
             if client not in self._offers or self._is_offered(needy):
                 return False
@@ -184,8 +187,8 @@ class Reservation:
         return holds_little and is_mostly_free and self.try_grow(size)
 
     def offer(self, end: Callable[[], None]) -> None:
-        """Let other requests take these bytes, because a slow upload holds them. If one does, the reservation becomes
-        empty, and `end` is called to free the memory at once."""
+        """Mark this reservation as a slow upload's, so that other requests may take its memory. If a request does, the
+        reservation is emptied, and `end` is called to abort the upload and free its buffer."""
         budget = self.budget
         if not budget._is_offered(self):
             budget._offers.setdefault(self.client, {})[self] = end

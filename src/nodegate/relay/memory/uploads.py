@@ -20,11 +20,12 @@ MIN_UPLOAD_RATE = 64
 """The bytes per second that a client must sustain while it sends a request's body."""
 
 FAST_UPLOAD_RATE = 16_384
-"""The upload rate, in bytes per second, against which an upload's lag is measured for `SLOW_LAG`."""
+"""The bytes per second that an upload must keep up with so as not to count as slow. A slow upload is aborted if another
+request needs its memory."""
 
 SLOW_LAG, SLOW_DURATION = 2.0, 10.0
-"""An upload is slow once it is `SLOW_LAG` seconds behind, or has lasted `SLOW_DURATION` seconds. It then ends if another
-request needs its memory."""
+"""An upload counts as slow once it is `SLOW_LAG` seconds behind the rate `FAST_UPLOAD_RATE`, or has lasted
+`SLOW_DURATION` seconds. A slow upload is aborted if another request needs its memory."""
 
 CHECK_INTERVAL = 1.0
 """Seconds between checks of a client that has paused in the middle of a request's body."""
@@ -56,7 +57,8 @@ class _Lag:
 async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) -> bytes:
     """Read a request's body, and reserve memory for it as it arrives. Stop early once it exceeds `max_bytes`.
 
-    Raises OverBudget, or TimeoutError if the upload stalls, or is slow and has to give way."""
+    Raises OverBudget. Raises TimeoutError if the upload stalls, or if it is slow and another request takes its
+    memory."""
     clock = asyncio.get_running_loop().time
     body = bytearray()
     lag = _Lag(MIN_UPLOAD_RATE)
