@@ -156,7 +156,8 @@ class Dispatcher:
         return await self._handlers[decision.route](sender, ParsedRequest(decision, body, calls))
 
     async def _refuse(self, sender: Sender, rule: str) -> None:
-        """Have HAProxy refuse a request whose body could not be read completely."""
+        """Have HAProxy refuse a request whose body could not be read completely. `rule` names the reason, and selects
+        the error for the client."""
         status, code, reason = LARGE_BODY_ERRORS[rule]
         refusal = Refusal(rule=rule, status=status, code=code, reason=reason)
         decision = await self._validator.validate(sender.request, b"")
@@ -164,8 +165,9 @@ class Dispatcher:
 
 
 def _needs_splitting(request: Request, decision: Decision) -> bool:
-    """Whether a batch that the guard allows as a whole is split nevertheless: because the head cache has some of its calls,
-    or because its misses in the persistent cache may be too many for a node."""
+    """Whether to split a batch although the guard allows it as a whole. It is split if the head cache has some of its
+    calls. It is also split if it uses the persistent cache, and its misses could exceed a node's limit on batch
+    size."""
     if decision.allowed is None:
         return False
     if request.headers.get(CACHED_CALLS):
@@ -192,8 +194,8 @@ async def _hold(sender: Sender, decision: Decision) -> None:
     body = b""
     while chunk := await sender.request.content.readany():
         body += chunk
-    # Rewrite the guard's decision so that HAProxy now sends the request to a node, and does not count it twice. If the
-    # request came to the relay to fill the head cache, HAProxy has already done that.
+    # Rewrite the guard's decision so that HAProxy now sends the request to a node, and does not count it twice. For a
+    # miss of the head cache, which has the header `FILL`, HAProxy has already rewritten the decision.
     if FILL not in sender.request.headers:
         decision = for_nodes(decision, sender, body).as_second_trip()
     await sender.forward(decision, body, cached=True)

@@ -79,9 +79,9 @@ class LargeBatches:
             except OverBudget:
                 response = failure(OVER_BUDGET)
             is_refused = _is_refusal(response, count)
-            # If the batch reads pending nonces, and HAProxy has refused it because the client's sticky node is behind,
-            # it is split. For short batches, the relay can ask a second node too, and return the higher of each two
-            # nonces.
+            # Split the batch if it reads pending nonces, and HAProxy has refused it because the client's sticky node is
+            # behind. A short batch can be sent to a second node too, and the client then gets the higher of the two
+            # nonces for each call.
             reads_pending = decision.allowed.newest_block == PENDING_BLOCK
             needs_parts = reads_pending and response.headers.get(RULE) == NO_BLOCK
             is_served = not is_refused and not needs_parts and _is_complete(response, body)

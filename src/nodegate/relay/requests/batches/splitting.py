@@ -45,9 +45,9 @@ _IN_PLACE = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY})
 """The kinds of call that the relay handles directly when they occur in a split batch: cacheable calls, block ranges,
 and calls for the `safe` or `finalized` block.
 
-Other calls are first sent to HAProxy, which may pass them back to the relay. A broadcast, a quorum read
-or a notification needs that detour: HAProxy has to admit it before several nodes get it, and to
-remember a write for read-your-writes."""
+Other calls are first sent to HAProxy, which may pass them back to the relay. Broadcasts, quorum reads and notifications
+need this detour. HAProxy must admit a call before several nodes get it, and must see each write to provide
+read-your-writes."""
 
 
 class Paid(Enum):
@@ -177,8 +177,8 @@ class Batches:
 
         HAProxy is preferred, because it also knows which transactions a client has sent, and which blocks it has
         seen."""
-        # The relay has to validate the part itself if the client must not be charged again, or if the part is too large
-        # for HAProxy's buffer. HAProxy would only pass such a body back to the relay.
+        # The relay has to validate this part of the batch itself if the client must not be charged again. The same
+        # applies if the part exceeds HAProxy's buffer, because HAProxy would only pass it back to the relay.
         needs_decision = paid is not Paid.NOTHING or len(text) > MAX_BUFFERED_BODY_BYTES
         if not needs_decision and not any(call.route in _IN_PLACE for call in calls):
             return None

@@ -128,7 +128,8 @@ class CacheAccess(Struct):
         self.rechecks.start(self.cache, query, span, entry, value)
 
     async def take_miss(self, sender: Sender, call: CacheableCall | None, response: HttpResponse) -> None:
-        """Read a node's response, offer it to the cache, and mark it as a miss. An exception closes the response."""
+        """Handle a node's response to a call that has missed the persistent cache: read it, offer it to the cache, and
+        add the headers that report a miss. If this raises, the response is closed."""
         unfinalized = {}
         try:
             await read_ahead(response, sender.reservation, MAX_VALUE_BYTES)

@@ -138,8 +138,8 @@ class CachedBatch:
     async def _send(self, calls: Sequence[Call], resources: ExitStack) -> None:
         sender = self._sender
         body, decision = await self._subset(calls)
-        # The guard has allowed the client's batch, but may refuse its cache misses if the policy has changed since.
-        # They are then sent without the guard's decision, so that HAProxy validates them itself.
+        # If the policy has changed since the batch was allowed, the guard may now refuse the calls that missed the
+        # cache. They are then sent without the guard's decision, so that HAProxy validates them itself.
         sending = sender.send(body, for_nodes(decision, sender, body) if decision.allowed else None)
         response = resources.enter_context(await sending)
         await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)

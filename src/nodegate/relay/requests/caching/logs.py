@@ -112,8 +112,8 @@ class CachingRangeSender(RangeSender):
         cache = self._access.cache
         if cache.settings.combine_log_ranges:
             return await self._combine(call, decision)
-        # When a log range is fetched in several calls, only the first has a cost. It is never served from the cache
-        # here, because it has to pass through HAProxy for the client's request to be charged and logged.
+        # Do not serve a call from the cache if it carries the cost of the client's request, as the first call for a log
+        # range does. That call must pass through HAProxy, so that the request is charged and logged.
         if decision.call.cost:
             return None
         await self._access.admission.wait_for(cache, [call.key])

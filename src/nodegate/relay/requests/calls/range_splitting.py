@@ -74,8 +74,8 @@ class _Limit(NamedTuple):
 class RangeSender:
     """Sends a call for a block range, or for a part of one, to a node. A subclass adds caching.
 
-    `encoded` allows a compressed response to the unsplit call. Set it only if that response goes to the client
-    unchanged."""
+    The constructor's `encoded` lets the node compress its response to a call for the whole range. Set it only if that
+    response goes to the client unchanged."""
 
     def __init__(self, sender: Sender, *, encoded: bool = False) -> None:
         self.sender = sender

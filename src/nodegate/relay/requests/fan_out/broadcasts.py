@@ -79,9 +79,9 @@ class Broadcasts:
             response = own.result() if is_first else await accepted or await own
         finally:
             own.cancel()
-        # The error "already known" may be caused by this very broadcast: a node may have gossiped its copy, and died
-        # before responding. In that case the transaction is sent again, marked as a resend, so that HAProxy replaces
-        # the error with the transaction's hash.
+        # The error "already known" may be caused by this very broadcast: a node may have gossiped the transaction, and
+        # died before responding. So if a node's response is missing, send the transaction again, marked as a resend.
+        # HAProxy then replaces that error with the transaction's hash.
         is_doubtful = "" in reached and _is_known(sender, response)
         if is_doubtful and (transaction := sender.guard.transaction(decision.call.method, body)):
             response = await _send_as_client(sender, decision.without_cost(), body, {RESENT: transaction})

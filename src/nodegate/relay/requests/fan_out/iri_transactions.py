@@ -81,7 +81,8 @@ async def handle_get_trytes(
 async def completed(
     call: dict[str, Any], response: bytes | bytearray, picks: Sequence[str], fetch: Fetch, trust: Trust
 ) -> list[str] | None:
-    """Return the transactions in a response, with the missing ones fetched from other nodes; None if none was added."""
+    """Fetch the transactions that a response to IRI's getTrytes lacks from other nodes, and return the full list.
+    Return None if no node adds any. `picks` has the header values that select the nodes to ask."""
     hashes = call.get("hashes", [])
     transactions = _transactions(response)
     if len(transactions) != len(hashes) or _MISSING not in transactions:
@@ -107,7 +108,8 @@ def _transactions(response: bytes | bytearray) -> list[str]:
 async def _fill(
     call: dict[str, Any], found: dict[str, str], picks: Sequence[str], fetch: Fetch, trust: Trust
 ) -> None:
-    """Replace the missing transactions in `found` with those from other nodes."""
+    """Ask the nodes that `picks` selects, one after another, for the transactions that IRI's getTrytes has not found.
+    `found` maps each hash to its transaction or to a placeholder, and is updated in place."""
     # For each (hash, transaction), the nodes that have returned it. A third party's transaction is used only once other
     # nodes have returned the same.
     claims: dict[tuple[str, str], set[str]] = {}

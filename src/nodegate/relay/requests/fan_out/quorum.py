@@ -47,14 +47,14 @@ block. If the nodes are known to be at different heights, it is repeated at once
 share."""
 
 HEAD_TIMEOUT = 2.0
-"""Seconds for a voter to return its head."""
+"""Seconds that a quorum read waits when it asks a node for its latest block."""
 
 SPARE_NODES = 2
 """The number of extra nodes that are chosen for a quorum read, as substitutes for nodes that fail."""
 
 MAX_NAMED_PICKS = 32
-"""The most nodes that are tried for a quorum in a pool with third parties. It is far more than a quorum needs, because
-they are chosen from the whole pool, and many may not be in the call's lane."""
+"""The most nodes that a quorum read tries in a pool with third parties. It is far more than a quorum needs, because the
+candidates come from the whole pool, and many may not be in the call's lane."""
 
 OUTVOTED, FAILED = "outvoted", "failed"
 """The outcomes of a quorum read that the relay reports to HAProxy in a response header: a minority has disagreed, or
@@ -80,17 +80,19 @@ class _Round:
     differences: Differences
     query: Query | None = None
     keepers: Collection[str] | None = None
-    """The header values that select the least-pruned nodes, if other nodes also vote on a call for receipts or logs;
-    otherwise None."""
+    """The nodes that keep the most history, each as the header value that makes HAProxy choose it. Set only if pruned
+    nodes also vote in a quorum read of receipts or logs; otherwise None."""
     is_lookup: bool = False
-    """The call's method is one of `TRANSACTION_LOOKUPS`."""
+    """Whether the call looks a transaction up by its hash. A pruned node returns such a result whole or not at all."""
     doubtful: list[tuple[str, str, str, HttpResponse]] = field(default_factory=list)
-    """The votes of nodes that may have pruned the requested data, as (node id, header that selects the node, vote,
-    response). Each counts only once a node that keeps the data has voted the same."""
+    """The responses of nodes that may have pruned the requested data. Each counts towards the quorum only once a node
+    that keeps the data has returned the same. An item is (node id, header value that selects the node, digest of the
+    response, response)."""
     groups: dict[str, list[str]] = field(default_factory=dict)
     """The ids of the nodes, by their vote."""
     responses: dict[str, HttpResponse] = field(default_factory=dict)
-    """One response for each distinct vote: a trusted node's if possible, as its cosmetic fields are unconfirmed."""
+    """One response for each distinct result, by the result's digest. A trusted node's response is preferred, because
+    the comparison ignores cosmetic fields, so no other node confirms those."""
     picks: dict[str, str] = field(default_factory=dict)
     """For each node that has voted, by id, the request header's value that makes HAProxy send a call to that node."""
     refusal: HttpResponse | None = None
@@ -132,7 +134,8 @@ class _Round:
         return " against ".join(", ".join(nodes) for nodes in groups)
 
     def may_be_pruned(self, pick: str, start: bytes) -> bool:
-        """True if a response that begins with `start` may lack what the least-pruned nodes have."""
+        """Whether a node's response may be incomplete because the node has pruned old data. `pick` is the header value
+        that selected the node, and `start` is the beginning of the response's body."""
         if self.keepers is None or pick in self.keepers:
             return False
         return not self.is_lookup or is_miss(start)
@@ -157,7 +160,8 @@ async def handle_quorum_read(
     assert decision.allowed is not None
     needed = decision.allowed.nodes
     method = decision.call.method
-    # Retries are turned off, because HAProxy could retry one voter's call at a node that already gets its own copy.
+    # Turn HAProxy's retries off for a quorum read. A retry could send one node's copy of the call to another node that
+    # already gets its own copy.
     decision = decision.without_retries()
     try:
         votes, shown = await _decide(
@@ -201,7 +205,8 @@ async def _decide(
     client then counts as having seen that block."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
     at_latest = is_evm and reads_latest(call)
-    # A policy's name begins with its kind. A kind file may offer EVM's methods too.
+    # Find the kind of node, which determines the differences between results that are harmless. EVM methods use the
+    # kind "evm" even in a custom kind's pool. Otherwise the policy's name begins with the kind.
     kind = "evm" if is_evm else policy_of(sender.request).partition(":")[0]
     differences = differences_of(kind, method=decision.call.method)
     floor = floor_of(sender.request)
@@ -237,7 +242,8 @@ async def _decide(
             wanted = max(needed, sum(head.height >= floor for head in heads.values()))
         repeated, able = _at_common_block(call, heads, wanted) or (call, picks)
         votes = await _vote(sender, charge, repeated.text, new_round(), able)
-        # If all voters have the same head, no new block or reorg explains a disagreement, and a repeat cannot help.
+        # Stop repeating the quorum read if all nodes have the same head, because then no new block or reorg explains
+        # their disagreement.
         if len(set(heads.values())) <= 1:
             break
     charge.settle()
@@ -262,11 +268,11 @@ def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> 
 async def _with_enough_voters(
     sender: Sender, lanes: Lanes, decision: Decision, needed: int, members: Members
 ) -> tuple[Decision, list[str] | None]:
-    """Move an EVM call for old receipts to a lane with all nodes if too few nodes keep them: most hashes are recent, so
-    any node can vote.
+    """Move a quorum read of EVM receipts to a lane with all nodes, if too few nodes keep old receipts to form a quorum.
+    Most requested hashes are recent, so pruned nodes can vote too.
 
-    Returns the decision and, if the call was moved, the header values that select the nodes that keep old receipts.
-    """
+    Return the guard's decision with the lane to use, and the header values that select the nodes with the old data. The
+    second value is None if the lane is unchanged."""
     if decision.call.lane != RECEIPTS_LANE or not decision.call.method.startswith(_EVM_METHODS):
         return decision, None
     if members.longer_indexes and decision.call.method in TRANSACTION_LOOKUPS:
@@ -355,7 +361,8 @@ def _is_lost(response: HttpResponse | None) -> bool:
 
 
 async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sender, fetch: Fetch) -> None:
-    """Add a response to the votes, unless it is the gateway's own or shows a fault of its node. Raises OverBudget."""
+    """Count a node's response as a vote in a quorum read. Errors from the gateway itself, and errors that show a fault
+    of the node, are not counted. Raises OverBudget."""
     node = response.headers.get(ANSWERED)
     start = bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:

@@ -75,11 +75,11 @@ async def _send_copies(
     """Broadcast a request until `nodes` nodes have responded with a status below 500. Return the response with the
     lowest status.
 
-    `accepted` receives the first response with status 200, so that the client need not wait for the others. As long as
-    there is none, each node that fails may be retried once.
+    `accepted` receives the first response with status 200, so that the client need not wait for the others. Until then,
+    each node that fails may be retried once.
 
-    The chosen nodes may all lack a block that the client has seen, such as the one for which it attests. So after a
-    rejection, a last copy is routed like any write."""
+    If the best status is a 4xx, one last copy is routed like an ordinary write. The chosen nodes may all have lacked a
+    block that the client has seen, such as the block to which a validator attests."""
     responses: list[HttpResponse] = []
     async with fan_out(
         send,

@@ -112,9 +112,9 @@ class Responses:
         while not self._received[key] and (piece := await self._next()):
             text += piece.data
             if len(text) > MAX_BUFFERED_BYTES or not self._reserve(len(piece.data)):
-                # This response is too large to buffer, so it is streamed if it belongs to the call whose turn it is. If
-                # its id has not appeared yet, assume that it does: some nodes write the id last, but nearly all keep a
-                # batch's order.
+                # This JSON-RPC response is too large to buffer, so stream it if it belongs to the requested call. If
+                # its id has not arrived yet, assume that it belongs to that call: some nodes write the id last, but
+                # nearly all keep a batch's order.
                 if _key(piece.id) == key or (piece.id is None and not piece.is_last):
                     async for chunk in self._stream(text, piece, key):
                         yield chunk
@@ -201,7 +201,7 @@ class Responses:
         return self._pieces.popleft() if self._pieces else None
 
     def _reserve(self, size: int) -> bool:
-        # A completely read body already has its memory reserved.
+        # Reserve nothing if the HTTP body has been read completely, because its memory is already reserved.
         if self._http.rest is None:
             return True
         fits = self._reservation.try_grow(size)

@@ -54,7 +54,8 @@ class Scanner:
         return not self._depth and not self._in_string
 
     def feed(self, chunk: bytes) -> list[Piece]:
-        """Scan the next chunk, and return the pieces of objects in it. An empty chunk ends the body."""
+        """Scan the body's next chunk, and return the fragments of top-level JSON objects that lie in it. An empty chunk
+        marks the end of the body."""
         text = self._undecided + chunk
         pieces = []
         start = offset = 0

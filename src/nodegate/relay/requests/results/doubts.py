@@ -41,8 +41,8 @@ class Doubts:
     async def cleared(
         self, query: Query, gaps: Gaps, response: bytes, node: Fetch, archive: Fetch | None = None
     ) -> Gaps:
-        """Check with further calls whether a pruned node's response only looks incomplete, such as an empty list of
-        events. If so, return `gaps` without the suspicion of pruning; otherwise return it unchanged.
+        """Make further calls to check whether an empty part of a pruned node's response, such as a list of events, is
+        really empty. If so, return `gaps` without the suspicion of pruning. Otherwise return `gaps` unchanged.
 
         - `node`: sends a call to the same lane as the client's call.
         - `archive`: sends a call to a node whose index reaches back furthest."""

@@ -187,7 +187,7 @@ class Query(NamedTuple):
 
     @property
     def reaches_head(self) -> bool:
-        """Whether the result may change with new blocks."""
+        """Whether new blocks may change this call's result."""
         is_older_page = self.is_descending and self._cursor is not None
         return (self.rules.is_current or self.rules.state_index) and not is_older_page
 
@@ -214,14 +214,15 @@ class Query(NamedTuple):
 
         def covers(own: Gaps, other: Gaps) -> bool:
             if len(counting) > 1 and (own.kind, own.missing) <= (other.kind, other.missing):
-                # Nodes that keep the needed history have responded at least twice. To bound the retries, their response
-                # is now accepted if it lacks no more items than the other response, even if they are different items.
+                # Bound the retries: once nodes with the needed history have responded twice, accept such a node's
+                # response if it lacks no more items than the other response. The two may lack different items.
                 return True
             if own.kind is not ResponseKind.NOT_FOUND:
                 return set(own.unfound) <= set(other.unfound)
-            # A node that keeps the needed history has responded "not found". If the call asks for several items, keep
-            # retrying, because the error does not say which is missing. For a single item, stop, unless another node
-            # has returned a page or a partly pruned result, which a further attempt may complete.
+            # A node with the needed history has responded "not found". For a call that asks for several items, keep
+            # retrying, because the error does not say which item is missing. For a single item, stop retrying. The
+            # exception is if another node has returned a page or a partly pruned result, which a further attempt may
+            # complete.
             return not is_list and (
                 other.kind is ResponseKind.NOT_FOUND or not (other.pruned or self.rules.cursor)
             )
@@ -269,12 +270,14 @@ class Query(NamedTuple):
 
     @property
     def _ids(self) -> list[bytes]:
-        """The ids of the requested items, as JSON strings; empty unless the policy says where they are."""
+        """Return the ids of the items that the call requests, such as transactions, as JSON strings. The list is empty
+        unless the policy names the argument that has the ids."""
         ids = argument(self.params, self.rules.ids)
         return [f'"{each}"'.encode() for each in ids] if isinstance(ids, list) else []
 
     def _omitted_ids(self, text: bytes) -> tuple[bytes, ...]:
-        """The requested ids for which the result has no item."""
+        """Return the ids that the call requests, such as transaction digests, for which the response `text` has no
+        item."""
         ids = self._ids
         if not ids or len(items := result_items(text)) >= len(ids):
             return ()
@@ -282,7 +285,8 @@ class Query(NamedTuple):
         return tuple(each for each in ids if each not in found)
 
     def _as_ids(self, excerpts: tuple[bytes, ...]) -> tuple[bytes, ...]:
-        """Replace each excerpt with the id in it, so that a node which marks an item as unknown equals one that omits it."""
+        """Replace each excerpt of a response that reports an item as unknown with that item's id. A node that reports
+        an item as unknown can then be compared with a node that omits the item."""
         ids = self._ids if excerpts else []
         return tuple(next((each for each in ids if each in excerpt), excerpt) for excerpt in excerpts)
 
@@ -297,8 +301,8 @@ class Query(NamedTuple):
 
     def _is_page_in_doubt(self, text: bytes) -> bool:
         rules = self.rules
-        # Only a paginated list can be cut short by pruning without an error. Even that cannot happen if the call is
-        # about a specific block or transaction: a node that has pruned it returns an error.
+        # Only a paginated list can be cut short by pruning without an error. A list that starts at a specific block or
+        # transaction is safe too, because a node that has pruned that starting point returns an error.
         if not rules.cursor or self.since:
             return False
         is_last = self.is_last_page(text)

@@ -17,8 +17,8 @@ from nodegate.relay.requests.results.gaps import Query
 
 
 class Pools(Guards):
-    """What the relay keeps for each pool: the guard with its policy, its nodes, and what has been learnt about which
-    empty results are not due to pruning."""
+    """The relay's state for each pool: the guard with the pool's policy, the list of nodes, and a memo of the empty
+    results that have turned out not to be caused by pruning."""
 
     def __init__(self, paths: Paths) -> None:
         super().__init__(paths.map_file(GUARD))

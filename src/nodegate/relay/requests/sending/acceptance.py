@@ -27,15 +27,16 @@ itself may be what freezes or crashes the nodes."""
 UNAVAILABLE_STATUSES = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
 
 _POOL_WIDE_RULES = frozenset({"queue", "no-node", "block-unavailable"})
-"""The reasons for a refusal by HAProxy that concern all nodes of the pool, so that a repeat cannot help."""
+"""The names of HAProxy's refusals that concern the whole pool, such as a full queue. A retry at another node cannot
+help after these."""
 
 _DOUBTFUL = frozenset(
     {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID, RetryReason.INTERNAL, RetryReason.ELSEWHERE}
 )
 """The failures after which the node may nevertheless have accepted a transaction.
 
-`ELSEWHERE`, an HTTP status that the method's policy retries, is included. In a pool with third parties it also covers a
-node's 503, which does not prove that the node has dropped the transaction."""
+`ELSEWHERE` stands for an HTTP status that the method's policy retries. It is included because in a pool with third
+parties it also covers a node's 503, which does not prove that the node has dropped the transaction."""
 
 
 class Rejection(Struct, frozen=True):

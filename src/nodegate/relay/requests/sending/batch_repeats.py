@@ -81,9 +81,9 @@ def checked_bytes(body: bytes, allowed: AllowedCall, attempts: Sequence[Attempt]
     """Return the number of leading bytes of a batch's response that the relay need not search for failed calls, because
     HAProxy has already done so."""
     has_seen_request = len(body) <= MAX_BUFFERED_BODY_BYTES and allowed.batch_size <= MAX_PART_CALLS
-    # Normally the relay skips the beginning of a batch's response, which HAProxy has checked. It checks everything if
-    # HAProxy could not retry the batch, because it is too large or reads pending state. It also does if the batch has
-    # moved to another node for one failed call, because other calls may have failed there.
+    # Search the batch's whole response for failed calls if HAProxy could not retry the batch, because the batch is too
+    # large or reads pending state. Do the same if one failed call has already moved the batch to another node, where
+    # other calls may have failed.
     if not has_seen_request or allowed.newest_block == PENDING_BLOCK or has_retried_calls(attempts):
         return 0
     return INSPECTED_BYTES - _MARGIN_BYTES

@@ -56,10 +56,11 @@ class Lanes:
 
 
 async def _picks_of_old_worker(sender: Sender, decision: Decision, seed: int, *, backups: bool) -> list[str]:
-    """List a lane's nodes if HAProxy still runs an older nodegate's configuration, as during an upgrade.
+    """List a lane's nodes while HAProxy still runs an older nodegate's configuration, as during an upgrade.
 
-    That has no query for the list, so this sends a request for the lane's millionth node. In its refusal, release 0.6.0
-    names the nodes. Release 0.5.0 only gives their number, so they are then addressed by position."""
+    Older releases have no query for this list, so this function provokes a refusal by requesting the lane's millionth
+    node. Release 0.6.0 names the lane's nodes in the refusal. Release 0.5.0 only gives their number, so they are then
+    addressed by position."""
 
     def by_position(position: int) -> str:
         return f"{seed} {position}" if backups else f"{seed} {position} primary"
@@ -96,8 +97,8 @@ class OneCharge:
         except BaseException:
             self._lacks_receipt = True
             raise
-        # This response header means that the chosen node has left the lane. HAProxy has then charged nothing, so the
-        # next copy of the request is charged.
+        # Charge the next copy of the request instead if the response has the header `PICK`. That header means that the
+        # chosen node has left the lane, so HAProxy has charged nothing.
         self._is_due = PICK in response.headers
         return response
 

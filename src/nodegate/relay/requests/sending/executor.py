@@ -159,9 +159,9 @@ class Executor:
     def _repeat(self, job: Job, rejection: Rejection, spent: Spent, judge: GapJudge | None) -> Job | None:
         """Build the request for a retry. Return None if the retry limits are reached, or if it is a write that cannot
         safely be sent twice."""
-        # If the relay has left a request's validation to HAProxy, HAProxy may have passed it to another of the relay's
-        # handlers, which makes its own retries. To avoid multiplying them, such a request is retried here only if
-        # HAProxy names a node that has failed.
+        # A request that HAProxy has validated itself is retried here only if HAProxy names a node that has failed.
+        # Otherwise HAProxy may have passed the request to another of the relay's handlers, which has already made its
+        # own retries.
         decision = self.decision_for(job) if rejection.attempts else job.decision
         if decision is None or decision.allowed is None:
             return None
@@ -216,9 +216,9 @@ def _is_futile(last: _Outcome, best: _Outcome, advice: Advice, judge: GapJudge |
 def _is_better(last: _Outcome, earlier: _Outcome) -> bool:
     """Whether the client should get the last attempt's outcome instead of an earlier one.
 
-    Normally it should. But if the earlier result was merely incomplete, it is kept until a more complete one arrives.
-    An error that ends the retries replaces it in two cases, in which it could mislead the client: its node has pruned
-    the needed history, or no node has the needed block."""
+    Normally it should. But an earlier result that was merely incomplete is kept until a more complete one arrives. An
+    error that ends the retries still replaces such a result if the result could mislead the client. That is so if the
+    earlier node has pruned the needed history, or if no node has the needed block."""
     if earlier.gaps is None or earlier.gaps.reason is None:
         return True
     final = None if last.rejection else last.response

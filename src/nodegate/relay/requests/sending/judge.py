@@ -51,7 +51,8 @@ class GapJudge:
 
     @property
     def needed_data(self) -> tuple[Data, ...]:
-        """The kinds of old data that the next node must have, because the nodes so far have lacked them."""
+        """The kinds of old data, such as blocks or indexes, that the nodes tried so far have lacked. The node for the
+        next retry must have them."""
         return tuple(
             dict.fromkeys(data for each in self._judged if not each.node_has_data for data in each.need.data)
         )

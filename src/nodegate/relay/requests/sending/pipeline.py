@@ -83,7 +83,8 @@ def _judge_for(executor: Executor, job: Job, results: Results) -> GapJudge | Non
 async def _complete_transaction(
     executor: Executor, job: Job, response: HttpResponse, rule: FillRule, gaps: Gaps
 ) -> None:
-    """Change the response to a transaction in place, so that it has all the fields that the client has requested."""
+    """Add the requested fields that a node has omitted from its result for a submitted transaction, such as balance
+    changes. `response` is changed in place."""
 
     async def fetch(body: bytes) -> bytes | None:
         return (await _follow_up(executor, job, body))[1]

@@ -94,8 +94,8 @@ class Proposal:
             message = f"no block was built, because the node did not accept the fee recipient ({reason})"
             return error_response(HTTPStatus.SERVICE_UNAVAILABLE, message)
         preferences = await self._read(PROPOSER_PREFERENCES)
-        # Send the node the proposer's preferences for this slot. Errors are ignored, because a node that already has
-        # them may reject them as duplicates.
+        # Before the node builds the block, send it the proposer preferences that are stored for this slot. Errors are
+        # ignored, because a node that already has the preferences may reject them as duplicates.
         await self._post(
             pick, PROPOSER_PREFERENCES, [each for each in preferences if each.last_slot == self._slot]
         )
