@@ -47,9 +47,9 @@ async def await_block(ctx: RoutingContext) -> None:
     suggested = ctx.next_server
     ctx.next_server = ""
     await ctx.find_own_node()
-    # Leave the request to HAProxy if there is no node to wait for. With an empty lane, HAProxy returns a more specific
-    # error. With only third parties, none of them the client's sticky node, load balancing picks one, and HAProxy
-    # checks afterwards that it had the required block.
+    # Do not wait for a block if the lane is empty: HAProxy then returns a more specific error. Do not wait either if
+    # the lane has only third parties, none of them the client's sticky node. Load balancing then picks a node, and
+    # HAProxy checks afterwards that it had the required block.
     if not ctx.record.text.lane_size or (ctx.record.text.has_third_parties and not lane_nodes(ctx)):
         return
     for look, delay in enumerate(ctx.delays(SHORT_WAIT)):

@@ -42,7 +42,8 @@ SHORT_WAIT = 2.0
 """Seconds to wait for something that may never come, such as a block that no node is known to have."""
 
 HURRIED_WAIT = 0.4
-"""Seconds to wait for a node to catch up, in a lane where HAProxy stops inspecting a response after two seconds."""
+"""Seconds to wait for a node to catch up when HAProxy needs a quick routing decision. In some lanes, HAProxy stops
+inspecting a response two seconds after the attempt began, so a longer wait would come too late."""
 
 MAX_WAIT = 5.0
 """Seconds for all waits of one request together, over all its attempts. Most client libraries give up after ten."""
@@ -74,7 +75,8 @@ class Unavailable(Exception):
 
 
 class OwnNode(NamedTuple):
-    """The node that load balancing gives the request, in a pool with third parties."""
+    """The client's sticky node, in a pool with third parties: the node to which load balancing sends the client's
+    requests."""
 
     id: int
     height: int
@@ -101,7 +103,8 @@ class LogCheck(NamedTuple):
 
 @dataclass(slots=True)
 class HeadsRound:
-    """The latest round of asking a pool's nodes for their heads, which concurrent requests share."""
+    """The result of last asking a pool's nodes for their head heights. Concurrent requests share it, instead of each
+    asking the nodes itself."""
 
     started: float = -math.inf
     heights: dict[str, int] = field(default_factory=dict)
@@ -116,8 +119,9 @@ class HeadsRound:
         sleep: Callable[[float], Awaitable[None]],
         interval: float = PROBE_INTERVAL,
     ) -> dict[str, int]:
-        """Return the heights that `ask` finds. Concurrent callers share one round, but never a round that began before
-        they called, whose heights could be outdated."""
+        """Return the nodes' head heights, by calling `ask` at most once per `interval` seconds. Concurrent callers
+        share one call of `ask`. A caller never gets the result of a call that began before it arrived, because those
+        heights could be outdated."""
         called = now()
         async with self.lock:
             if self.started < called:
@@ -154,8 +158,8 @@ class RoutingContext:
         self.record = parse_record(referral)
         """The guard's latest snapshot of the nodes and the client. Each refresh or probe replaces it."""
         self.members = self.record.nodes
-        """The nodes that HAProxy listed when it requested the decision, by server name. Among the candidates for a
-        retry, trusted primaries come first."""
+        """The nodes that HAProxy listed when it asked the relay for this routing decision, by server name. Trusted
+        nodes of the primary tier come before the other candidates for a retry."""
         self.attempts = list(parse_attempts(referral.tried))
         self.ticket = referral.ticket
         """The guard's state for monotonic reads: chiefly the newest block that the client had seen when the attempt
@@ -169,8 +173,8 @@ class RoutingContext:
         """The servers that may not have indexed the requested logs yet."""
         self.log_check = ""
         self.invited = ""
-        """A server that is exempt from the rule that requests are not diverted to third parties, for example because
-        only it keeps the requested old data; "" for none."""
+        """The name of one server to which this request may be diverted even if it is a third party's, for example
+        because only it keeps the requested old data; "" for none."""
         self.own = None
         if referral.own_node:
             number, height, server = referral.own_node.split(" ")
@@ -200,12 +204,11 @@ class RoutingContext:
 
     @cached_property
     def holdings(self) -> Mapping[str, Holdings]:
-        """How much old data each node keeps, by server name.
+        """How much old data each node keeps, by server name. Normally this is what the daemon has published.
 
-        Normally this is what the daemon has published. If a lookup by hash needs a least-pruned node to confirm a "not
-        found", it is reduced to two ranks: 0 for the least-pruned nodes, and 1 for the others. A dummy server "" then
-        has rank 0 too, so that a pruned node does not seem to keep the most history while the least-pruned ones are
-        down."""
+        If a "not found" for a hash must be confirmed by a least-pruned node, only two ranks are used: 0 for the
+        least-pruned nodes, and 1 for all others. A dummy server "" then has rank 0 too, so that a pruned node does not
+        seem to keep the most history while the least-pruned nodes are down."""
         if not self.referral.lacks_old_item:
             return self.gateway.members(self.referral.pool).holdings
         ranks = {node.server: int(not node.has(Flag.LEAST_PRUNED)) for node in self.members.values()}
@@ -285,7 +288,7 @@ class RoutingContext:
 
     @cached_property
     def is_lack_expected(self) -> bool:
-        """True if even a correct node would lack the requested data."""
+        """True if even a correct node would lack the requested data, such as a block after the pool's head."""
         return is_lack_expected(self.referral, self.decision, self.gateway)
 
     @cached_property
@@ -404,7 +407,7 @@ class RoutingContext:
         self.record = parse_record(await self.gateway.read_record(query))
         return self.record
 
-    # Requests to nodes
+    # The following methods send the relay's own requests to nodes, such as probes for a block.
 
     async def ask(
         self, server: str, height: int | None = None, timeout: float = PROBE_TIMEOUT
@@ -446,7 +449,8 @@ class RoutingContext:
         client = {CLIENT: self.referral.affinity or str(self.turn), BALANCED: "1"}
         asked, response = await self._ask(client, None, PROBE_TIMEOUT)
         if response is None:
-            # Some kinds have no request for the head. Any other response, even an error, names the node too.
+            # Some kinds of node have no request for the head. Send a dummy request instead: HAProxy names the
+            # responding node even if the response is an error.
             request = NodeRequest(body=b"{}", headers=form_headers(self.referral))
             response = await self.gateway.call(self.referral.pool, request, client, PROBE_TIMEOUT)
         if response is None or not response.server:

@@ -71,7 +71,8 @@ async def _select(ctx: RoutingContext) -> Instruction:
 
 
 async def _find_own_node(ctx: RoutingContext) -> Instruction:
-    # A call that falls back from trusted nodes must not follow the client's last transaction to one of them.
+    # For a request that was diverted to a trusted node, find the fallback node by plain load balancing. The usual
+    # lookup would return the node that got the client's last transaction, which may be a trusted one again.
     if ctx.referral.diverted:
         ctx.own = await ctx.balanced_node()
     else:
@@ -101,14 +102,14 @@ async def _after_lookup(ctx: RoutingContext) -> Instruction | None:
     Return None to accept the response."""
     referral = ctx.referral
     # Accept a partial result, such as 8 of 10 transactions, if the relay's retry loop will fetch the rest and merge it.
-    # A plain retry would lose the 8. This does not apply if the missing transactions were just submitted: the guard
-    # knows which node has received them, so they are looked up there.
+    # An ordinary retry would discard the transactions already found. Transactions that were just submitted are an
+    # exception: they are looked up at the node that received them, which the guard knows.
     if referral.may_be_old and history.is_left_to_executor(ctx) and not is_error(ctx.text):
         return None
     is_first_miss = not ctx.discarded_as(RetryReason.BEHIND)
-    # If the node lacks the newest block that the client has seen, treat its "not found" as a stale response. That makes
-    # the retry wait for a node with this block. An ordinary retry after a "not found" does not wait, and its result
-    # could pass as up to date although it is stale too.
+    # Check whether the responding node lacks the newest block that the client has seen. If so, its "not found" is
+    # treated as stale, so that the retry waits for a node with that block. An ordinary retry after a "not found" does
+    # not wait, and could return another stale result unnoticed.
     lacks_floor = any(node.server == referral.server and not node.has_floor for node in ctx.record.by_floor)
     has_asked_highest = referral.needs_heads and not is_first_miss and heads.covers_pool(ctx)
     is_open = referral.lacks_old_item or not (has_asked_highest and referral.may_be_old)
@@ -153,9 +154,9 @@ async def _after_range(ctx: RoutingContext) -> Instruction | None:
 async def _after_older(ctx: RoutingContext) -> Instruction:
     """Handle a response that may be older than a block that the client has seen: recheck, retry or refuse it."""
     referral = ctx.referral
-    # The response may only seem stale because the guard does not know how high the client's previous nodes were. So ask
-    # them for their heads, and have HAProxy check the response again. Usually they are not ahead of the responding
-    # node, and no retry is needed.
+    # The response may only seem stale, because the guard does not know the heights of the nodes that served the client
+    # before. So ask those nodes for their heads, and have HAProxy check the response again. Usually they are not ahead
+    # of the responding node, and no retry is needed.
     if not referral.is_rechecked and await floors.close_reads(ctx, referral.server):
         return Instruction(action=Action.RECHECK)
     if ctx.is_write:
@@ -165,7 +166,8 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
     if not faults.may_retry(ctx, RetryReason.OLDER):
         return steps.refuse(floors.no_floor(ctx))
     if not ctx.responder.is_trusted and not faults.has_discarded_response(ctx.attempts):
-        # No response was discarded before, so load balancing has chosen this third party as the client's sticky node.
+        # Record the responding third party as the client's sticky node. No earlier response was discarded, so load
+        # balancing itself must have chosen this node.
         ctx.own = OwnNode(ctx.responder.id, 0, referral.server)
     if instruction := await lagging_archive.review(ctx):
         return instruction
@@ -178,17 +180,16 @@ async def _retry_at_floor(ctx: RoutingContext) -> Instruction:
     """Retry the request at a node that has the newest block that the client has seen, or refuse it."""
     referral = ctx.referral
     if ctx.unindexed and floors.best_node(ctx) is None:
-        # The only nodes with the newest block that the client has seen may be those that were excluded for not having
-        # indexed its logs. So retry without naming a node: the selection of the retry's node checks afresh which nodes
-        # have indexed the logs.
+        # Retry without naming a node, so that the relay checks afresh which nodes have indexed the requested logs. The
+        # only nodes with the newest block that the client has seen may be those that the previous check excluded.
         return await steps.take(ctx, Step(RetryReason.OLDER, refusal=floors.no_floor(ctx)))
     node = await floors.await_floor(ctx, HURRIED_WAIT if referral.is_hurried else MAX_WAIT)
     if node is None:
         return Instruction(action=Action.DEFER) if referral.is_hurried else steps.refuse(floors.no_floor(ctx))
     if nonces.is_pending_nonce(ctx):
         return await nonces.take_greater(ctx, node.server)
-    # If an earlier node returned "not found" and this stale response has found no more, record its node as lacking the
-    # item rather than as stale. Later retries may return to a stale node, but skip one that lacks the item.
+    # If an earlier node returned "not found" and this stale response has found no more, record the responding node as
+    # lacking the item, not as stale. Later retries then skip this node, whereas they may return to a stale one.
     is_search = bool(ctx.discarded_as(RetryReason.BEHIND)) and node.server != referral.server
     reason = RetryReason.BEHIND if is_search else RetryReason.OLDER
     return await steps.take(ctx, Step(reason, Advice(node.server), floors.no_floor(ctx)))

@@ -25,7 +25,8 @@ def is_lack_expected(referral: Referral, decision: Decision, gateway: Gateway) -
         return False
     if heights.head < decision.allowed.newest_block < ANY_BLOCK:
         return True
-    # Reads below `state.old` go to nodes that are confirmed to have that state.
+    # These are the heights whose state a correct node may have pruned. Heights below `state.old` are excluded, because
+    # reads of them go only to nodes that are confirmed to have that state.
     may_be_pruned = range(heights.state.old, heights.head - RECENT_STATE)
     requested = (call.state_height for call in gateway.calls_in(referral))
     return any(height in may_be_pruned for height in requested if height is not None)

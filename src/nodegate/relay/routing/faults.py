@@ -16,7 +16,7 @@ from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.record import Node
 
 MAX_NODES = {
-    # Internal errors get the fewest nodes, because the call itself may be crashing them.
+    # After internal errors, a request is tried on the fewest nodes, because the call itself may be crashing them.
     RetryReason.INTERNAL: 2,
     RetryReason.MISSING: 3,
     RetryReason.PRUNED: 3,
@@ -83,9 +83,9 @@ def candidates(
 def is_worth_waiting(ctx: RoutingContext, fault: RetryReason) -> bool:
     """True if a retry is allowed after `fault`, and another node could take it once that node has the requested blocks
     and logs."""
-    # Do not wait for another node after an error such as "header not found". It may come from just one lagging backend
-    # behind a provider's URL, so the same node may succeed next time. If HAProxy then finds the response stale, the
-    # request can be repeated at that node.
+    # Do not wait for another node after an error such as "header not found". The error may come from just one lagging
+    # backend behind a provider's URL, so the same node may succeed next time. Without the wait, the request can be
+    # repeated at that node if HAProxy finds the response stale.
     if fault is RetryReason.MISSING:
         return False
     return may_retry(ctx, fault) and bool(_others(ctx, may_return=fault not in BLAMELESS))
@@ -127,9 +127,9 @@ def node_after(ctx: RoutingContext, fault: RetryReason) -> Node | None:
         lacking = [ctx.referral.server, *ctx.discarded_as(fault)]
         useless = frozenset().union(*(ctx.holdings_of(server).features for server in lacking))
         nodes.sort(key=lambda node: ctx.holdings_of(node.server).features <= useless)
-    # With no untried node left, return to one whose response was discarded only because it lagged: even its "not found"
-    # is better than an error. Its new response may be stale and need yet another retry, so do this only while the limit
-    # on such retries allows one.
+    # If no untried node is left, return to a node whose response was discarded only because it lagged: even its
+    # "not found" is better than an error. Its new response may be stale too, so do this only if the limit on retries
+    # after stale responses allows one more.
     if not nodes and fault not in BLAMELESS and may_retry(ctx, RetryReason.OLDER):
         nodes = candidates(ctx, may_return=True)
     return nodes[0] if nodes else None

@@ -25,16 +25,16 @@ MAX_ASKS = 3
 """Maximum number of nodes to probe in one poll."""
 
 CLOSE_ROUNDS = 2
-"""Maximum rounds of asking the nodes that a client has read from for their heads, to find the newest block that it may
-have seen. A second round is needed if the first reveals a reorg, or a newer block that changes the choice of node."""
+"""The most rounds of asking a client's recent nodes for their heads, to find the newest block that the client may have
+seen. A second round is needed if the first reveals a reorg, or a newer block that changes the choice of node."""
 
 RELEASE_STEPS = 3
 """Number of steps in which the guard relaxes monotonic reads if no node has the newest block that the client has seen:
 it ignores that block's hash, then accepts the highest available block, then any. See `Floor.release` in floors.zig."""
 
 _PATIENT_LOOKS = 2
-"""Number of initial polls, in a wait for a node with the newest block that the client has seen, that ask nodes only for
-that block. In later polls the relay also asks for their heads, and may accept an older block in case the client's was
+"""The number of initial polls that ask nodes only for the newest block that the client has seen, while a request waits
+for that block. Later polls also ask for the nodes' heads, and may accept an older block, in case the client's block was
 orphaned."""
 
 
@@ -135,13 +135,14 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
     """Wait up to `seconds` for a node that has the newest block that the client has seen, and return it; None if no
     node catches up. Also refresh the request's monotonic-read state, `ctx.ticket`.
 
-    During the first two seconds, the guard may lower the requirement to an older block if no node has the client's.
-    After that it does not, so a long wait ends in an error rather than a stale result. The relay then also accepts a
-    node that has already failed this request, and keeps waiting only if the client saw its block within the last few
-    seconds.
+    During the first two seconds, the guard may settle for an older block if no node has the client's block. After two
+    seconds:
 
-    A block that only a third party has shown is given up after two seconds at the latest. The guard alone would insist
-    on it for as long as that node keeps serving the client's other calls."""
+    - The guard no longer settles for an older block, so a long wait ends in an error rather than a stale result.
+    - A block that only a third party has returned is the exception, and is no longer required. Otherwise the guard
+      would insist on it for as long as that node serves the client's other calls.
+    - A node that has already failed this request is accepted too.
+    - The wait continues only if the client saw its block within the last few seconds."""
     short_end = ctx.gateway.now() + SHORT_WAIT
     node = None
     for look, delay in enumerate(ctx.delays(seconds)):
@@ -196,10 +197,11 @@ def _is_final(ctx: RoutingContext, node: Node, *, needs_home: bool) -> bool:
 
 
 def _servers_to_ask(ctx: RoutingContext, look: int, *, only_preferred: bool) -> list[str]:
-    """Choose the servers to probe in poll number `look`, among those not known to have caught up with the client.
+    """Choose the servers to probe for the newest block that the client has seen, in poll number `look` of a wait.
+    Servers that are known to have that block are skipped, and the list is empty if the client's sticky node has it.
 
-    None are needed if the client's sticky node has caught up. With `only_preferred`, only that node is probed, or if
-    the client has none, only nodes that are neither backups nor deprioritised."""
+    With `only_preferred`, only the sticky node is probed. If the client has none, only nodes that are neither backups
+    nor deprioritised are probed."""
     home = home_of(ctx)
     if home and look == 0 and _is_futile_to_ask(ctx, home):
         return []
@@ -210,11 +212,11 @@ def _servers_to_ask(ctx: RoutingContext, look: int, *, only_preferred: bool) -> 
 
 
 def _is_futile_to_ask(ctx: RoutingContext, home: Node) -> bool:
-    """True if probing the client's sticky node `home` is not worth the round trip: it is distant and probably still
-    behind, while another node can serve at once.
+    """True if probing the client's sticky node `home` is not worth the round trip, because that node is distant and
+    probably still behind, while another node can serve at once.
 
-    The probe is skipped only if the client has just read from the other node, or just seen a new block. Otherwise
-    clients would never return to their sticky nodes, and all would end up at the few trusted ones."""
+    This applies only if the client has just read from the other node, or has just seen a new block. If the probe were
+    always skipped, clients would never return to their sticky nodes, and would all end up at the few trusted nodes."""
     if ctx.record.is_writing or home.server not in ctx.distant:
         return False
     other = best_node(ctx)
@@ -245,9 +247,10 @@ async def _probe_all(ctx: RoutingContext, servers: Sequence[str], height: int | 
 
 async def _best_after_closing(ctx: RoutingContext) -> Node | None:
     node = best_node(ctx)
-    # The nodes that recently served the client are now asked for their heads, to find the newest block that it may have
-    # seen. The chosen node is normally skipped, because it cannot be behind its own earlier responses. But without a
-    # sticky node, and with all nodes caught up, load balancing may pick a different one, so all are asked.
+    # The nodes that recently served the client are asked for their heads next, to find the newest block that the client
+    # may have seen. The node chosen for this request is normally skipped, because it cannot be behind its own
+    # responses. It is asked too if load balancing may pick another node: when the client has no sticky node, and all
+    # nodes have caught up.
     is_balanced = home_of(ctx) is None and all_have_floor(ctx)
     for _ in range(CLOSE_ROUNDS):
         if not await close_reads(ctx, node.server if node and not is_balanced else ""):
@@ -257,11 +260,11 @@ async def _best_after_closing(ctx: RoutingContext) -> Node | None:
 
 
 async def _best_after_release(ctx: RoutingContext, *, is_early: bool, is_overdue: bool) -> Node | None:
-    """Find a node although none has the newest block that the client has seen, by having the guard relax that
-    requirement step by step. Return None if the block must still be awaited, or no node qualifies.
+    """Choose a node although none has the newest block that the client has seen, by having the guard relax that
+    requirement step by step. Return None if the request must keep waiting for the block, or no node qualifies.
 
-    - `is_early`: a block may be given up if the guard no longer insists on it.
-    - `is_overdue`: an unconfirmed block is given up in any case."""
+    - `is_early`: relax the requirement if the client saw the block more than a few seconds ago.
+    - `is_overdue`: relax the requirement if the block is unconfirmed, and may be a third party's invention."""
     # Keep requiring the newest block that the client has seen if a trusted node has it, and is unusable only because it
     # lacks an optional index that this method needs. Relaxing the requirement would allow stale results for all of the
     # client's other calls.

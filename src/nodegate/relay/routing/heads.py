@@ -23,7 +23,8 @@ HEAD_TIMEOUT = 0.5
 
 
 def covers_pool(ctx: RoutingContext) -> bool:
-    """True if the pool is small enough for one round of head requests to reach all trusted primaries."""
+    """True if the pool is so small that the relay can ask all trusted nodes of the primary tier for their heads at
+    once."""
     return len(_servers(ctx)) <= MAX_ASKED
 
 
@@ -50,7 +51,8 @@ async def highest(ctx: RoutingContext, lacking: str) -> str:
 async def _ask_all(ctx: RoutingContext, servers: list[str]) -> dict[str, int]:
     """Ask the nodes for their heads, and return the heights by server."""
     heights = await _heights(ctx, servers)
-    # One lost packet must not hide the only node with the item. A node that was unreachable before gets no second probe.
+    # Probe the nodes that have not responded a second time, so that one lost packet cannot hide the only node with the
+    # requested item. Nodes that were already unreachable are skipped.
     silent = [each for each in servers if each not in heights and ctx.members[each].is_reachable]
     return heights | await _heights(ctx, silent)
 

@@ -47,7 +47,7 @@ paginated call there. If the page is already full, newer blocks cannot change it
 _LACKING = (RetryReason.BEHIND, RetryReason.PRUNED)
 
 
-# Reviewing a response in which HAProxy suspects missing old data
+# The following functions review a response that HAProxy suspects of lacking pruned data.
 
 
 async def review(ctx: RoutingContext) -> Instruction | None:
@@ -65,9 +65,9 @@ async def review(ctx: RoutingContext) -> Instruction | None:
             return None
         gaps = await _cleared(ctx, gaps)
     if gaps.node_has_data and gaps.kind is ResponseKind.NOT_FOUND and not ctx.rules.compare_heads:
-        # The item is too recent to have been pruned, but the responding node may be lagging. The policy does not have
-        # this method retried at the highest node (`compare_heads`), so try a node with more history in case it got the
-        # item's block first.
+        # The missing item is too recent to have been pruned, but the responding node may be lagging. Try a node with
+        # more history, in case that node got the item's block first. Methods with `compare_heads` in their policy are
+        # retried at the node with the highest head instead.
         return await _fetch_more(ctx, gaps._replace(need=ctx.query.need), is_optional=True)
     if gaps.node_has_data:
         return None
@@ -138,10 +138,12 @@ def _gaps(ctx: RoutingContext, server: str, status: int, text: bytes, *, is_whol
     if referral.form != "rest":
         found = ctx.gateway.classify(referral.pool, status, text)
         return ctx.query.gaps(server, status, text, found, is_whole=is_whole)
-    # The request reads a list that starts at the oldest item (`oldest_first`), which a pruned node shortens silently.
+    # Treat even a successful response as possibly incomplete if the request reads a list that starts at the oldest item
+    # (the policy's `oldest_first`). A pruned node shortens such a list silently.
     if referral.may_hide_gap and status == HTTPStatus.OK:
         return Gaps(is_in_doubt=True, need=HISTORY, node_has_data=ctx.query.has(HISTORY, server))
-    body = text if referral.verb == "POST" else b""  # only GraphQL says "not found" in its body
+    # Search the body only for GraphQL, which uses POST. Other REST APIs report "not found" in the HTTP status.
+    body = text if referral.verb == "POST" else b""
     return ctx.query.gaps(server, status, body, Classification(outcome=CallOutcome.OK))
 
 
@@ -170,7 +172,7 @@ async def _cleared(ctx: RoutingContext, gaps: Gaps) -> Gaps:
     return await ctx.gateway.doubts(referral.pool).cleared(ctx.query, gaps, text, node, archive)
 
 
-# Choosing nodes for requests that the relay retries itself, after it has found data missing from a response
+# The following functions choose the node for a request that the relay retries itself because a response lacked data.
 
 
 def is_left_to_executor(ctx: RoutingContext) -> bool:
@@ -232,7 +234,8 @@ def _open_need(ctx: RoutingContext) -> Need:
     return ctx.query.need._replace(data=tuple(map(Data, parse_advice(ctx.referral.tried).need)))
 
 
-# Lookups by hash in a pool where some nodes are pruned: see `haproxy/config/retries/pruned.py`
+# The following functions handle a lookup by hash in a pool where some nodes are pruned. HAProxy's part is in
+# `haproxy/config/retries/pruned.py`.
 
 
 async def find_old_item(ctx: RoutingContext) -> Instruction | None:
@@ -243,7 +246,8 @@ async def find_old_item(ctx: RoutingContext) -> Instruction | None:
     if ctx.query.has(HISTORY, *asked):
         return None
     nodes = faults.candidates(ctx)
-    # The least-pruned nodes may all be backups or volunteers' archives, which get no ordinary retries.
+    # Also consider the nodes with the most history. They may all be backups or third parties, which are no candidates
+    # for an ordinary retry.
     nodes += [
         node for node in ctx.members.values() if node.has(Flag.IN_HISTORY) and not ctx.has_failed(node.server)
     ]
@@ -266,7 +270,8 @@ async def refuse_lacking_calls(ctx: RoutingContext, reason: RetryReason) -> Inst
 
 async def repeat_calls_alone(ctx: RoutingContext, reason: RetryReason) -> Instruction:
     """Have the executor (the relay's retry loop) repeat each failed call of a batch alone."""
-    # The executor checks the beginning of a response only after a retry.
+    # Accept the response if the relay's retry loop has already retried this batch. The loop then checks the whole
+    # response, and repeats the failed calls itself. Before a retry, it skips the response's beginning.
     if ctx.referral.has_executor and has_retried_calls(ctx.attempts):
         return Instruction()
     return await steps.take_in_executor(ctx, Step(reason, Advice(ctx.referral.server), NO_HISTORY))
@@ -311,7 +316,7 @@ def _member_discarded_as(ctx: RoutingContext, *reasons: RetryReason) -> str:
     return next((node.server for node in nodes if node and node.has(Flag.LEAST_PRUNED)), "")
 
 
-# Choosing a node with more history
+# The following functions choose a node that keeps more history than the nodes already asked.
 
 
 def _is_just_sent(ctx: RoutingContext) -> bool:
@@ -331,7 +336,8 @@ async def nodes_keeping_more(
     def order(server: str) -> tuple[object, ...]:
         own = ctx.holdings[server]
         ranks = [own.rank(data) for data in (*need.data, *ctx.query.need.data)]
-        # Hashing keeps a client at the same one of several equal nodes.
+        # Break ties by a hash of the client and the server, so that a client keeps using the same one of several equal
+        # nodes.
         turn = hash((ctx.referral.client, server))
         return own.claim is not Claim.TRUSTED, ranks, server not in primaries, turn
 
@@ -399,7 +405,8 @@ async def _read(ctx: RoutingContext, server: str, call: bytes) -> bytes:
 
 async def _wait_for_height(ctx: RoutingContext, server: str, others: Collection[str]) -> None:
     """Wait until a server is as high as the `others` are now. Raises Unavailable if that takes too long."""
-    # Fall back to the recorded height: a node that has just died may have shown the client its newest block.
+    # Find the highest head among the other nodes. For a node that does not respond, use the newest block that the
+    # client has seen: the node may have returned that block just before it died.
     newest = max([(await ctx.ask(each)).height or ctx.record.height for each in others])
     for delay in ctx.delays(MAX_WAIT):
         await ctx.pause(delay)

@@ -33,8 +33,9 @@ _LACKING = (RetryReason.PRUNED, RetryReason.ELSEWHERE, RetryReason.BEHIND)
 
 
 def may_lack_state(ctx: RoutingContext) -> bool:
-    """True if the responding node has pruned the state that a call names, and keeps less than another node. Some nodes
-    respond in the same way for a block that they do not have yet."""
+    """True if the responding node has reported the requested state as pruned, and another node keeps more old state.
+    Only calls for blocks below the pool's head count, because some nodes return the same error for a block that they do
+    not have yet."""
     if ctx.referral.fault != RetryReason.PRUNED or not _is_kept_elsewhere(ctx, _OLD_STATE):
         return False
     head = ctx.query.heights.head or 0
@@ -43,7 +44,8 @@ def may_lack_state(ctx: RoutingContext) -> bool:
 
 
 async def find_state(ctx: RoutingContext) -> Instruction:
-    """Retry a call for pruned state. Refuse it if no node is left, because the response may look like a result."""
+    """Retry a call at another node, after the responding node has pruned the requested state. If no node is left,
+    return an error to the client, because a pruned node's response may look like a valid result."""
     retry = await _retry(ctx, _OLD_STATE, RetryReason.PRUNED, NO_HISTORY)
     return retry or await history.refuse_lacking_calls(ctx, RetryReason.PRUNED)
 
@@ -63,8 +65,9 @@ async def find_blobs(ctx: RoutingContext, fault: RetryReason) -> Instruction | N
 
 
 def ignores_lag(ctx: RoutingContext) -> bool:
-    """True if a stale response to a request for blobs is acceptable, after another node has lacked them. It is if the
-    response is empty too, or if the request names a specific block that no fork has put in doubt."""
+    """True if a lagging node's response to a request for blobs may be accepted, after another node has lacked the
+    blobs. It is accepted if it has no blobs either, or if the request names a specific block that no fork has put in
+    doubt."""
     if ctx.rules.blobs_segment is None or not ctx.discarded_as(RetryReason.PRUNED, RetryReason.ELSEWHERE):
         return False
     if ctx.referral.status != HTTPStatus.OK:
@@ -96,7 +99,8 @@ async def _check_short_list(ctx: RoutingContext) -> Instruction | None:
 
 
 def _may_absent_node_have(ctx: RoutingContext) -> bool:
-    """True if a trusted node that is down may have the blobs, although it is not known to keep more than the others."""
+    """True if the requested blobs may be on a trusted node that is down or has failed this request, even though that
+    node is not known to keep more blobs than the others."""
     name = _block_name(ctx)
     is_old = name.isdecimal() and int(name[:20]) < (ctx.query.heights.head or 0) - RETAINED_SLOTS
     serving = set(ctx.gateway.members(ctx.referral.pool).servers.values())
@@ -111,8 +115,9 @@ def _may_absent_node_have(ctx: RoutingContext) -> bool:
 async def _retry(
     ctx: RoutingContext, need: Need, reason: RetryReason, refusal: str = ""
 ) -> Instruction | None:
-    """Send the call to a node that keeps more, or else to any other. Return None if no node or retry is left. A third
-    party gets it only after a second node has lacked the data."""
+    """Retry the call at a node that keeps more of the data in `need`, or else at any other node. Return None if no node
+    or retry is left. If an ordinary retry is still possible, a third party is preferred for its longer history only
+    after two nodes have lacked the data."""
     if not faults.may_retry(ctx, reason):
         return None
     asked = _asked(ctx)
@@ -134,19 +139,21 @@ def _is_kept_elsewhere(ctx: RoutingContext, need: Need) -> bool:
 
 
 def _lagging(ctx: RoutingContext) -> list[str]:
-    """The servers whose responses were discarded only as stale. They have the data, even if no sample has shown it yet."""
+    """List the servers whose responses to this request were discarded only for being stale. They count as having the
+    requested data, even if the probes have not shown that yet."""
     asked = _asked(ctx)
     return [server for server in ctx.discarded_as(RetryReason.OLDER) if server not in asked]
 
 
 def _block_name(ctx: RoutingContext) -> str:
-    """The slot, root or name, such as `head`, in the request's path."""
+    """Return the block id from the path of a request for blobs: a slot, a block root, or a name such as `head`."""
     segments = ctx.referral.target.partition("?")[0].split("/")[1:]
     return "".join(segments[ctx.rules.blobs_segment :][:1])
 
 
 def _may_lack_block(ctx: RoutingContext) -> bool:
-    """True if the requested block may be so old that only some nodes keep it. Otherwise its slot is empty."""
+    """True if the requested beacon block may be so old that only some nodes keep it. If False, a node's failure to find
+    the block means that its slot is empty."""
     name = _block_name(ctx)
     blocks = ctx.query.heights.blocks
     is_recent = name.isalpha() or (name.isdecimal() and int(name[:20]) >= blocks.old)
@@ -154,7 +161,8 @@ def _may_lack_block(ctx: RoutingContext) -> bool:
 
 
 async def _commitments(ctx: RoutingContext) -> list[bytes] | None:
-    """Read the commitments of the requested block from the responding node; None if it does not return the block."""
+    """Fetch the requested beacon block from the responding node, and return its KZG commitments, one for each blob.
+    Return None if the node does not return the block."""
     referral = ctx.referral
     for path in BLOCK_PATHS:
         request = NodeRequest(path + _block_name(ctx), headers=form_headers(referral))
@@ -176,5 +184,6 @@ def _at_indices(commitments: Sequence[bytes], indices: set[str]) -> list[bytes]:
 
 
 def _has_hash(commitments: Sequence[bytes], hashes: set[str]) -> bool:
-    """Whether a commitment has one of the versioned `hashes` (EIP-4844). Without hashes, any commitment does."""
+    """Whether any of a block's blob `commitments` matches one of the requested versioned `hashes` (EIP-4844). If
+    `hashes` is empty, any commitment matches."""
     return any(not hashes or f"0x01{hashlib.sha256(each).hexdigest()[2:]}" in hashes for each in commitments)

@@ -19,8 +19,9 @@ from nodegate.relay.routing.steps import Step
 
 
 async def review(ctx: RoutingContext) -> Instruction | None:
-    """Decide about the stale response of a least-pruned node to lookups that a pruned node has not found. Return None
-    if the response is of another kind, or has found no more."""
+    """Decide whether to accept a response from a lagging archive node, after a pruned node has not found the requested
+    items. Return None to leave it to the usual handling of stale responses: if it is not such a response, or has found
+    no more than the pruned node."""
     if not ctx.referral.history_lane or not ctx.responder.has(Flag.LEAST_PRUNED):
         return None
     lacking = ctx.discarded_as(RetryReason.BEHIND)
@@ -33,19 +34,21 @@ async def review(ctx: RoutingContext) -> Instruction | None:
     if not lookups.has_found_more(ctx):
         return None
     if witness and len(calls) > 1:
-        # Retry the batch at the pruned node that has the client's block, for its recent results. Each call that it does
-        # not find is then repeated alone.
+        # Retry the batch at the pruned node that has the newest block that the client has seen, so that recent results
+        # are up to date. Each call that this node cannot serve is then repeated alone.
         return await steps.take_in_executor(ctx, Step(RetryReason.BEHIND, Advice(witness), lookups.UNDECIDED))
     block = block_of(ctx.text)
     has_block = await lookups.has_block(ctx, witness, block) if witness and block else None
     if has_block:
         return Instruction()
-    # If the witness has another block in its place, the item is an orphan of one of the two branches.
+    # The pruned node has not confirmed the block of the item that the archive node has found. If it has a different
+    # block at that height, the two nodes are on different forks, and the relay must find out which fork wins.
     return await lookups.settle_branches(ctx, may_be_pruned=has_block is None)
 
 
 def _needs_no_new_block(ctx: RoutingContext, calls: Sequence[BatchCall], witness: str) -> bool:
-    """True if all calls are lookups by hash, and the `witness`, which has the client's block, has found none."""
+    """True if newer blocks cannot change the response: all calls are lookups by hash, and the server `witness` has
+    found none of the items although it has the newest block that the client has seen."""
     allowed = [call.decision.allowed for call in calls]
     if not allowed or any(each is None or each.newest_block != ANY_BLOCK for each in allowed):
         return False
@@ -54,7 +57,8 @@ def _needs_no_new_block(ctx: RoutingContext, calls: Sequence[BatchCall], witness
 
 async def _is_on_branch_of(ctx: RoutingContext, witness: str) -> bool:
     archive = ctx.referral.server
-    # The two probes let the guard compare the nodes' hashes at one height.
+    # Ask the archive node for its head, and the up-to-date node for its block at that height. From the two hashes, the
+    # guard learns whether both nodes are on the same fork.
     height = (await ctx.ask(archive)).height
     if height is None or (await ctx.ask(witness, height)).height != height:
         return False

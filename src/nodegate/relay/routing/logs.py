@@ -80,7 +80,7 @@ class Check(NamedTuple):
     """Whether each checked node had indexed the block's logs, by server name."""
 
 
-# Before the attempt: choosing a node that has indexed the logs
+# The following functions run before a call for logs is sent, and choose a node that has indexed the requested logs.
 
 
 async def leave_to_balancing(ctx: RoutingContext) -> bool:
@@ -297,7 +297,7 @@ def _has_unchecked_nodes(ctx: RoutingContext) -> bool:
     return ctx.record.text.lane_size > MAX_NODES and not ctx.record.text.has_third_parties
 
 
-# After the attempt: checking that the response has all logs
+# The following functions run after a node has responded to a call for logs, and check that no logs are missing.
 
 
 async def find_gap(ctx: RoutingContext) -> Advice | None:
@@ -423,7 +423,7 @@ def _newest_in_response(ctx: RoutingContext) -> int | None:
     return max((int(digits, 16) for digits in _BLOCK_NUMBER.findall(text)), default=0)
 
 
-# Helpers for the checks before and after the attempt
+# The following helpers are used both to choose a node for a call for logs, and to verify that node's response.
 
 
 async def _states(ctx: RoutingContext, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:

@@ -24,7 +24,8 @@ RECENT_BLOCKS = 16
 
 
 async def search(ctx: RoutingContext) -> Instruction | None:
-    """Decide about a "not found" for an item that may be old. Return None to accept it."""
+    """Repeat a lookup of a transaction that was not found, at a node whose transaction index reaches further back.
+    Return None to accept the original "not found"."""
     referral = ctx.referral
     members = ctx.gateway.members(referral.pool)
     if not members.longer_indexes or members.node_of(referral.server) in members.longer_indexes:
@@ -36,8 +37,8 @@ async def search(ctx: RoutingContext) -> Instruction | None:
         return await history.repeat_calls_alone(ctx, RetryReason.BEHIND)
     request = NodeRequest(body=referral.body or b"", headers=form_headers(referral))
     for server in members.servers_of(members.longer_indexes):
-        # Send this as the relay's own read. A client's request would wait until the node has the client's block, but a
-        # lag does not affect old transactions.
+        # Send the lookup as the relay's own read, so that it bypasses monotonic reads. A client's request would wait
+        # for the node to catch up, which is unnecessary for an old transaction.
         response = await ctx.read({SERVER: server}, request, MAX_WAIT)
         if response is not None and _is_valid(ctx, response):
             return await _decide(ctx, response)
@@ -49,7 +50,8 @@ def _is_valid(ctx: RoutingContext, response: Response) -> bool:
 
 
 async def _decide(ctx: RoutingContext, response: Response) -> Instruction | None:
-    """Deliver the other node's `response` only if the first node has lacked the transaction because of its index."""
+    """Decide whether `response`, from a node with a longer transaction index, replaces the first node's "not found". It
+    does if only the first node's shorter index explains the miss. Return None to keep the "not found"."""
     if is_miss(response.start):
         return None
     if (block := block_of(response.start)) is None:

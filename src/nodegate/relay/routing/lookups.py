@@ -49,14 +49,15 @@ async def search(ctx: RoutingContext) -> Instruction | None:
         nodes += [node for node in others if node not in nodes and node.server != referral.server]
         if node := _next_in_lane(ctx, nodes):
             return await steps.take(ctx, Step(RetryReason.BEHIND, Advice(node.server)))
-    # The relay may have sent this very request to get a second opinion on another node's response. It must not seek
-    # further opinions here: the handling of the client's original request compares both responses.
+    # Compare other nodes' responses only for a client's original request. If the relay has sent this request itself to
+    # get a second node's response, the original request's handler already does the comparing.
     return None if referral.referred else await _compare(ctx, nodes)
 
 
 async def search_outside_lane(ctx: RoutingContext) -> Instruction | None:
-    """Ask the nodes that have pruned old blocks for one item that the request's lane has not found. Their index of
-    transactions may still reach further back. Return None if they do not find it either."""
+    """Look for an item that the request's lane has not found at the pruned nodes outside that lane. Their transaction
+    index may reach further back although they keep fewer blocks. Return None if they do not find the item either, or if
+    the request has several calls."""
     if len(ctx.gateway.calls_in(ctx.referral)) > 1:
         return None
     return await _compare(ctx, [node for node in ctx.members.values() if not node.is_up])
@@ -74,7 +75,7 @@ def _next_in_lane(ctx: RoutingContext, nodes: list[Node]) -> Node | None:
     return next((node for node in nodes if node.server in eligible), None)
 
 
-# Comparing two responses
+# The following functions fetch a second node's response, and keep whichever of the two responses is more complete.
 
 
 async def _compare(ctx: RoutingContext, nodes: list[Node]) -> Instruction | None:
@@ -101,8 +102,8 @@ def _is_worth_comparing(ctx: RoutingContext, node: Node) -> bool:
         or not ctx.can_serve(node.server)
     ):
         return False
-    # A node that has already responded to this request is asked again only in the batch's case above. Responses that
-    # were discarded as stale do not count here, because they may well have contained the requested item.
+    # A node that has already responded to this request is asked again only for a batch that was retried because of a
+    # missing item. A response that was discarded as stale does not count, because it may well have had the item.
     reasons = [each.reason for each in ctx.attempts if each.server == node.server]
     if set(reasons) - {RetryReason.OLDER}:
         return reasons == [RetryReason.BEHIND] and ctx.decision.is_batch
@@ -123,8 +124,8 @@ def _may_leave_lane(ctx: RoutingContext) -> bool:
 
 
 async def _replace_if_better(ctx: RoutingContext, node: Node) -> Instruction | None:
-    # Ask the node for its head first. Until the guard knows that the node has a transaction receipt's block, it takes
-    # the receipt for a preconfirmation, which might not count as a better result.
+    # Ask the other node for its head before fetching its response. Unless the guard knows that the node has a receipt's
+    # block, it takes the receipt for a preconfirmation, which might not count as a better result.
     if ctx.referral.is_usable:
         await ctx.ask(node.server)
     advice = Advice(node.server, "" if node.is_up else HEAVY_LANE)
@@ -154,7 +155,7 @@ def _is_better(ctx: RoutingContext, response: Response) -> bool:
     return all(theirs <= ours for theirs, ours in counts)
 
 
-# Results from a node on another fork of the chain
+# The following functions handle an item that was found only by a node that may be on another fork.
 
 
 def has_found_more(ctx: RoutingContext) -> bool:
@@ -165,7 +166,8 @@ def has_found_more(ctx: RoutingContext) -> bool:
 
 
 async def has_block(ctx: RoutingContext, server: str, block: BlockRef) -> bool | None:
-    """Ask a node whether its block at that height is this one; None if it returns no block there."""
+    """Ask `server` for its block at the height of `block`, and return whether the two hashes match. Return None if the
+    server returns no block at that height."""
     own = await ctx.ask(server, block.height)
     if own.height != block.height or own.body is None:
         return None

@@ -53,9 +53,11 @@ async def select_first(ctx: RoutingContext) -> Instruction | None:
 
 
 async def fall_back(ctx: RoutingContext) -> Instruction | None:
-    """Retry a request at the client's sticky node after the last trusted node has failed it. That applies to a
-    `prefer_trusted` call, and to a request that has followed such a transaction to its node. Return None to pass the
-    error to the client."""
+    """Retry a request at the client's sticky node, which may be a third party, after the last trusted node has failed
+    it. Return None to pass the error to the client.
+
+    This applies to calls with `prefer_trusted` in their policy. It also applies to a request that went to a trusted
+    node because the client had just sent a `prefer_trusted` transaction there."""
     referral = ctx.referral
     if not (_applies(ctx) or referral.diverted) or not ctx.responder.is_trusted or not _is_nodes_fault(ctx):
         return None
@@ -71,9 +73,9 @@ async def fall_back(ctx: RoutingContext) -> Instruction | None:
 
 
 def _stand_in(ctx: RoutingContext) -> OwnNode | None:
-    """Choose any untried node for a call that the client's sticky node has declined, if that is the trusted node
-    itself. The preference has sent that node other clients' calls, and its own clients must not suffer from the
-    overload."""
+    """Choose any untried node, even a third party, for a `prefer_trusted` call that a trusted node has declined. This
+    is for clients that cannot fall back to their sticky node, as when that is the declining node itself. Other clients'
+    `prefer_trusted` calls may have overloaded that node, and its own clients must not suffer for it."""
     referral = ctx.referral
     is_declined = referral.fault == RetryReason.REFUSED or referral.status == HTTPStatus.SERVICE_UNAVAILABLE
     nodes = faults.candidates(ctx, takes_third_party=True) if is_declined and _applies(ctx) else []
@@ -88,18 +90,20 @@ def _is_nodes_fault(ctx: RoutingContext) -> bool:
 
 
 async def _prepare_attempt(ctx: RoutingContext, own: OwnNode) -> None:
-    """Let the client's sticky node catch up with what the client has read and written at trusted nodes. Otherwise the
-    guard would discard its response as stale."""
+    """Before a call falls back to the client's sticky node `own`, wait briefly for that node to catch up with what the
+    client has read and written at trusted nodes. Otherwise the guard would discard its response as stale."""
     ctx.own = own
     ctx.keep_in_record([own.server])
     await ctx.refresh()
     node = ctx.record.nodes.get(own.server)
     if node is None or not node.is_up:
         return
-    # The trusted node may have a transaction of the client that is in no block yet.
+    # The client may have sent a trusted node a transaction that is in no block yet. Wait, so that the transaction can
+    # reach the fallback node too.
     if ctx.record.is_writing or not _applies(ctx):
         await ctx.pause(CATCH_UP_WAIT)
-    # In a large pool, HAProxy has listed only a few candidates for its own retry.
+    # Add the fallback node to the candidates for the retry. In a large pool HAProxy lists only a few candidates, which
+    # may not include this node.
     if node.server not in ctx.members:
         ctx.members = {**ctx.members, node.server: replace(node, flags=node.flags + Flag.BALANCED)}
     for delay in ctx.delays(HURRIED_WAIT if ctx.referral.is_hurried else SHORT_WAIT, shortest=PROBE_INTERVAL):
@@ -115,8 +119,8 @@ def _applies(ctx: RoutingContext) -> bool:
 
 
 def _trusted(ctx: RoutingContext) -> list[str]:
-    """List a few trusted servers that have the preference and are neither backups nor deprioritised, beginning with
-    those known to have caught up with the client."""
+    """List a few trusted servers for a `prefer_trusted` call, beginning with those known to have the newest block that
+    the client has seen. Backups, deprioritised nodes, and nodes that keep failing such calls are left out."""
     nodes = [node for node in floors.usable_nodes(ctx) if node.is_trusted and node.is_preferred]
     nodes = [node for node in nodes if not node.has(Flag.LOST_PREFERENCE)]
     ranked = sorted(ctx.rotated(nodes), key=lambda node: not node.has_floor)
@@ -126,7 +130,8 @@ def _trusted(ctx: RoutingContext) -> list[str]:
 async def _caught_up(ctx: RoutingContext) -> str:
     """Wait for a trusted server to catch up with the client, and return it. After `CATCH_UP_WAIT`, return any trusted
     server, or "" if none responds."""
-    # The target height is fixed now, because the client may keep seeing newer blocks at its sticky node.
+    # Fix the height to wait for at the start. The client may keep seeing newer blocks at its sticky node, so a trusted
+    # node might never reach a moving target.
     height = ctx.record.height
     for delay in ctx.delays(CATCH_UP_WAIT, shortest=PROBE_INTERVAL):
         await ctx.pause(delay)

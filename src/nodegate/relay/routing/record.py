@@ -22,7 +22,8 @@ class Node(Struct, frozen=True, kw_only=True):
     has_floor: bool = False
     """True if the node is known to have the newest block that the client has seen."""
     is_open: bool = False
-    """True if the client has read from this node at a height that the guard does not know yet."""
+    """True if this node has sent the client a response that names no block, such as a balance, and the guard does not
+    know yet how high the node was then."""
     is_home: bool = False
     """True if this is the client's sticky node."""
     is_reachable: bool = False

@@ -84,7 +84,8 @@ async def _route_by_floor(ctx: RoutingContext) -> None:
     if not floors.usable_nodes(ctx):
         return
     if node is None:
-        # A write may not need the client's block at all, so a lagging node is better than an error.
+        # No node has the newest block that the client has seen. Send a write anyway: it may not depend on that block,
+        # so a lagging node is better than an error.
         if ctx.is_write:
             return
         raise Unavailable(floors.no_floor(ctx))
@@ -92,8 +93,8 @@ async def _route_by_floor(ctx: RoutingContext) -> None:
         is_balanced = node.server == home.server and bool(ctx.referral.affinity)
     else:
         is_balanced = floors.all_have_floor(ctx) and not any(each.is_open for each in ctx.record.by_floor)
-    # Name a write's node explicitly: load balancing may have moved the client since its last request, and not every
-    # write can be repeated.
+    # While some nodes lag, send a write to the chosen node explicitly. Load balancing may have moved the client to a
+    # lagging node since its last request, and not every write can be retried.
     is_exact = ctx.is_write and node.is_trusted and node.is_preferred and not floors.all_have_floor(ctx)
     if not is_balanced or is_exact or (ctx.referral.required and ctx.has_block(node.server)):
         ctx.next_server = node.server

@@ -46,8 +46,8 @@ from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.record import Node
 
 _UNLIMITED = AccountLimits(SECOND_TRIP, SECOND_TRIP, SECOND_TRIP)
-"""Account limits for a request that the relay sends again. HAProxy has already applied the real limits to the
-original."""
+"""Concurrency limits that mean "unlimited", for a request that the relay sends again. HAProxy has already applied the
+client's real limits to the original request."""
 
 _CLIENTS_HEADERS = frozenset({NODE, RULE})
 
@@ -88,21 +88,24 @@ async def hand_over(ctx: RoutingContext, reason: RetryReason, server: str = "") 
     """Send the request again through the executor (the relay's retry loop), which can retry a batch's failed calls one by
     one. It starts at `server`, by default the same node. Return None to keep the current response."""
     ctx.discard(reason)
-    # A request that HAProxy has diverted returns to its original lane, or a pruned node's "not found" would be final.
+    # HAProxy first lets pruned nodes try a lookup by hash. Retry such a lookup in the lane of the nodes with the most
+    # history, because otherwise a pruned node's "not found" would be final.
     origin = ctx.referral.history_lane if ctx.referral.lacks_old_item else ""
     response = await execute(ctx, Advice(server or ctx.referral.server, origin))
     return _respond(ctx, response) if response and response.body is not None and is_result(response) else None
 
 
 async def take_in_executor(ctx: RoutingContext, step: Step) -> Instruction:
-    """Retry a batch like `take`, but always through the executor, which then repeats each failed call alone."""
+    """Discard the response to a batch, and retry the batch through the relay's retry loop instead of HAProxy's. That
+    loop then repeats each failed call alone."""
     if ctx.referral.has_executor:
         return await take(ctx, step)
     return await hand_over(ctx, step.reason, step.advice.server) or refuse(step.refusal)
 
 
 async def resend(ctx: RoutingContext) -> Instruction | None:
-    """Send a request to another node, because its own could not be reached. Return None if that is impossible."""
+    """Send a request to another node, after the first node could not be reached. Return None if no retry is left, or if
+    HAProxy has not kept the request's body."""
     if ctx.referral.body is None or not faults.may_retry(ctx, RetryReason.FAILED):
         return None
     ctx.discard(RetryReason.FAILED)
@@ -123,8 +126,8 @@ def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instr
         if node.server != ctx.referral.server:
             return _retry(ctx, step, node)
         # The request should go to the same node again, but HAProxy's retry always avoids the node that has just
-        # responded. So retry at another eligible node, from which a further retry can return. Naming that node keeps
-        # HAProxy from picking an arbitrary third party.
+        # responded. So retry at another eligible node, from which a further retry can return to the first. The other
+        # node is named explicitly, so that HAProxy does not pick an arbitrary third party.
         if others := faults.candidates(ctx, may_return=True):
             return _retry(ctx, step, others[0])
         if not ctx.record.text.has_third_parties:
@@ -197,7 +200,8 @@ def _retry(ctx: RoutingContext, step: Step, node: Node) -> Instruction:
         action=Action.RETRY,
         server_id=node.id,
         steered_to=node.server if is_steered else "-",
-        # HAProxy refuses a third party's response to a retry, unless the relay has named that node.
+        # If the retry goes to a third party, name that node. HAProxy refuses a third party's response to a retry unless
+        # the relay has named it.
         ahead="" if node.is_trusted else node.server,
         tried=_tried(ctx),
         is_blameless=step.reason in faults.BLAMELESS,
@@ -215,8 +219,8 @@ def _respond(ctx: RoutingContext, response: Response) -> Instruction:
     fields = ((name.lower(), text) for name, text in response.headers.items())
     lines = (f"{name}: {text}\n" for name, text in fields if _is_for_client(name))
     answered = response.headers.get(ANSWERED, "")
-    # HAProxy's header that names the responding node also lists any further attempts that were discarded while the
-    # relay fetched this response.
+    # Find out which further attempts failed while the relay fetched this response. HAProxy lists them in the header
+    # that names the responding node.
     further = parse_responder(answered).tried
     return Instruction(
         action=Action.RESPOND,
