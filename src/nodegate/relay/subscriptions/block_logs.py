@@ -40,7 +40,7 @@ NO_RECEIPTS_TTL = 600.0
 HASH_LENGTH = 66
 
 _NOT_YET = frozenset({CallOutcome.MISSING, CallOutcome.PRUNED})
-"""Errors of a node that offers a method, but lacks the block's data."""
+"""The errors which show that a node supports eth_getBlockReceipts, but lacks the requested block's data."""
 
 
 class IndexState(StrEnum):
@@ -164,9 +164,10 @@ class BlockLogs:
         return IndexState.INDEXED if is_complete else IndexState.LATE
 
     async def _is_orphan(self, block: Block, at_height: list[Log] | None, node: int | str) -> bool:
-        """Return whether the node has another block, or none, at this block's height.
+        """Return whether `block` is not on the node's chain, because the node has a different block at that height, or
+        none.
 
-        - `at_height`: the logs that the node has returned for the height."""
+        - `at_height`: the logs that the node has returned for that height. Their block hash saves a call."""
         if at_height:
             return bool(at_height[0].get("blockHash", block.hash) != block.hash)
         try:
@@ -260,8 +261,8 @@ class BlockLogs:
         self._review_at = now + REVIEW_INTERVAL
         is_complete = await self._is_complete_anywhere(height)
         if is_complete is None and not self.trusts_evidence:
-            # Verification of logs was suspended because of this block, and now no node returns the block's logs at all:
-            # they are pruned, or the nodes are down. That proves nothing, so it stays suspended.
+            # Keep the verification of logs suspended. No node returns logs for the block that caused the suspension,
+            # because they are pruned or the nodes are down. That does not show that verification works again.
             return
         is_reliable = is_complete is not False
         self._incomplete_height = None if is_reliable else height

@@ -226,7 +226,7 @@ class SubscriptionCalls:
             del self._count[connection.client_id]
         return True
 
-    # CometBFT's subscriptions to event queries
+    # The following methods serve CometBFT's calls to subscribe to an event query, and to unsubscribe.
 
     async def _subscribe_query(self, call: Call, caller: Caller) -> object:
         await self._queries.subscribe(await _connection(caller), call, caller.max_subscriptions)
@@ -305,7 +305,7 @@ class SubscriptionCalls:
         await self.filters.ready()
         return self.filters.uninstall(str(_first_param(call)), caller.pool)
 
-    # Helpers for both subscriptions and filters
+    # The following helpers are used by the methods for both subscriptions and filters.
 
     async def _ready(self, caller: Caller) -> Follower:
         """Wait until the pool's head is known, and return the object that tracks the pool's chain. Raises CallFailed if

@@ -29,8 +29,8 @@ MAX_BACKLOG_BYTES = 2**20
 consumer."""
 
 MAX_BURST_BYTES = 32 * 2**20
-"""The most bytes of queued notifications for a WebSocket with receipts or non-EVM subscriptions, such as CometBFT's.
-It is higher than the usual limit, because all of a block's come at once."""
+"""The most bytes of queued notifications for a WebSocket that subscribes to receipts or to non-EVM events, such as
+CometBFT's. It is higher than the usual limit, because all such notifications for a block arrive at once."""
 
 SEND_TIMEOUT = 60.0
 """Seconds for which a client's write buffer may stay full before the client is dropped."""
@@ -88,7 +88,7 @@ class Channel(asyncio.Protocol):
             self._send_timer.cancel()
         self._parser.connection_lost(exc)
 
-    # Receiving from the client
+    # The following methods limit how much of the client's incoming data is buffered.
 
     def data_received(self, data: bytes) -> None:
         self._unhandled += len(data)
@@ -124,7 +124,7 @@ class Channel(asyncio.Protocol):
         finally:
             self._throttle = None
 
-    # Sending to the client
+    # The following methods send data to the client, and apply backpressure if it reads slowly.
 
     def pause_writing(self) -> None:
         self._parser.pause_writing()

@@ -88,8 +88,9 @@ class Connection:
     queries: set[str] = field(default_factory=set)
     """The CometBFT event queries to which the connection has subscribed."""
     declared: dict[str, str] = field(default_factory=dict)
-    """The subscribe method of each open subscription whose type is declared in a kind file. The key is the JSON
-    response that gave the client its subscription id. For GraphQL, it is that id."""
+    """The name of the subscribe method for each open GraphQL subscription, and for each subscription that a custom node
+    kind defines. For GraphQL, the key is the subscription's id. Otherwise it is the JSON response that gave the client
+    that id."""
     held: dict[str, list[bytes]] = field(default_factory=dict)
     """The notifications that wait until the client has the response to its subscribe call. Each key is a string that
     will occur in that response, such as the subscription id."""
@@ -290,8 +291,8 @@ class Connection:
             self.drop("a node failed in the middle of a large response", WSCloseCode.INTERNAL_ERROR)
         for subscription in confirmed:
             self.release_held(subscription)
-        # If no notification is waiting for a subscribe call's response any more, release all memory reserved for such
-        # notifications. Otherwise that of subscriptions which ended before their response would leak.
+        # Once no notification is waiting for a subscribe call's response, release all memory reserved for waiting
+        # notifications. Otherwise memory would leak for subscriptions that ended before their response was sent.
         if not self.held:
             self._held_memory.release()
 

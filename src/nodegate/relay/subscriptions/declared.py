@@ -96,7 +96,7 @@ class _Subscription:
 
 @dataclass(frozen=True, slots=True)
 class _PendingCall:
-    """A client's call that waits for the node's response."""
+    """A client's subscribe or unsubscribe call that has been sent to a node, and awaits the response."""
 
     request: _Request
     call_id: str
@@ -104,14 +104,15 @@ class _PendingCall:
 
 
 class _Link(SocketLink):
-    """A WebSocket to one node."""
+    """A WebSocket to one node, with the subscriptions that the relay has opened on it for one client connection."""
 
     def __init__(self, nodes: Sources, socket: Socket) -> None:
         super().__init__(nodes, socket)
         self.subscriptions: dict[_Id, _Subscription] = {}
         """The subscriptions, by the ids that this node has assigned."""
         self.repeated: dict[int, _Subscription] = {}
-        """The subscriptions of the previous node that this one has yet to confirm, by the ids of the calls."""
+        """The subscriptions that are moving to this node from another, and that this node has not confirmed yet. The
+        key is the JSON-RPC id of the repeated subscribe call."""
 
     async def call(self, number: int, method: str, params: object) -> None:
         await self.send({"jsonrpc": "2.0", "id": number, "method": method, "params": params})
@@ -120,7 +121,7 @@ class _Link(SocketLink):
 class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
     """The subscriptions of one client connection, which share a WebSocket to a node.
 
-    - `on_end`: called when that WebSocket has ended, and no other continues it."""
+    - `on_end`: called when that WebSocket has ended, and the subscriptions have not moved to another node."""
 
     def __init__(
         self,
@@ -176,7 +177,8 @@ class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
         return await self._exchange(_Request(call.method, Raw(_encode(params)), None), call.id)
 
     def end(self) -> None:
-        """Release everything. Close the client's connection if it has or may have a subscription."""
+        """End all of this connection's subscriptions and pending calls, and release their memory. If any were open,
+        close the client's connection, so that the client notices."""
         if self._has_ended:
             return
         self._has_ended = True
@@ -221,7 +223,8 @@ class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
         return link
 
     async def _mirror(self, link: _Link) -> bool:
-        """Give the next node the client's current subscriptions. Return True if it already has exactly those."""
+        """Subscribe and unsubscribe at the replacement node (`link`), so that it has the client's current
+        subscriptions. Return True if it had already confirmed exactly those."""
         known = {*link.subscriptions.values(), *link.repeated.values()}
         missing = [each for each in self._subscriptions.values() if each not in known]
         ended = [name for name, each in link.subscriptions.items() if not self._is_open(each)]
@@ -260,7 +263,8 @@ class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
         return await asyncio.wait_for(asyncio.shield(pending.response), CALL_TIMEOUT)
 
     def _delete(self, link: _Link, subscription: _Subscription) -> _Id | None:
-        """Forget a subscription, and return its id at the node."""
+        """Remove a subscription from the relay's records. Return the id that the node behind `link` has assigned to it,
+        or None if that node does not have it."""
         del self._subscriptions[subscription.name]
         self._connection.declared.pop(subscription.confirmation, None)
         self.splice.forget(subscription)
@@ -291,13 +295,14 @@ class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
         return True
 
     def _add(self, link: _Link, pending: _PendingCall, result: Raw) -> Raw:
-        """Register a new subscription if the node's result is a subscription id, and return the client's result. This
-        has to happen before the node's next message is read, which may be the first notification."""
+        """Register a new subscription if the node's `result` is a subscription id, and return the result to send to the
+        client. Call this before reading the node's next message, which may be the subscription's first notification."""
         declaration = pending.request.declaration
         if declaration is None or (at_node := _id_in(result)) is None:
             return result
         name = at_node
-        # After a move, the node may assign an id that the client has from the previous node.
+        # Give the client a different subscription id if this one is taken. After a switch of nodes, the new node may
+        # assign an id that the client already has from the previous node.
         while name in self._subscriptions:
             name = name + 1 if isinstance(name, int) else f"{name}0"
             result = Raw(_encode(name))

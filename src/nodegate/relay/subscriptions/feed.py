@@ -118,8 +118,8 @@ class Filter:
     def prepend(self, copy: Filter) -> None:
         """Insert the changes that this filter missed, as during a restart, before those that it has collected since.
 
-        `copy` is the temporary filter that has collected the missed changes. No memory is reserved for them here, so it
-        must share this filter's reservation."""
+        `copy` is a temporary filter that has collected the missed changes. It must share this filter's memory
+        reservation, because this method reserves no memory for them."""
         self.lost |= copy.lost
         self.items[:0] = copy.items
         copy.items = []

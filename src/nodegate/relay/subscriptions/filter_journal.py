@@ -165,7 +165,8 @@ class FilterJournal:
                 fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 return
             await asyncio.sleep(HANDOVER_CHECK_INTERVAL)
-        # The previous relay hangs and keeps its lock, so the lock file is replaced with a new one.
+        # The previous relay process hangs and keeps its lock on the journal. Take the lock by force, by replacing the
+        # lock file with a new one.
         self.close()
         path.unlink()
         self._lock = _create(path)

@@ -211,8 +211,8 @@ class Follower:
         except Malformed as error:
             raise Unavailable(f"pool {self.reads.pool}: {error}") from error
         self._socket.missed += is_new
-        # Polls can be rarer while a node's WebSocket pushes every new head. That does not apply if the polled head was
-        # not accepted, for example as a possible fork: further polls have to resolve that.
+        # Poll less often while a node's WebSocket pushes every new head. Keep the normal rate if the head just polled
+        # was not accepted, for example because it may be on a fork: further polls have to resolve that.
         has_socket = self._socket.delivers(Topic(HEADS)) and head in self.chain and not self._socket.missed
         delay = polling.delay_after_poll(self._block_time(), found_block=is_new, has_socket=has_socket)
         self._poll_due_at = started + delay
@@ -303,8 +303,8 @@ class Follower:
         try:
             for _ in range(2 * MAX_TRACED_DEPTH):
                 old, new = removed[-1], added[-1]
-                # On a chain that skips heights, the walk back along the new branch may reach the common ancestor
-                # itself. That block is not new, and is dropped from the added blocks.
+                # If the new branch's oldest fetched block is the common ancestor itself, drop it from the added blocks.
+                # That can happen on a chain that skips heights.
                 if old.parent == new.hash:
                     added.pop()
                 if old.parent in (new.parent, new.hash) or new.number <= lowest:
@@ -376,8 +376,8 @@ class Follower:
         if first.parent != top.hash:
             published = self.chain.first_from(first.number) or top
             votes = await self._hashes_at(first.number)
-            # On a chain that skips heights, the published and the competing branch may begin at different heights. The
-            # nodes are then asked for their blocks at both.
+            # On a chain that skips heights, the published branch and the competing one may begin at different heights.
+            # Then also count the nodes' blocks at the height where the published branch begins.
             if published.number != first.number:
                 votes += await self._hashes_at(published.number)
             return votes[first.hash] <= votes[published.hash]

@@ -161,6 +161,7 @@ class Forwarder:
             await forwarded.follow(link)
 
     def _end(self, topic: Topic) -> None:
-        """Forget a subscription at once, so that a new subscriber does not join a WebSocket that is closing."""
+        """Forget a topic's subscription at a node, and disconnect its subscribers. This happens before the node's
+        WebSocket has finished closing, so that a new subscriber cannot join that WebSocket."""
         del self._subscribed[topic]
         self.feed.lose(topic, "the node of a subscription was lost: reconnect, and subscribe again")

@@ -58,8 +58,9 @@ _ONLY_SUBSCRIPTIONS = (
 )
 
 _CURSOR = "startAfter"
-"""The GraphQL argument with which a subscription starts in the past. Such a subscription is not moved, because another
-node would start at that point again. Its client resumes it from a newer cursor."""
+"""The GraphQL argument with which a subscription starts at a past position. The relay does not move such a subscription
+to another node, which would start at that old position again. The client has to resubscribe with a newer cursor
+instead."""
 
 # The protocol's close codes.
 _BAD_REQUEST = 4400
@@ -101,12 +102,12 @@ class _Subscription(NamedTuple):
 
 
 class _Link(SocketLink):
-    """A WebSocket to one node."""
+    """A WebSocket to one node, with the GraphQL subscriptions that the relay has opened on it."""
 
     def __init__(self, nodes: Sources, socket: Socket) -> None:
         super().__init__(nodes, socket)
         self.numbers: set[str] = set()
-        """The ids of the subscriptions that the node has."""
+        """The ids of the GraphQL subscriptions that the relay has opened at this node."""
 
 
 class GraphqlSession(Handover[_Link, str, _Message]):
@@ -217,7 +218,8 @@ class GraphqlSession(Handover[_Link, str, _Message]):
                 )
 
     def _add(self, name: str, operation: _Operation, payload: bytes) -> None:
-        """Count a new subscription. Raises CallFailed."""
+        """Register a client's new GraphQL subscription, and count it against the client's limit and memory budget.
+        Raises CallFailed if either is exhausted."""
         self._limits.check(self._connection, self._max_subscriptions, needs_socket=self.current is None)
         if not self._reserve(SUBSCRIPTION_BYTES + len(payload)):
             raise CallFailed(OVER_BUDGET)
@@ -243,7 +245,8 @@ class GraphqlSession(Handover[_Link, str, _Message]):
             await self._mirror(self.current)
 
     async def _start(self) -> _Link:
-        """Connect to the first node, and start to pass its messages on. Raises aiohttp.ClientError and OSError."""
+        """Open this session's first WebSocket to a node, and start forwarding the node's messages to the client. Raises
+        aiohttp.ClientError and OSError."""
         self._limits.count_own_socket(self._connection, 1)
         self._stack.callback(self._limits.count_own_socket, self._connection, -1)
         self.current = await self._connect(None)
@@ -267,7 +270,8 @@ class GraphqlSession(Handover[_Link, str, _Message]):
         return link
 
     async def _mirror(self, link: _Link) -> bool:
-        """Give a node the client's current subscriptions. Return True if it already had exactly those."""
+        """Subscribe and unsubscribe at the node behind `link`, so that it has the client's current subscriptions.
+        Return True if no change was needed."""
         messages = [_Message("complete", number) for number in link.numbers - self._subscriptions.keys()]
         messages += (
             _Message("subscribe", number, Raw(each.payload))

@@ -1,8 +1,9 @@
-"""Moves subscriptions that a node serves to another node. Every kind's subscriptions and event streams use this loop.
+"""Moves subscriptions and event streams from one node to another, for every kind of node.
 
-It subscribes at the next node while the current one still delivers, and holds the next node's events back until the two
-streams join. A subclass speaks the protocol, and says when they do. The daemon leaves the relay's connections to a
-drained node open for that (`nodegate.haproxy.runtime.release`)."""
+The relay subscribes at the next node while the current node still delivers. It buffers the next node's events until
+that node can take over without a gap. A subclass implements the protocol, and decides when that point is reached. To
+make this possible, the daemon leaves the relay's connections to a drained node open
+(`nodegate.haproxy.runtime.release`)."""
 
 from __future__ import annotations
 
@@ -29,27 +30,33 @@ CHECK_INTERVAL, MOVING_INTERVAL = 0.5, 0.1
 """Seconds between two checks whether to change nodes. The second value applies while a move is in progress."""
 
 RETRY_DELAY = 0.5
-"""Seconds between two attempts to subscribe at a next node, multiplied by the number of attempts so far."""
+"""The base delay, in seconds, between attempts to move subscriptions to another node. It is multiplied by the number of
+attempts so far."""
 
 MAX_MOVE_SECONDS = 20.0
-"""Seconds after which the next node is abandoned if its stream has not joined the drained node's."""
+"""Seconds that a replacement node gets to become ready to take over subscriptions without a gap. After that, the relay
+closes the connection to it, and tries again."""
 
 HELD_EVENT_BYTES = 256
-"""Bytes of the memory budget reserved for each held event, in addition to its size."""
+"""Bytes of overhead that are reserved for each event which is buffered while subscriptions move to another node, in
+addition to the event's own size."""
 
 MAX_HELD_BYTES = 64 * 2**20
-"""The size of the memory budget for held events, for feeds that belong to a pool and not to a client."""
+"""The memory limit for the events that are buffered while subscriptions move to another node. It applies to
+subscriptions that a pool's clients share, which count against no single client's budget."""
 
 MAX_MOVES = 250
-"""The limit on second connections to nodes, per `Spares`, up to which subscriptions may leave a drained node."""
+"""The most extra connections that a group of subscriptions may have open to replacement nodes while it moves away from
+drained nodes. A group is all subscriptions that share one `Spares` counter."""
 
 MAX_RECENT_COMPARISONS, MAX_COMPARISONS = 16, 4
-"""The maximum number of second connections for comparing silent feeds with another node's. The first limit applies to
-feeds that have recently fallen silent, the second to all others. Both are low, because nodes limit their
-subscribers."""
+"""The most extra connections for testing whether another node sends events while a subscription's own node is silent.
+The first limit applies to subscriptions that have recently fallen silent, the second to all others. Both are low,
+because nodes limit their subscribers."""
 
 PAUSE_SECONDS = 5.0
-"""Seconds for which comparisons of silent feeds pause, to free the nodes' subscriber slots for new subscriptions."""
+"""Seconds for which the relay stops testing silent subscriptions at second nodes, after a node has run out of
+subscriber slots. That frees slots for new subscriptions."""
 
 
 class Cause(Enum):
@@ -60,16 +67,18 @@ class Cause(Enum):
     LEAVING = auto()
     """The node is out of service, but still delivers."""
     SILENT = auto()
-    """The node has sent no event for a long time. It is replaced only if the next node sends one."""
+    """The node has sent no event for a long time. The relay subscribes at a second node too, and switches only if that
+    node sends an event."""
 
 
 class Spares:
-    """Counts the second connections to nodes, which subscriptions open while they move or compare a silent feed."""
+    """Counts the extra connections to nodes that subscriptions have open. A subscription opens one to move to another
+    node, or to test whether another node sends events while its own node is silent."""
 
     def __init__(self) -> None:
         self.used = 0
         self.paused_until = 0.0
-        """The event loop's time until which no silent feed is compared."""
+        """The event loop's time until which silent subscriptions may not open a test connection to a second node."""
 
 
 class Link(ABC):
@@ -128,13 +137,14 @@ L = TypeVar("L", bound=Link)
 
 
 class Handover(ABC, Generic[L, Key, Event]):
-    """Keeps subscriptions at a node that is in service.
+    """A base class that moves subscriptions to another node when their node is drained, lost or silent.
 
-    - `memory`: an empty reservation for the next node's held events.
-    - `splice`: joins the two nodes' streams. A subclass passes it each node's events."""
+    - `memory`: an empty reservation, for buffering the new node's events until that node takes over.
+    - `splice`: merges the two nodes' streams without gaps or duplicates. A subclass passes it each node's events."""
 
     recovery_seconds = 0.0
-    """Seconds for which a next node is sought after the current one is lost; 0 if missed events cannot be fetched."""
+    """Seconds for which the relay looks for a replacement after losing a subscription's node. It is 0 if the events
+    missed in the meantime cannot be fetched."""
 
     def __init__(self, memory: Reservation, spares: Spares, splice: Splice[Key, Event]) -> None:
         self.current: L | None = None
@@ -148,54 +158,61 @@ class Handover(ABC, Generic[L, Key, Event]):
         self._last_cause: Cause | None = None
         self._attempts = 0
         self._turn = 0
-        # The event loop's times: of the next attempt, when the next node was subscribed, and when it is given up.
+        # Three event loop times for a move to another node: when the next attempt may start, when the relay subscribed
+        # at the replacement node, and when it gives up on that node.
         self._retry_at = self._opened_at = self._expires_at = 0.0
-        # When the next node first sent an event that the current one had not.
+        # The event loop's time at which the replacement node first sent an event that the current node had not sent.
         self._news_at: float | None = None
 
-    # What a subclass provides
+    # A subclass implements or overrides the following methods for its protocol.
 
     @abstractmethod
     async def open_next(self, current: L, turn: int) -> L | None:
-        """Connect to another node, and subscribe there. Raises aiohttp.ClientError and OSError.
+        """Connect to a node that could replace `current`, and subscribe there. Raises aiohttp.ClientError and OSError.
 
-        - `turn`: counts the attempts, so that each can try another node."""
+        - `turn`: the number of the attempt, so that each attempt can choose a different node."""
 
     @abstractmethod
     async def is_joined(self, link: L, cause: Cause) -> bool:
-        """True if the next node can take over now. Raises aiohttp.ClientError and OSError."""
+        """True if the replacement node (`link`) is ready to take over the subscriptions from the current node. Raises
+        aiohttp.ClientError and OSError."""
 
     @abstractmethod
     def take_over(self, link: L, due: list[Event]) -> None:
-        """Deliver the held events (`due`) of the node that has just become the current one."""
+        """Complete a switch to the node behind `link`, by delivering `due`: the events that this node sent before the
+        switch, and that subscribers do not have yet."""
 
     def is_wanted(self) -> bool:
         return True
 
     def is_compared(self) -> bool:
-        """True if the feed is compared with another node's while it is silent."""
+        """True if the relay should subscribe at a second node when the current node is silent for long, to test whether
+        events are being missed."""
         return False
 
     async def tick(self, current: L) -> None:
-        """Do periodic work at the current node. Raises aiohttp.ClientError and OSError."""
+        """A hook for periodic work, such as asking the current node for its height. Raises aiohttp.ClientError and
+        OSError."""
 
-    # What a subclass uses
+    # The following methods are for subclasses to call.
 
     def note_event(self) -> None:
-        """Record that an event has been delivered."""
+        """Record that subscribers have been sent an event, which restarts the timer that detects a silent node."""
         self._silence.end(self.now())
         self._news_at = None
 
     def note_held(self, size: int, *, is_news: bool) -> bool:
-        """Record an event of the next node. Return False if there is no memory to hold it.
+        """Reserve memory for buffering an event from the replacement node until that node takes over. Return False if
+        memory is short.
 
-        - `is_news`: whether the current node has yet to send it."""
+        - `is_news`: True if the current node has not sent this event yet."""
         if is_news and self._news_at is None:
             self._news_at = self.now()
         return self._memory.try_grow(size + HELD_EVENT_BYTES)
 
     async def make_room(self) -> bool:
-        """End all comparisons of silent feeds for a while, and wait for that. Return False if there are none."""
+        """Free subscriber slots at nodes, by pausing the test subscriptions that check for silent nodes. Wait until
+        those have closed. Return False if no extra connections to nodes are open."""
         if not self._spares.used:
             return False
         self._spares.paused_until = self.now() + PAUSE_SECONDS
@@ -204,26 +221,30 @@ class Handover(ABC, Generic[L, Key, Event]):
 
     @property
     def overlap_seconds(self) -> float:
-        """For how long the next node has been subscribed."""
+        """Seconds since the relay subscribed at the node that is to replace the current one."""
         return self.now() - self._opened_at
 
     @property
     def is_settled(self) -> bool:
-        """True if the next node has been subscribed for long enough to take over all streams."""
+        """True if the current node and its replacement have both been subscribed for long enough that a switch should
+        lose no event."""
         return self.splice.is_settled(self.overlap_seconds)
 
     def has_joined(self, keys: Iterable[Key]) -> bool:
-        """True if the next node can continue these streams: each is seen to overlap, or all have settled."""
+        """True if the replacement node can continue the event streams with these keys without a gap. That is so if both
+        nodes have sent the same event on each stream, or if both have been subscribed for long enough."""
         return all(map(self.splice.overlaps, keys)) or self.is_settled
 
     @property
     def is_outrun(self) -> bool:
-        """True if the next node has sent a new event, and the current one has stayed silent for a while after it."""
+        """True if the replacement node has sent a new event, and the current node has sent nothing in the several
+        seconds since."""
         return self._news_at is not None and self.now() - self._news_at >= SETTLE_SECONDS
 
     async def follow(self, link: L) -> None:
-        """Serve the subscriptions from this node and its successors. Return when they are no longer wanted, or when
-        their node is lost and no other can continue them. All links are closed."""
+        """Serve the subscriptions from the node behind `link`, and move them to other nodes as needed. Return when
+        nobody needs them any more, or when their node is lost and no other can take over. All connections to nodes are
+        closed on return."""
         self.current = link
         self._silence = Silence(self.now())
         lost_at = None
@@ -241,14 +262,16 @@ class Handover(ABC, Generic[L, Key, Event]):
                         return
                     await asyncio.sleep(MOVING_INTERVAL)
         finally:
-            # Do not await before the last line, because `end` may cancel this task.
+            # `self.end()` may cancel this task, so this cleanup must not await anything before its final step, which
+            # closes the connections.
             links = [self.current, *filter(None, [self._drop_next()])]
             self.current.reading.cancel()
             self.end()
             await asyncio.gather(*(each.close() for each in links))
 
     def end(self) -> None:
-        """Called when `follow` ends, before the links are closed, which can take a second."""
+        """A hook that runs when the subscriptions have ended. It runs before the connections to nodes are closed,
+        because closing them can take a second."""
 
     def _cause(self, current: L) -> Cause | None:
         if current.reading.done():
@@ -298,7 +321,8 @@ class Handover(ABC, Generic[L, Key, Event]):
         self._turn += 1
         if cause is Cause.SILENT:
             self._expires_at = now + self._silence.comparison_seconds(now)
-            # The pause lets another silent feed have the spare connection.
+            # Pause after this test at a second node, so that another silent subscription can use one of the few extra
+            # connections.
             self._retry_at = self._expires_at + 4 * CHECK_INTERVAL
         else:
             self._expires_at = now + MAX_MOVE_SECONDS

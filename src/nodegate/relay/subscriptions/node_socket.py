@@ -97,7 +97,7 @@ class NodeSocket(Handover[_Link, Topic, tuple[Topic, bytes]]):
 
     def __init__(self, reads: Sources, feed: Feed, offer: Callable[[Block, int], Awaitable[object]]) -> None:
         memory = MemoryBudget(MAX_HELD_BYTES).reserve(reads.pool)
-        # Each node hears of pending transactions in its own order.
+        # The streams are marked as unordered, because each node learns of pending transactions in a different order.
         super().__init__(memory, Spares(), Splice(is_ordered=lambda _: False))
         # The number of polls that have found a new block since this WebSocket last pushed a head.
         self.missed = 0
@@ -135,8 +135,8 @@ class NodeSocket(Handover[_Link, Topic, tuple[Topic, bytes]]):
     async def run(self) -> None:
         """Keep a WebSocket to one of the pool's nodes open, reconnecting as needed, while any client has a subscription
         or filter."""
-        # The number of refused WebSockets is added to the round-robin index, so that each refusal moves on to
-        # the next node.
+        # The number of WebSockets that nodes have refused. It is added to the round-robin index, so that each refusal
+        # moves on to the next node.
         refused = 0
         while True:
             delay = RECONNECT_DELAY
@@ -184,8 +184,9 @@ class NodeSocket(Handover[_Link, Topic, tuple[Topic, bytes]]):
         return self._feed.has_subscribers and self.missed < MAX_MISSED_BLOCKS and not self._unwanted
 
     def is_compared(self) -> bool:
-        """True if this feed is compared with another node's while it is silent. That applies only to pending
-        transactions: polls reveal missed heads, and the sync status differs by node."""
+        """True if the relay should subscribe at a second node when this node is silent for long, to test whether events
+        are being missed. Only pending transactions need that test: polling reveals missed heads, and the sync status
+        differs between nodes."""
         return self._has_pending and self.current is not None and self._reads.has_other(self.current.socket)
 
     async def tick(self, current: _Link) -> None:
@@ -217,7 +218,8 @@ class NodeSocket(Handover[_Link, Topic, tuple[Topic, bytes]]):
         return True
 
     def _hold(self, link: _Link, document: Mapping[str, Any]) -> bool:
-        """Handle a message of the next node. Return False if there is no memory for it."""
+        """Handle a message from the node that is to replace the current one: record a confirmed subscription, or buffer
+        a pending transaction. Return False if there is no memory for the transaction."""
         if document.get("method") != "eth_subscription":
             _confirm(link.topics, link.requested, document)
             return True
@@ -274,13 +276,15 @@ class _Filters(NamedTuple):
 
 @dataclass(slots=True)
 class _Comparison:
-    """The state of comparing a silent filter with one at another trusted node."""
+    """The state of a test for missed pending transactions. While the filter at one node returns nothing, the relay
+    installs a filter at another trusted node, to see whether that one returns any."""
 
     silence: Silence
     turn: int = 0
     other: _NodeFilter | None = None
     ends_at: float = 0.0
-    """The event loop's time at which the other filter is polled, and the next comparison may start."""
+    """The event loop's time at which the test filter at a second node is polled and the test ends. No new test starts
+    before then."""
 
 
 class PendingPoller:
@@ -327,8 +331,9 @@ class PendingPoller:
                         await self._uninstall([comparison.other])
 
     async def _compare(self, topic: Topic) -> None:
-        """While a trusted node's filter is silent, keep one at another node, and change to it if it has transactions.
-        A panel needs no comparison, because it tolerates a silent member."""
+        """If a trusted node's filter has returned no pending transactions for long, install a filter at another trusted
+        node, and switch to that one if it returns any. Filters at several third parties need no such test, because one
+        silent node among them does no harm."""
         now = asyncio.get_running_loop().time()
         comparison = self._comparisons.setdefault(topic, _Comparison(Silence(now)))
         filters = self._filters.get(topic)

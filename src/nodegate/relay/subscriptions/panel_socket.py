@@ -18,10 +18,11 @@ from nodegate.relay.subscriptions.confirmation import Tally
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_LOST = 1
-"""How many of the WebSockets to third parties, whose messages confirm each other, may be lost before all are closed.
+"""Without a trusted node, the relay keeps WebSockets to several third parties, whose messages confirm each other. If
+more than this many are lost, it closes all of them.
 
-One loss is tolerated, so that a single owner cannot disconnect the subscribers. After more, so few may remain that one
-owner could block all notifications by staying silent."""
+One loss is tolerated, so that a single owner cannot disconnect the subscribers. After more losses, so few nodes may
+remain that one owner could block all notifications by staying silent."""
 
 MAX_SUBSCRIPTIONS = 16
 """The most subscription ids that are remembered per node. The relay never needs that many; the limit keeps a malicious

@@ -1,7 +1,6 @@
-"""Subscriptions to an event query, as CometBFT has them: each event is another response to the call `subscribe`.
+"""Serves clients' subscriptions to CometBFT event queries. Each event is sent as a further response to `subscribe`.
 
-The subscribers of one query share one subscription at a node (`query_feed`).
-"""
+The subscribers of one query share one subscription at a node (`query_feed`)."""
 
 from __future__ import annotations
 

@@ -72,7 +72,8 @@ class Event(NamedTuple):
 
 
 class _Located(msgspec.Struct):
-    """A nested object of a CometBFT event that has the event's height, or leads to it."""
+    """A JSON object inside a CometBFT event. It has the event's block height either itself, or in a nested block or
+    header."""
 
     height: int = 0
     index: int = 0
@@ -113,7 +114,8 @@ class _Condition(NamedTuple):
     def matches(self, tags: Tags) -> bool:
         if self.tag in tags:
             return any(map(self.accepts, tags[self.tag]))
-        # A condition may name only an attribute's type, without a key. The value then counts as empty.
+        # A query's condition may name only the `TYPE` of a `TYPE.KEY` attribute. It then matches any attribute of that
+        # type, whose value counts as empty.
         return self.accepts("") and any(tag.rpartition(".")[0] == self.tag for tag in tags)
 
 
@@ -126,7 +128,8 @@ class Query:
         on_type = [each for each in self._conditions or () if each.tag == _TYPE_TAG]
         self.ordered_types = [name for name in ORDERED_TYPES if all(each.accepts(name) for each in on_type)]
         """The subset of `ORDERED_TYPES` that the query may match."""
-        # Events of the other types have no attribute but their type.
+        # Whether the query may match events that cannot be derived from blocks, such as votes. Such events have no
+        # attribute besides their type, so testing the type is enough.
         self.has_other_types = not self.ordered_types or any(
             self.matches({_TYPE_TAG: [name]}) for name in _OTHER_TYPES
         )

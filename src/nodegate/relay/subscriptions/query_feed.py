@@ -1,7 +1,8 @@
-"""The subscription to one CometBFT query at a node, which outlives that node.
+"""Keeps one CometBFT query subscribed at a node, and moves the subscription to another node if necessary.
 
-Events of blocks and transactions have a position, so the relay knows which ones lie between two nodes' streams, and
-derives those from the blocks. Other events, such as votes, survive only a drain (`splice`)."""
+Block and transaction events have a position in the chain. So the relay knows which of them were missed during a move,
+and derives those from the blocks. Other events, such as votes, cannot be recovered. A subscription to them can move
+only while the old node still delivers, as during a drain (`splice`)."""
 
 from __future__ import annotations
 
@@ -47,11 +48,13 @@ FETCH_INTERVAL = 1.0
 """Seconds between two attempts to fill a gap. The next node may not have executed its newest block yet."""
 
 STATUS_INTERVAL, PAID_STATUS_INTERVAL, MOVING_STATUS_INTERVAL = 10.0, 300.0, 0.5
-"""Seconds without an event after which a node is asked for its height, which bounds the gap if it is lost. The second
-value applies in a pool with a paid provider or only providers, and the third during a move."""
+"""Seconds without an event after which the relay asks a subscription's node for its height. If the node is lost later,
+that height limits the blocks to search for missed events. The second value applies in a pool with a paid provider or
+only providers. The third applies during a move to another node."""
 
 CACHE_SECONDS = 5.0
-"""Seconds for which a block's derived events are kept for other queries of the lost node."""
+"""Seconds for which the events derived from a block are cached. When a node is lost, all queries that were subscribed
+there need the same blocks."""
 
 PARSED_FACTOR = 5
 """Bytes of memory for each byte of a block's JSON, once it is parsed."""
@@ -120,12 +123,15 @@ class _Link(SocketLink):
         super().__init__(nodes, socket)
         self.confirmed = asyncio.Event()
         self.height: int | None = None
-        """The first height that the node has reported after the subscription. It sends all events of later blocks."""
+        """The first height that this node reported after the relay subscribed; None until then. The node sends all
+        events of later blocks."""
         self.held: list[tuple[Position, bytes]] = []
         self.repeats_until: Position | None = None
-        """The position up to which events were already delivered from elsewhere, so that this node's are duplicates.
-        Later events need not be in order: otherwise one member of a panel could suppress an event by sending the next
-        one first."""
+        """The chain position up to which subscribers already have the events from another source. This node's events up
+        to there are dropped as duplicates.
+
+        Later events are accepted in any order. Otherwise, where several third parties confirm each other's events, one
+        of them could suppress an event by sending the next one first."""
 
     async def ask_height(self) -> None:
         await self.send({"jsonrpc": "2.0", "id": _STATUS_ID, "method": "status", "params": {}})
@@ -158,7 +164,8 @@ class QueryFeed(Handover[_Link, None, bytes]):
         self._publish = publish
         self._on_end = on_end
         self._progress = Progress(self._query)
-        # The event loop's times: when the node's progress was last seen or requested, and of the next fetch.
+        # Two event loop times: when the node last sent an event or was asked for its height, and the earliest time for
+        # the next attempt to fetch missed blocks.
         self._seen_at = self.now()
         self._fetch_at = 0.0
         self.recovery_seconds = 0.0 if self._query.has_other_types else RECOVERY_SECONDS
@@ -182,7 +189,8 @@ class QueryFeed(Handover[_Link, None, bytes]):
 
     async def open_next(self, current: _Link, turn: int) -> _Link | None:
         if current.reading.done():
-            await current.close()  # so that its node may be chosen again
+            # Close the lost node's WebSocket, so that the same node may be chosen again.
+            await current.close()
         async with asyncio.timeout(SUBSCRIBE_TIMEOUT):
             socket = await self._nodes.open_other(current.socket, turn, MAX_EVENT_BYTES)
             return await self._subscribe_at(_Link(self._nodes, socket))
@@ -195,13 +203,15 @@ class QueryFeed(Handover[_Link, None, bytes]):
             and self.is_outrun
             and self._has_skipped(link, cause)
         ):
-            # The node counts as lost from now on, so that the connections are closed if the gap cannot be filled.
+            # The current node has skipped an event, so treat it as lost. If the missed events cannot be fetched, the
+            # subscribers' connections are then closed.
             self._progress.distrust_reports()
             self.current.reading.cancel()
             return False
         if cause is Cause.SILENT:
-            # A silent node may merely lag, so it is replaced only if that leaves no gap. Events without a position
-            # cannot reveal one.
+            # A silent node may merely be lagging, so replace it only if a second node has sent a new event and the
+            # switch would miss none. Events without a chain position, such as votes, cannot reveal a gap, so for them
+            # the new event is enough.
             if not self.is_outrun or first is None:
                 return self.is_outrun
         elif self._query.has_other_types and not self._joins_by_content(cause):
@@ -210,12 +220,14 @@ class QueryFeed(Handover[_Link, None, bytes]):
             return True
         missing = self._progress.missing(first, link.height)
         if missing is None:
-            # Neither an event nor a height shows the nodes' positions, so compare the events' content. That happens
-            # with a panel, whose members report different heights.
+            # The two nodes' positions in the chain are unknown, so decide by whether they have sent identical events.
+            # This happens if several third parties serve the subscription together, because they report different
+            # heights.
             return cause is not Cause.LOST and first is None and self._joins_by_content(cause)
         if not missing:
             return True
-        # A drained node that is a little behind sends the missing events itself.
+        # Wait a few seconds before fetching missed events from blocks. A drained node that is only a little behind
+        # still sends those events itself.
         if cause is Cause.LEAVING and self.overlap_seconds < SETTLE_SECONDS:
             return False
         return await self._fetch(missing, link)
@@ -248,7 +260,8 @@ class QueryFeed(Handover[_Link, None, bytes]):
         self._on_end()
 
     def _has_skipped(self, link: _Link, cause: Cause) -> bool:
-        """True if the current node has passed an event that the next one has sent, or has stopped sending blocks."""
+        """True if the current node has skipped an event that the replacement node (`link`) has sent. For a query that
+        matches every block, a long silence of the current node counts as skipping."""
         if self._query.matches_every_block and link.held and cause is Cause.SILENT:
             return True
         return any(self._progress.is_skipped(position) for position, _ in link.held)
@@ -343,13 +356,15 @@ class QueryFeed(Handover[_Link, None, bytes]):
                 if self._progress.is_new(event.position) and self._query.matches(event.tags):
                     self._publish_at(event.position, event.encode(self._text))
             self._progress.add_block(height)
-            # The current node may still be alive, and send this block later.
+            # Mark the fetched block's events as delivered, so that they are dropped as duplicates if the current node
+            # is still alive and sends them later.
             if self.current is not None:
                 self.current.repeats_until = self._progress.position
         return True
 
     def _give_up_recovery(self) -> None:
-        """If the node is lost, end the feed now. Its subscribers miss all events until they have reconnected."""
+        """Stop looking for a replacement node if the current node is lost, so that the subscription ends now.
+        Subscribers then miss all events until they have reconnected."""
         if self.current is not None and self.current.reading.done():
             self.recovery_seconds = 0.0
 

@@ -16,16 +16,19 @@ class Progress:
     def __init__(self, query: Query) -> None:
         self._query = query
         self.position: Position | None = None
-        """All events up to here have been delivered, or are older than the subscription."""
+        """The chain position up to which all matching events have been delivered, or predate the subscription; None
+        until it is known."""
         self._is_at_start = False
-        """True while the position is only the node's first height, whose events may still come."""
+        """True while `position` comes only from the first height that the node reported, and not from an event. Events
+        of the block at that height may still arrive."""
         self._reported = 0
-        """The last block whose events the node should have sent, judging by its height."""
+        """The height of the last block whose events the node should already have sent, judging by the heights that it
+        has reported."""
         self._height = 0
         self._height_at = 0.0
 
     def add(self, position: Position) -> None:
-        """Record a delivered event."""
+        """Advance the query's progress, after the event at this chain position has been delivered to subscribers."""
         types = self._query.ordered_types
         if types and types[-1] != TX and ORDERED_TYPES[position.rank] == types[-1]:
             position = end_of(position.height)
@@ -52,18 +55,20 @@ class Progress:
         return self.position is None or position > self.position
 
     def is_skipped(self, position: Position) -> bool:
-        """True if the node has passed this event, which another node has sent, without sending it."""
+        """True if the current node has skipped the event at this position, which another node has sent. That is so if
+        the event is undelivered, although the current node should have sent all events of its block by now."""
         return self.is_new(position) and position.height <= self._reported
 
     def distrust_reports(self) -> None:
-        """Forget the node's heights, because it has skipped an event."""
+        """Stop assuming that the node has sent all events up to its reported height. Call this once the node has
+        skipped an event."""
         self._reported = 0
 
     def missing(self, first: Position | None, height: int | None) -> range | None:
-        """Return the blocks whose events may be missed at the next node; None if that is not known yet.
+        """Return the heights of the blocks whose events a switch to a new node may miss; None if that is not known yet.
 
-        - `first`: the position of that node's first event.
-        - `height`: the height that it has reported after the subscription."""
+        - `first`: the chain position of the new node's first event.
+        - `height`: the height that the new node reported after the relay subscribed."""
         if self.position is None:
             return None
         if first is not None and not self.is_new(first):

@@ -161,9 +161,11 @@ def _has_result(response: bytes) -> bool:
 
 
 def receipts_in(response: bytes, block: Block, *, is_voted: bool) -> Receipts | None:
-    """The receipts in a response; None unless they are all of this block's.
+    """Parse the receipts in a response to eth_getBlockReceipts. Return None unless they are complete, and belong to
+    `block`.
 
-    - `is_voted`: whether third parties have agreed on the response. If they agree only on its logs, it lacks the rest."""
+    - `is_voted`: the response is the result of a vote among third parties. If these agreed only on the logs, the
+      receipts' other fields are missing, and the response is rejected."""
     receipts = {}
     try:
         for text in msgspec.json.decode(response, type=_Response).result:

@@ -55,7 +55,8 @@ class Limits:
         self.spares = Spares()
         self._by_client: Counter[str] = Counter()
         self._own_sockets: Counter[str] = Counter()
-        """By client, the WebSockets that serve only one of its connections. They outlast their subscriptions."""
+        """For each client, the number of WebSockets to nodes that are dedicated to one of its connections. They are
+        counted separately from subscriptions, because they stay open after their subscriptions have ended."""
 
     def check(self, connection: Connection, max_subscriptions: int, *, needs_socket: bool) -> None:
         """Raises CallFailed unless the connection may have another subscription."""

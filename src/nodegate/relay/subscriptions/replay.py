@@ -140,8 +140,9 @@ class Replay:
                 for each in group:
                     each.lost = True
             elif change.added or not change.removed:
-                # These filters can catch up now. Those with only removed blocks are skipped and retried later: there
-                # was no reorg, but the relay got its head from a lagging node, and is still behind their client.
+                # These filters can catch up now. Filters for which blocks were only removed are retried later instead.
+                # That case is no reorg: the relay got its head from a lagging node, and is still behind the filter's
+                # client.
                 groups.append((change, group))
         await self._fill(groups)
 

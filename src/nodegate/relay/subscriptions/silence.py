@@ -1,26 +1,31 @@
-"""Decides when a feed has been silent for so long that another node's is compared with it. Pure."""
+"""Decides when a subscription has been silent for so long that the relay tests whether another node has events.
+Pure."""
 
 from __future__ import annotations
 
 MIN_SECONDS = 20.0
-"""The minimum seconds of silence after which a feed is compared with another node's."""
+"""The minimum seconds without an event before the relay tests whether another node has events for a subscription."""
 
 MAX_SECONDS = 600.0
-"""Seconds of silence after which even a feed of rare events is compared, and the longest comparison with one node."""
+"""The most seconds without an event before the relay tests whether another node has events, even for a subscription
+whose events are rare. It also limits how long one such test lasts."""
 
 DECAY = 0.9
-"""The factor by which each event lowers the tolerated silence, so that a feed that gets busy is soon watched closely."""
+"""The factor by which each event shortens the silence that counts as normal for a subscription. So once a subscription
+gets busy, a node that stops delivering is soon noticed."""
 
 
 class Silence:
-    """The time since a feed's last event. Twice the feed's usual pause is tolerated."""
+    """Tracks the time since a subscription's last event. A silence becomes suspicious once it lasts twice as long as
+    the usual pause between events."""
 
     def __init__(self, now: float) -> None:
         self._since = now
         self._tolerated = MIN_SECONDS
 
     def end(self, now: float) -> None:
-        """Record an event."""
+        """Record an event, which ends the current silence, and adapt how long a silence may last before it is
+        suspicious."""
         self._tolerated = _bounded(max(2 * (now - self._since), DECAY * self._tolerated))
         self._since = now
 
@@ -28,12 +33,14 @@ class Silence:
         return now - self._since >= self._tolerated
 
     def is_recent(self, now: float) -> bool:
-        """True in the first few comparisons of a silence. After those, the feed is probably quiet on all nodes."""
+        """True if the subscription has been silent for less than eight times its tolerated pause. After a longer
+        silence, probably no node has events for it."""
         return now - self._since < 8 * self._tolerated
 
     def comparison_seconds(self, now: float) -> float:
-        """How long a comparison with one node lasts if it starts now. Each is as long as the silence before it, so
-        that a feed that is quiet on all nodes costs ever fewer calls."""
+        """Return how many seconds to listen at a second node for events that the silent node may be missing. The test
+        lasts as long as the silence so far, so that a subscription that is quiet on all nodes costs ever fewer
+        calls."""
         return _bounded(now - self._since)
 
 

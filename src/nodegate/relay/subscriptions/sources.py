@@ -117,22 +117,23 @@ class Sources(NodeClient):
         return "" if isinstance(socket, PanelSocket) else self.socket_servers.get(socket, "")
 
     def other_turn(self, server: str, turn: int) -> int | None:
-        """Choose the round-robin index of a trusted node other than this server; None if there is none. Consecutive
-        values of `turn` choose each of them."""
+        """Return the round-robin index of a trusted node other than `server`; None if there is none. Increasing `turn`
+        cycles through these nodes."""
         servers = self.members().servers
         others = [index for index, node in enumerate(self.rotation()) if servers.get(node) != server]
         return others[turn % len(others)] if others else None
 
     async def open_other(self, socket: Socket, turn: int, max_bytes: int = MAX_MESSAGE_BYTES) -> Socket:
-        """Open a WebSocket like `open_socket`, to succeed `socket`. It leads to the same node only if that node's
-        WebSocket has ended. Raises aiohttp.ClientError and OSError."""
+        """Open a WebSocket to replace `socket`, preferably to another node. The same node is accepted only if `socket`
+        is already closed. Raises aiohttp.ClientError and OSError."""
         other = self.other_turn(self.server_of(socket), turn)
         return await self.unless_same(
             socket, await self.open_socket(turn if other is None else other, max_bytes)
         )
 
     async def unless_same(self, old: Socket, new: Socket) -> Socket:
-        """Return `new`. If HAProxy has led it to the node to which `old` is still open, close it and raise OSError."""
+        """Return the WebSocket `new`, after checking that it can replace `old`. If both are connected to the same node
+        and `old` is still open, close `new` and raise OSError."""
         server = self.server_of(old)
         if server and server == self.server_of(new) and not old.closed:
             await new.close()
@@ -140,8 +141,9 @@ class Sources(NodeClient):
         return new
 
     def has_other(self, socket: Socket) -> bool:
-        """True if a WebSocket to one node can be compared with another trusted node's. A panel needs no comparison,
-        because it tolerates a silent member."""
+        """True if the pool has a trusted node besides the one to which this WebSocket is connected, so that their
+        events can be compared. False for a combined WebSocket to several third parties, where one silent node does no
+        harm."""
         server = self.server_of(socket)
         return bool(server) and self.other_turn(server, 0) is not None
 

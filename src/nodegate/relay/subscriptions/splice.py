@@ -14,18 +14,21 @@ Key = TypeVar("Key", bound=Hashable)
 Event = TypeVar("Event")
 
 SETTLE_SECONDS = 5.0
-"""Seconds for which both nodes must have been subscribed, if no event shows that their streams overlap. It allows for
-a next node that is ahead: the current one still has to send what the next one had sent before it was subscribed."""
+"""Seconds for which the old and the new node must both have been subscribed before a switch, unless they have sent the
+same event. The new node may be ahead, so the old node needs this time to deliver the events that the new node emitted
+before the relay subscribed there."""
 
 MAX_LAG_SECONDS = 60.0
-"""Seconds for which an event is expected again from a node that is behind. After that, equal content is a new event."""
+"""Seconds for which a delivered event is dropped as a duplicate if a lagging replacement node sends it again. After
+that, an event with the same content counts as new."""
 
 MAX_RECENT = 16
-"""The number of events that are remembered per stream while it has one node. Few suffice, because a busy stream soon
-overlaps by new events."""
+"""The number of delivered events that are remembered per stream, to recognise duplicates after a switch of nodes. A few
+suffice: on a busy stream, both nodes soon send the same new event."""
 
 MAX_OVERLAPPING = 4096
-"""The number of events that are remembered per stream while it has two nodes."""
+"""The number of delivered events that are remembered per stream during a switch of nodes, while both the old and the
+new node send events."""
 
 
 @dataclass(slots=True)
@@ -33,13 +36,14 @@ class _Stream:
     delivered: deque[tuple[int, float]] = field(default_factory=deque)
     """The digest and the time of the newest delivered events, oldest first."""
     expected: dict[int, float] = field(default_factory=dict)
-    """The delivered events that the current node has yet to send, because it took over while behind. The values are
-    the times until which they are expected."""
+    """The digests of delivered events that the current node may still send again, because it was lagging when it took
+    over. Each maps to the time until which that event is dropped as a duplicate."""
     held: set[int] = field(default_factory=set)
     known: set[int] = field(default_factory=set)
-    """While there are two nodes, the digests in `delivered`."""
+    """The digests of the recently delivered events, as a set for fast lookups. It is filled only during a switch of
+    nodes."""
     is_active: bool = False
-    """Whether the current node has sent an event since the next node was subscribed."""
+    """Whether the current node has sent an event on this stream since the relay subscribed at its replacement."""
 
     @property
     def overlaps(self) -> bool:
@@ -47,14 +51,16 @@ class _Stream:
 
     @property
     def has_gap(self) -> bool:
-        """True if both nodes send events, but so far different ones."""
+        """True if both the current node and its replacement have sent events, but none in common. A switch could then
+        lose events."""
         return self.is_active and bool(self.held) and not self.overlaps
 
 
 class Splice(Generic[Key, Event]):
-    """The streams of one connection to a node, each under a key.
+    """Merges the events of a subscription's current node and its replacement, so that a switch loses and repeats none.
+    One connection may carry several streams of events, each identified by a key.
 
-    - `is_ordered`: whether all nodes send a stream's events in the same order."""
+    - `is_ordered`: given a stream's key, whether all nodes send that stream's events in the same order."""
 
     def __init__(self, is_ordered: Callable[[Key], bool] = lambda _: True) -> None:
         self._is_ordered = is_ordered
@@ -63,7 +69,8 @@ class Splice(Generic[Key, Event]):
         self._has_next = False
 
     def admits(self, key: Key, content: bytes, now: float) -> bool:
-        """Record an event of the current node. Return False if the previous node has delivered it."""
+        """Record an event from the current node, and return whether to deliver it. Return False for a duplicate of an
+        event that the previous node delivered before the switch."""
         stream = self._stream(key)
         digest = hash(content)
         if stream.expected.pop(digest, now) > now:
@@ -72,16 +79,19 @@ class Splice(Generic[Key, Event]):
         return True
 
     def begin(self, now: float) -> None:
-        """Prepare for the events of a next node."""
+        """Start a switch of nodes: note which events were recently delivered, so that they are recognised if the
+        replacement node sends them too."""
         self._has_next = True
         for stream in self._streams.values():
-            # The newest event counts at any age, because a node may send it to each new subscriber.
+            # Forget delivered events that are too old for a lagging node to repeat. Keep the newest one at any age,
+            # because a node may send its latest event to each new subscriber.
             while len(stream.delivered) > 1 and stream.delivered[0][1] < now - MAX_LAG_SECONDS:
                 stream.delivered.popleft()
             stream.known = {digest for digest, _ in stream.delivered}
 
     def hold(self, key: Key, content: bytes, event: Event) -> bool:
-        """Hold an event of the next node back. Return True if it has not been delivered."""
+        """Buffer an event from the replacement node until that node takes over. Return True if the event is new,
+        meaning that the current node has not delivered it."""
         stream = self._stream(key)
         digest = hash(content)
         stream.held.add(digest)
@@ -89,16 +99,19 @@ class Splice(Generic[Key, Event]):
         return digest not in stream.known
 
     def overlaps(self, key: Key) -> bool:
-        """True if it is certain that the next node continues this stream without a gap."""
+        """True if the replacement node is certain to continue this stream without a gap: all nodes send the stream in
+        the same order, and both nodes have sent the same event."""
         return self._is_ordered(key) and key in self._streams and self._streams[key].overlaps
 
     def is_settled(self, seconds: float) -> bool:
-        """True if the next node, which has been subscribed for `seconds`, can take over all streams."""
+        """True if the replacement node can take over all streams after being subscribed for `seconds`. Enough time must
+        have passed, and the two nodes must not have sent entirely different events on an ordered stream."""
         ordered = (stream for key, stream in self._streams.items() if self._is_ordered(key))
         return seconds >= SETTLE_SECONDS and not any(stream.has_gap for stream in ordered)
 
     def finish(self, now: float) -> list[Event]:
-        """Make the next node the current one, and return those of its held events that are yet to be delivered."""
+        """Complete the switch to the replacement node. Return the events buffered from that node that still have to be
+        delivered."""
         due = list(self._due())
         for stream in self._streams.values():
             stream.expected = dict.fromkeys(stream.known - stream.held, now + MAX_LAG_SECONDS)
@@ -110,7 +123,7 @@ class Splice(Generic[Key, Event]):
         return [event for _, _, event in due]
 
     def abandon(self) -> None:
-        """Forget the next node."""
+        """Discard the events buffered from the replacement node, and all other state of a switch of nodes."""
         self._has_next = False
         self._held.clear()
         for stream in self._streams.values():
@@ -139,7 +152,9 @@ class Splice(Generic[Key, Event]):
             stream.known.discard(stream.delivered.popleft()[0])
 
     def _due(self) -> Iterator[tuple[Key, int, Event]]:
-        """Yield the held events that have not been delivered. In an ordered stream, these follow the last delivered one."""
+        """Yield the events buffered from the replacement node that still have to be delivered. In an ordered stream,
+        events before the last one that both nodes have sent are skipped. If both nodes have sent events there but none
+        in common, all are skipped."""
         starts = {
             key: len(self._held)
             for key, stream in self._streams.items()
@@ -154,7 +169,8 @@ class Splice(Generic[Key, Event]):
 
     @staticmethod
     def _forget_passed(stream: _Stream) -> None:
-        """Expect only the delivered events that follow the newest one that the next node has sent."""
+        """Stop expecting duplicates of the events that the replacement node has already passed. It can only still
+        repeat delivered events that come after the newest one that it has sent."""
         later = set()
         for digest, _ in reversed(stream.delivered):
             if digest in stream.held:
