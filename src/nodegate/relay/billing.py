@@ -96,9 +96,8 @@ class Bill:
         _, self.key, tally = receipt.split("|", 2)
         self.method = tally.partition(" ")[0]
         self._receipts.append(receipt)
-        # HAProxy may report a charge after the client's request has ended, for example when the slower node of a
-        # broadcast responds. The API key pays it at once if the client got a response. Otherwise the charge is
-        # cancelled.
+        # Settle a charge at once if HAProxy reports it after the client's request has ended, as when the slower node of
+        # a broadcast responds. The API key pays if the client got a response. Otherwise the charge is cancelled.
         if self._is_closed:
             self._settle(is_served=self._is_committed)
 

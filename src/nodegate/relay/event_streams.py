@@ -1,8 +1,8 @@
-"""Proxies server-sent events with failover: when a node's stream ends, the client's continues with another node's.
+"""Proxies server-sent events. When a node's stream ends, the client's stream continues with another node's events.
 
-Each client has a stream of its own, for which HAProxy chooses the node as for any of that client's requests. So a third
-party's events reach only that node's clients. A stream leaves a drained node without losing an event
-(`nodegate.relay.subscriptions.handover`)."""
+Each client gets its own stream from the node that HAProxy would choose for that client's other requests. So a third
+party's events reach only that node's clients. If the node is drained, the stream moves to another node without losing
+an event (`nodegate.relay.subscriptions.handover`)."""
 
 from __future__ import annotations
 
@@ -60,7 +60,8 @@ SEARCH_SECONDS = 30.0
 can turn to its own fallback."""
 
 MAX_OVERLAP_SECONDS = 15.0
-"""Seconds after which a drained node's stream is replaced, even if no overlap with the next node's has been seen."""
+"""The most seconds for which the relay reads events from both a drained node and its replacement. After that, it
+switches to the replacement even if it has not seen the two send the same event."""
 
 MAX_TOPICS = 32
 
@@ -74,7 +75,8 @@ _LF_EVENT_END = re.compile(rb"\n\n")
 _FRAMING_HEADERS = ("connection", "content-length", "keep-alive", "transfer-encoding")
 
 _Reopen = Callable[[list[Attempt]], Awaitable[Reply | None]]
-"""Requests a stream from a node other than those of the given attempts."""
+"""A function that requests a new event stream, avoiding the nodes of the given failed attempts. It returns None on
+failure."""
 
 
 def complete_length(text: bytes | bytearray, start: int = 0) -> int:
@@ -160,8 +162,8 @@ class EventStream:
         while True:
             started = clock()
             if reply is not None:
-                # If the connection to the node breaks, the loop goes on to try another node. If the client leaves, this
-                # task is cancelled instead.
+                # Forward events until the node's stream ends, and then record that node as failed, so that the next
+                # attempt avoids it. If the client leaves, this task is cancelled instead.
                 attempts = _attempts_after(attempts, await events.copy(reply))
             if clock() - started >= STABLE_SECONDS:
                 deadline = clock() + SEARCH_SECONDS
@@ -194,7 +196,7 @@ class _Link(Link):
 
     def __init__(self, members: Callable[[], Members]) -> None:
         self.reply: Reply | None = None
-        """None until the node has sent its headers."""
+        """The node's HTTP response, whose body is the event stream; None until its headers have arrived."""
         self._members = members
 
     @property
@@ -229,13 +231,16 @@ class _Events(Handover[_Link, bytes, bytes]):
         self._members = members
         self._new_reservation = new_reservation
         self._topics: set[bytes] = set()
-        # The events that have yet to be written, such as those that were held during a move.
+        # The events that have yet to be written to the client, such as those that were buffered during a switch to
+        # another node.
         self._due: list[bytes] = []
         self._writing = asyncio.Lock()
 
     async def copy(self, reply: Reply) -> Reply:
-        """Forward this stream and its successors at other nodes to the client. Return the last one's reply."""
-        # If the previous node was lost, this one may be behind it, and send its last events again.
+        """Forward the events in `reply` to the client, switching to another node if the current one is drained. When
+        the stream ends, return the response of the node that served it last."""
+        # Start filtering out the events that the client already has. If the previous node was lost, the new node may be
+        # behind it, and send its last events again.
         self.splice.begin(self.now())
         self.splice.finish(self.now())
         link = _Link(self._members)
@@ -253,9 +258,11 @@ class _Events(Handover[_Link, bytes, bytes]):
     async def is_joined(self, link: _Link, cause: Cause) -> bool:
         if link.reply is None:
             return False
-        # Nodes with different software encode an event differently, so their streams may never be seen to overlap.
+        # Force the switch to the new node if the old one is lost, or after a timeout. Nodes with different software
+        # encode events differently, so the relay may never see both send the same event.
         is_forced = cause is Cause.LOST or self.overlap_seconds >= MAX_OVERLAP_SECONDS
-        # While a slow client blocks the current stream, that stream's silence does not show that it has settled.
+        # Unless forced, do not switch nodes during a write to the client. A slow client keeps the relay from reading
+        # the old node, which may then seem to have no events left.
         return is_forced or (not self._writing.locked() and self.is_settled)
 
     def take_over(self, link: _Link, due: list[bytes]) -> None:
@@ -301,7 +308,8 @@ class _Events(Handover[_Link, bytes, bytes]):
         )
 
     def _topic_of(self, event: bytes) -> bytes | None:
-        """The event's topic; None for a comment. Events without one, or beyond `MAX_TOPICS`, share the empty topic."""
+        """Return a server-sent event's type (its `event:` field), or None for a comment. An event without a type gets
+        b"". So does any new type once `MAX_TOPICS` different ones have been seen."""
         if (match := _TOPIC.search(event)) is None:
             return b"" if _data_of(event) else None
         if len(self._topics) < MAX_TOPICS:
@@ -309,7 +317,8 @@ class _Events(Handover[_Link, bytes, bytes]):
         return match[1] if match[1] in self._topics else b""
 
     async def _send(self, text: bytes) -> None:
-        # The text is queued before the wait, because a move cancels the task that reads the former node.
+        # Queue the text before waiting for the lock, so that it is not lost if a switch to another node cancels this
+        # task.
         self._due.append(text)
         async with self._writing:
             text = b"".join(self._due)

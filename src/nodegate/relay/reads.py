@@ -75,8 +75,8 @@ async def first_result(
             async for responder, result in results:
                 if result is not None:
                     return responder, result
-                # Once the last node has failed, the call gives up: earlier attempts that are still running are assumed
-                # to hang.
+                # Give up once the attempt at the last node has failed. Earlier attempts that are still running are
+                # assumed to hang.
                 if responder == numbers[-1]:
                     break
     return number, None
@@ -88,7 +88,8 @@ class Response(NamedTuple):
     node: str = ""
     """The id of the node that responded."""
     server: str = ""
-    """HAProxy's id and name of the server that responded."""
+    """The header value in which HAProxy names the responding server. It begins with the server's numeric id and its
+    name."""
     body: bytes = b""
 
 
@@ -119,11 +120,12 @@ class NodeClient:
         """The round-robin index of the node that reported the newest block."""
         self.socket_target = "/"
         self.socket_protocols: tuple[str, ...] = ()
-        """The path and the subprotocols with which WebSockets are opened."""
+        """The subprotocols that this client requests when it opens a WebSocket to a node."""
         self._sources: dict[str, str] = {}
         """The server that last returned each recent block, by block hash, oldest first."""
         self.socket_servers: WeakKeyDictionary[aiohttp.ClientWebSocketResponse, str] = WeakKeyDictionary()
-        """The server to which each WebSocket leads. After a failover by HAProxy, that is not the requested one."""
+        """The name of the server to which each WebSocket is connected. It differs from the requested server if HAProxy
+        has failed over."""
         self.session = aiohttp.ClientSession(
             connector=aiohttp.UnixConnector(str(path)),
             headers={URGENT: "1"} if is_urgent else None,

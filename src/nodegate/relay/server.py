@@ -331,7 +331,8 @@ class Server:
             del self._connections[name]
             self._calls.forget(connection)
             if connection.transport.is_closing():
-                # Closing stops aiohttp's ping timer, which would keep an unfinished message in memory.
+                # Close the WebSocket even though its connection is already closing. That stops aiohttp's ping timer,
+                # which would keep a partly received message in memory.
                 await socket.close()
         return socket
 
@@ -457,7 +458,7 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     try:
         shared.bind(str(paths.new_requests_socket))
     except FileNotFoundError:
-        # The gateway's directory was removed while the relay was starting.
+        # Exit, because the gateway's directory was removed while the relay was starting.
         shared.close()
         return
     server = Server(paths)
@@ -490,13 +491,15 @@ async def serve_as_worker(directory: Path, listener: socket.socket, stop: asynci
     await stop.wait()
     listening.close()
     reporting.cancel()
-    # The pause lets requests arrive on connections that this worker has only just accepted.
+    # Pause before shutting down, so that requests can still arrive on connections that this worker has only just
+    # accepted.
     await asyncio.sleep(TAKEOVER_CHECK_INTERVAL)
     await server.close(WORKER_DRAIN_TIMEOUT)
 
 
 async def _admit_graphql(request: Request) -> None:
-    """Confirm a subscription that a GraphQL session has posted, and that HAProxy has allowed. A client's own POST is refused."""
+    """Respond with 204 to the POST by which the relay has HAProxy check a GraphQL subscription. If that POST arrives
+    back here, HAProxy has allowed the subscription. A POST that comes directly from a client is refused."""
     is_from_session = bool(request.headers.get(CONNECTION))
     await request.respond(HTTPStatus.NO_CONTENT if is_from_session else HTTPStatus.UPGRADE_REQUIRED, {})
 
