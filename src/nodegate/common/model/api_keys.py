@@ -8,8 +8,8 @@ from datetime import date, timedelta
 from typing import NamedTuple
 
 KEY_PREFIX = "ngk_"
-"""The start of every stored key. It distinguishes keys from paths and from nodes' tokens, even if the rest is
-mistyped."""
+"""The prefix of every API key that nodegate stores. It tells a key apart from a URL path or a node's token, even if the
+rest of the key is mistyped."""
 
 POOL_KEY_PREFIX = "nodegate-pool."
 """The start of the name of a key that `nodegate join` has given to a pool."""
@@ -18,17 +18,21 @@ ALL_METHODS = ""
 """The pseudo-method under which the total of a key's calls is counted."""
 
 NOTIFICATIONS = "notifications-"
-"""The prefix of `UsagePart.source` for a part that counts subscription notifications instead of calls."""
+"""Marks a usage record that counts subscription notifications instead of calls. It is a prefix of the record's name,
+`UsagePart.source`."""
 
 POOL_SEPARATOR = "@"
-"""The separator before the pool's name at the end of `UsagePart.source`."""
+"""Separates the pool's name from the rest of a usage record's name (`UsagePart.source`), as in `…@main`."""
 
 
 class EnforcedKey(NamedTuple):
-    """An API key as the guard enforces it (`haproxy/guard/keys/table.zig`).
+    """An API key with its limits, as the guard enforces it (`haproxy/guard/keys/table.zig`).
 
-    Times are seconds since the epoch; 0 and empty values mean none. A second entry in `hashes` is the hash of the
-    secret before a rotation. Add a new limit as the last field, which makes it a column of the guard's key file."""
+    Times are seconds since the epoch. A value of 0 or an empty one means "not set". `hashes` has the hash of the key's
+    secret and, after a rotation, also the hash of the previous secret.
+
+    Add a new limit as the last field. It then automatically becomes a column of the file from which the guard reads the
+    keys."""
 
     name: str
     revoked: int
@@ -52,11 +56,13 @@ class EnforcedKey(NamedTuple):
 
 
 LAST_COLUMNS = EnforcedKey._fields[EnforcedKey._fields.index("has_plan") :]
-"""The fields of `EnforcedKey` that form the last columns of a line in the guard's key file."""
+"""The names of the `EnforcedKey` fields from `has_plan` on. They are written, in this order, at the end of each line of
+the file from which the guard reads the API keys."""
 
 
 class CallTotals(NamedTuple):
-    """A key's calls on one day and in that day's month, and their compute units."""
+    """An API key's usage on one day and in that day's month: the numbers of calls (`day`, `month`) and their cost in
+    compute units (`day_units`, `month_units`)."""
 
     day: int = 0
     month: int = 0
@@ -80,15 +86,14 @@ class UsageCount(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsagePart:
-    """What one gateway has counted on one day, in UTC, for some keys and methods. Counts only grow, so a part can be
-    copied any number of times.
-
-    `source` is unique in the cluster: `[notifications-]FILE-NUMBER[@POOL]`, with the id of the counter file. The pool
-    is part of `source` rather than of the counts, so that gateways of release 0.4.0 can store and share every part with
-    calls."""
+    """A record of API key usage that one gateway has counted on one UTC day, for some keys and methods. Counts only
+    grow, so gateways can copy the same record repeatedly without counting calls twice."""
 
     day: date
     source: str
+    """The record's name, unique in the cluster: `[notifications-]FILE-NUMBER[@POOL]`, where FILE is the id of the
+    gateway's counter file. The pool is in this name and not in `counts`, so that gateways of release 0.4.0 can store
+    and share every record of calls."""
     counts: Sequence[UsageCount]
 
     @property
@@ -97,7 +102,8 @@ class UsagePart:
 
 
 class MonthlyCount(NamedTuple):
-    """The whole cluster's usage in a month. `pool` is empty if it is unknown."""
+    """An API key's usage of one method in one pool during a month, summed over all gateways. `pool` is empty if it is
+    unknown."""
 
     key: str
     pool: str

@@ -21,7 +21,8 @@ _SATURATED: Final = 2**BLOOM_BITS - 1
 
 
 def parse_bloom(text: object) -> int | None:
-    """A header's `logsBloom`; None if it is malformed, or saturated as on chains without blooms."""
+    """Parse a block header's `logsBloom`. Returns None if it is malformed or has all bits set, as it does on chains
+    that compute no blooms."""
     if not isinstance(text, str) or not _BLOOM.fullmatch(text):
         return None
     bloom = int(text, 16)
@@ -50,8 +51,8 @@ def entries_of(logs: Iterable[object]) -> frozenset[bytes]:
 
 
 def lacks_logs(bloom: int | None, logs: Iterable[object]) -> bool:
-    """Whether a block's bloom has more bits set than these logs can account for, which means that logs are missing. The
-    test only counts bits, to avoid hashing, and so misses small gaps."""
+    """Whether `logs` are provably incomplete: the block's `bloom` has more bits set than they can account for. To avoid
+    hashing, the test only counts bits, so it may not notice a few missing logs."""
     return bloom is not None and bloom.bit_count() > BITS_PER_ENTRY * len(entries_of(logs))
 
 

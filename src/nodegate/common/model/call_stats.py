@@ -11,12 +11,13 @@ from nodegate.common.model.times import Instant
 
 
 class CallOutcome(StrEnum):
-    """What a node's response says about the node. The guard classifies it (`failover/classify.zig`)."""
+    """The outcome of a call at a node: success, the client's error, or a type of failure of the node. The guard derives
+    it from the response (`failover/classify.zig`)."""
 
     OK = "ok"
-    CLIENT = (
-        "client"  # an error that any node would return, or that must not be repeated, such as its own timeout
-    )
+    CLIENT = "client"
+    """An error that is returned to the client without a retry. Either every node would return it, or the call must not
+    be repeated, for example because it is so heavy that it hit the node's own timeout."""
     UNSUPPORTED = "unsupported"  # the node does not offer the method
     PRUNED = "pruned"  # the node says that it does not keep the data
     MISSING = "missing"  # the node lacks state, a block or receipts
@@ -33,32 +34,34 @@ class CallOutcome(StrEnum):
 
     @property
     def is_defect(self) -> bool:
-        """True for a fault that the node's configuration does not explain. Only such faults can get a node ejected."""
+        """True for a failure that is the node's fault, except for an unsupported method or pruned data, which result
+        from its configuration. Only these failures can get a node ejected."""
         return self.is_fault and self not in {CallOutcome.UNSUPPORTED, CallOutcome.PRUNED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallCount:
-    """A number of calls of `method` (or `batch`) with one outcome at a node.
-
-    An entry with `confirmed` repeats calls that were already counted: another node has since succeeded with them, which
-    proves that this node was at fault."""
+    """The number of calls of one method that had the same outcome at one node. For batches, `method` is `batch`."""
 
     node_id: str
     method: str
     outcome: CallOutcome
     count: int
     confirmed: bool = False
+    """True if another node has since succeeded with these calls, which proves that this node was at fault. The same
+    calls were already reported in an entry without this flag."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MethodStats:
-    """The calls of one method at one node. `outcomes` and `faults` (the confirmed ones) are totals since the daemon
-    started. In the `recent_` sums, as of `at`, older calls weigh less."""
+    """Statistics of the calls of one method at one node. The `recent_` fields are decaying sums, in which older calls
+    weigh less; `at` is the time of their last update."""
 
     at: Instant
     outcomes: Mapping[CallOutcome, int] = field(default_factory=dict)
+    """The number of calls with each outcome since the daemon started."""
     faults: int = 0
+    """The number of failed calls that another node then served, since the daemon started."""
     recent_calls: float = 0.0
     recent_errors: float = 0.0
     recent_defects: float = 0.0
@@ -69,7 +72,8 @@ CallStats = Mapping[str, Mapping[str, MethodStats]]
 
 
 class RetryReason(StrEnum):
-    """Why an attempt at a node was discarded. Members without a comment mean the same as in `CallOutcome`."""
+    """Why a node's response was discarded and the request retried. Members without a comment mean the same as the
+    `CallOutcome` member of that name."""
 
     FAILED = "failed"  # no response, or status 502 or 503
     BROKEN = "broken"  # the response broke off
@@ -80,14 +84,18 @@ class RetryReason(StrEnum):
     REFUSED = "refused"
     INVALID = "invalid"
     BEHIND = "behind"  # the node did not have the item yet
-    OLDER = "older"  # the node may have been behind what the client has seen, or lacked a range's newest logs
-    ELSEWHERE = "elsewhere"  # a status in the method's `retry_statuses`, or a message in `Responses.unready`
+    OLDER = "older"
+    """The node may not have reached a block that the client has already seen, or it lacked the newest logs of the
+    requested range."""
+    ELSEWHERE = "elsewhere"
+    """The response has an HTTP status (`retry_statuses`) or an error message (`Responses.unready`) that is configured
+    to cause a retry on another node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RescueCount:
-    """A number of requests that succeeded after a discarded attempt, with the node (None if it is gone) and the reason
-    of the first such attempt."""
+    """The number of requests that failed at first and then succeeded on a retry. `node_id` and `reason` describe the
+    first failed attempt; `node_id` is None if that node no longer exists."""
 
     pool: str
     node_id: str | None
@@ -108,7 +116,7 @@ class Rescues:
         return sum(map(Counter, self.by_pool.values()), Counter[RetryReason]())
 
     def with_counts(self, counts: Iterable[RescueCount], node_ids: Container[str]) -> Rescues:
-        """Add `counts`, and forget the nodes that are not among `node_ids`."""
+        """Return a copy with `counts` added. Its per-node counts are limited to the nodes in `node_ids`."""
         by_pool = dict(self.by_pool)
         by_node = dict(self.by_node)
         for each in counts:

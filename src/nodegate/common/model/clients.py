@@ -8,14 +8,15 @@ from __future__ import annotations
 KEY_CLIENT_PREFIX = "key:"
 
 ALL_POLICIES = "*"
-"""The placeholder for the policy's name in the rate limit account of a key that has one limit for all pools."""
+"""Stands in for the policy's name in the id of a rate limit counter, if the counter belongs to an API key that has one
+limit for all pools."""
 
 DEFAULT_MAX_CONCURRENT = 2000
 """The limit on a client's requests in flight, unless its policy sets one."""
 
 MAX_SESSION_ADDRESSES = 100
-"""An API key that is used from more addresses than this within a minute counts as shared by many users. Consistent
-reads then apply to each address, not to the whole key."""
+"""An API key that is used from more addresses than this within a minute is assumed to be shared by many users. The
+gateway then keeps reads consistent for each address separately, instead of for the key as a whole."""
 
 MAX_CLIENT_ID_BYTES = 112
 """The length limit of a client id: room for `key:`, a name of 64 characters, a slash and an IPv6 address."""
@@ -31,5 +32,5 @@ def without_address(client: str) -> str:
 
 
 MIN_VALID_SURPLUS = 20
-"""A client whose admitted requests exceed its refused ones by this number within a minute counts as mostly valid, and
-is not banned for malformed requests."""
+"""A client is not banned for malformed requests if it also sends enough valid ones: within a minute, its admitted
+requests must outnumber its refused ones by this much."""

@@ -22,7 +22,8 @@ MAX_NAME_CHARS = 63
 
 
 def companion_name(name: str) -> str:
-    """The name of a pool's or a node's companion."""
+    """The name of the derived pool or node that serves the gRPC API of the pool or node `name`. It is `NAME.grpc`,
+    shortened with a checksum if that is too long."""
     if len(name + SUFFIX) <= MAX_NAME_CHARS:
         return name + SUFFIX
     ending = f"-{zlib.crc32(name.encode()):08x}{SUFFIX}"
@@ -30,8 +31,10 @@ def companion_name(name: str) -> str:
 
 
 def url_at_port(url: str, port: int) -> str:
-    """The URL of the gRPC API at `port` of the node with this `url`. If the port is that of `url`, a proxy serves both
-    APIs, so the scheme is kept. Any other port is assumed to have no TLS."""
+    """Build the URL of a node's gRPC API from the node's JSON-RPC `url` and its gRPC `port`.
+
+    If `url` has the same port, a proxy serves both APIs, so the scheme is kept. Any other port is assumed to have no
+    TLS."""
     host, own_port = url_host_port(url)
     if port == own_port:
         return urlsplit(url)._replace(path="", query="").geturl()

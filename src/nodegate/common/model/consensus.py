@@ -11,7 +11,8 @@ NO_BLOCK = "empty"
 
 
 LOG_WINDOW_BLOCKS = 100
-"""The number of blocks that a probe for old logs searches if its block has no logs, as is usual on a quiet chain."""
+"""The number of consecutive blocks that a probe searches to find out whether a node keeps old logs. One block is not
+enough on a quiet chain, where most blocks have no logs."""
 
 ARCHIVE_FEATURE = "archive"
 """The feature of a node that has the state of every block."""
@@ -41,8 +42,8 @@ class BlockRef:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mismatch:
-    """A failed check of one node. `decided` is True if the node is known to be wrong, and False if no majority shows
-    which node is."""
+    """A difference between a node's data and that of other nodes in its pool. `decided` is True if this node is known
+    to be wrong, and False if there is no majority to show which node is wrong."""
 
     check: Check
     text: str
@@ -53,51 +54,54 @@ class BlockParameter(StrEnum):
     """What an EVM node does with the block parameter of a state read."""
 
     HONOURED = "honoured"  # also assumed while nothing shows otherwise
-    RECENT_ONLY = "ignored for old blocks"  # it returns the latest state in place of pruned state
-    IGNORED = "ignored"  # it always returns the latest state
+    RECENT_ONLY = "ignored for old blocks"
+    """For a block whose state it has pruned, the node returns the latest state."""
+    IGNORED = "ignored"  # the node returns the latest state for every block
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Consensus:
-    """The result of comparing a pool's nodes; empty until the first comparison, and for kinds without block hashes.
-
-    `head`, `safe` and `finalized` are the latest blocks that a majority agrees on. On a chain without a `finalized`
-    tag, `finalized` is the pool's `finality_depth` below the head. `safe` and `finalized` never go back while
-    `identity` stays the same.
-
-    `identity` names the chain's finalized history, in 16 hex digits, and is None while that is unknown. It
-    survives restarts, and changes when the chain is reset or a finalized block is replaced.
-
-    `verified` are the ids of the nodes whose data may be cached: they are on the majority's chain, and no check of
-    theirs is failing. `mismatches` are the confirmed failures, by node id.
-
-    `doubts` describe differences that eject no node, by node id. They raise an alert. `outvoted` has such a difference
-    for each node that calls should avoid. `gaps` has the kinds of history (`lanes.HISTORY_FEATURES`) of which a node
-    has returned wrong data.
-
-    EVM only: `first_logs` has the block from which each node has logs, 0 if no gap was found. A node is absent there
-    and in `block_parameter` until it has been probed.
-
-    IOTA Rebased only: `state_indexes` says whether a node lists objects that are older than its indexes, which one that
-    was restored from a snapshot may not. A node is absent until it has been compared with one whose indexes are
-    older."""
+    """The result of comparing the blocks and data of a pool's nodes. It is empty until the first comparison, and for
+    kinds without block hashes."""
 
     head: BlockRef | None = None
+    """The latest block that a majority of the nodes agrees on."""
     safe: BlockRef | None = None
+    """The latest safe block that a majority agrees on. It never moves back while `identity` stays the same."""
     finalized: BlockRef | None = None
+    """The latest finalized block that a majority agrees on. It never moves back while `identity` stays the same. On a
+    chain without a `finalized` tag, it is the block that is the pool's `finality_depth` below the head."""
     identity: str | None = None
+    """An id of the chain's finalized history, in 16 hex digits; None while unknown. It survives restarts, and changes
+    when the chain is reset or a finalized block is replaced."""
     verified: frozenset[str] = frozenset()
+    """The ids of the nodes whose data may be cached: they are on the majority's chain, and fail no comparison."""
     mismatches: Mapping[str, tuple[Mismatch, ...]] = field(default_factory=dict)
+    """The confirmed differences between each node's data and its pool's, by node id."""
     doubts: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """Descriptions of data differences that raise an alert but eject no node, by node id."""
     outvoted: Mapping[str, str] = field(default_factory=dict)
+    """The nodes that calls should avoid because their data is doubtful, although they are not ejected. Maps each node's
+    id to a description of the difference."""
     gaps: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    """The types of old data (values of `lanes.HISTORY_FEATURES`) for which each node has returned wrong results, by
+    node id."""
     first_logs: Mapping[str, int] = field(default_factory=dict)
+    """EVM only: the block from which each node has logs, by node id; 0 if no logs were found missing. A node is absent
+    until it has been probed."""
     block_parameter: Mapping[str, BlockParameter] = field(default_factory=dict)
+    """EVM only: whether each node reads state at the requested block, by node id. A node is absent until it has been
+    probed."""
     state_indexes: Mapping[str, bool] = field(default_factory=dict)
+    """IOTA Rebased only: whether each node's object listings include objects that are older than its indexes, by node
+    id. A node that was restored from a snapshot may omit them. A node is absent until it has been compared with a node
+    that has older indexes."""
 
     def has_state_index(self, node_id: str, probed: bool | None) -> bool | None:
-        """Whether a node's indexes of current state are complete; None if unknown. `probed` is the result of the node's
-        own probe. The indexes are incomplete if either that probe or the comparison with other nodes says so."""
+        """Whether a node's indexes of current state, such as the objects of each owner, are complete; None if unknown.
+
+        `probed` is what the node's own probe found. The result is False if either that probe or the comparison with
+        other nodes found the indexes incomplete."""
         return False if probed is False else self.state_indexes.get(node_id, probed)
 
     def ignores_block(self, node_id: str) -> bool:
@@ -107,48 +111,55 @@ class Consensus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockSample:
-    """What a spot check needs from an EVM block: its logs bloom (None: it has no usable one), one of
-    its transactions, and an account whose balance it changes. `is_proven`: the header matches its hash."""
+    """The parts of an EVM block that are needed to compare its logs, receipts and state between nodes."""
 
     block: BlockRef
     bloom: int | None = None
+    """The block's logs bloom; None if it has no usable one."""
     transaction: str | None = None
+    """The hash of one of the block's transactions."""
     account: str
+    """An account whose balance the block changes."""
     is_proven: bool = False
+    """Whether the block's header was verified against the block's hash."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockReport:
-    """A node's blocks: the `hashes` by height of the requested ones that it has, and of its `safe` and `finalized`
-    ones. The spot check that follows reuses the `head`."""
+    """The blocks that one node has reported, for comparison with the other nodes of its pool."""
 
     hashes: Mapping[int, str]
+    """Block hashes by height: for each requested block that the node has, and for its safe and finalized blocks."""
     head: BlockRef | None = None
+    """The node's latest block. The comparison of logs, receipts and state reuses it instead of reading it again."""
     safe: BlockRef | None = None
     finalized: BlockRef | None = None
     samples: Mapping[int, BlockSample] = field(default_factory=dict)
     is_conclusive: bool = False
-    """Whether the blocks are final, and each was read by its height. A different hash then needs no recheck."""
+    """Whether the reported blocks are final and were each requested by height. A hash that differs from other nodes' is
+    then proof of a fork, without a second check."""
     forged: frozenset[int] = frozenset()
     """The heights at which other nodes' blocks prove that this node has altered a header."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpotCheck:
-    """The blocks whose data is compared between nodes: the logs and a receipt of `activity`, and a balance at `state`.
-
-    A recheck adds `indexed`, an earlier block whose data the nodes have already returned. If that data is missing, slow
-    indexing cannot be the cause. `heads` are the heads that this round has just read, by node id."""
+    """The blocks at which one round of checks compares the data of a pool's nodes."""
 
     activity: BlockSample
+    """The block whose logs are compared, along with one of its receipts."""
     state: BlockSample
+    """The block at which an account's balance is compared."""
     indexed: BlockSample | None = None
+    """In a recheck, an earlier block whose data the nodes have already returned. If a node now lacks that data, slow
+    indexing cannot be the cause."""
     is_recheck: bool = False
     heads: Mapping[str, BlockRef] = field(default_factory=dict)
+    """Each node's latest block as just read in this round, by node id."""
 
     @property
     def newest(self) -> BlockRef:
-        """The higher of the `activity` and `state` blocks, which descends from the others."""
+        """The highest block that this check reads. All other checked blocks are its ancestors."""
         return max(self.activity.block, self.state.block, key=lambda block: block.height)
 
     def block_for(self, check: Check) -> BlockRef:
@@ -156,7 +167,8 @@ class SpotCheck:
 
 
 class Plausibility(IntEnum):
-    """How well a response fits the block's own data. A more plausible response wins against any majority."""
+    """How well a node's logs, receipt or balance fit the evidence in the block itself. When nodes disagree, a response
+    with a higher value wins even against a majority."""
 
     MISSING = 0  # the header shows that there is data, and the response has none
     INCOMPLETE = 1  # the header or a receipt shows that there is more data, or the response is malformed
@@ -174,22 +186,24 @@ class LatestState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
-    """A node's response in a spot check. Equal data has an equal `digest`, which is None if the response was too large
-    to read. `summary` describes it for operators.
-
-    Logs and receipts: `items` has a digest of each, and `indexed` the same for `SpotCheck.indexed`. `in_bloom` says
-    whether the block's bloom covers the logs; None without a usable bloom. State: `latest` is the same balance at the
-    node's head, None if that moved meanwhile. A receipt also has a digest of each of the compared `fields` that it
-    has."""
+    """A summary of one node's logs, receipt or balance for a block, for comparison with other nodes' responses."""
 
     digest: str | None
+    """A fingerprint that is equal for equal data; None if the response was too large to read."""
     summary: str
+    """A description of the response for operators."""
     plausibility: Plausibility = Plausibility.CONSISTENT
     items: frozenset[str] | None = None
+    """For logs and receipts: a digest of each log or receipt in the response."""
     indexed: frozenset[str] | None = None
+    """In a recheck of logs or receipts: a digest of each one that the node returns for the earlier block
+    `SpotCheck.indexed`."""
     in_bloom: bool | None = None
+    """Whether the block's bloom covers the returned logs; None without a usable bloom."""
     latest: LatestState | None = None
+    """For a balance: the same account's balance at the node's head; None if the head moved during the check."""
     fields: Mapping[str, str] = field(default_factory=dict)
+    """For a receipt: a digest of each compared field that it contains, by field name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -203,17 +217,21 @@ class LogWitness:
 class LogAbsence(StrEnum):
     """Why a probe for old logs has found none."""
 
-    MISSING = "missing"  # the block has logs, which the node does not return
-    UNPROVEN = "unproven"  # the block may have none, or the node returns an error instead of a wrong result
+    MISSING = "missing"  # the block is known to have logs, but the node returns none
+    UNPROVEN = "unproven"
+    """The block may have no logs, or the node returns an error, which cannot be mistaken for a complete result."""
     FAILED = "failed"  # no response, or a temporary error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Balances:
-    """One `account` on one node: its balance at the `first` block, at a `recent` one, and the `latest` before and after
-    these reads. None: the node has returned an error."""
+    """One account's balances at several blocks, as one node returns them. They show whether the node honours the block
+    parameter of state reads."""
 
     account: str
     first: int | None
+    """The balance at block 1; None if the node returned an error."""
     recent: int | None
+    """The balance at a recent block; None if the node returned an error."""
     latest: frozenset[int]
+    """The balances at the latest block, read once before and once after the other two."""

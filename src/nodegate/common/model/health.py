@@ -29,18 +29,18 @@ class Status(StrEnum):
     UNKNOWN = "unknown"
 
     def __init__(self, value: str) -> None:
-        # Not a property: it is read several times per node and second.
+        # A plain attribute is faster than a property, and this one is read several times per second for each node.
         self.is_healthy = value in {"up", "degraded"}
 
 
 class Standing(StrEnum):
-    """The failover role of a node's tier, decided by `nodegate.core.planner.tiers`."""
+    """Whether a node's tier currently serves requests or waits as a backup (see `nodegate.core.planner.tiers`)."""
 
     SERVES = "serves"
-    REPLACES = "replaces"  # serves because no node of a preferred tier does
-    STANDBY = "standby"  # backup: gets requests when HAProxy has no preferred node left
-    WAITS = "waits"  # backup behind another standby tier
-    REPLACED = "replaced"  # down or only just recovered: a backup tier serves instead
+    REPLACES = "replaces"  # a backup tier that serves, because no node of a preferred tier does
+    STANDBY = "standby"  # the next backup tier: HAProxy uses it once no preferred node is left
+    WAITS = "waits"  # a later backup tier, which is not next in line to take over
+    REPLACED = "replaced"  # the tier is down or has only just recovered, so a backup tier serves instead
 
 
 class DeprioritisedReason(StrEnum):
@@ -59,16 +59,14 @@ MIN_STALL = Seconds(10.0)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Criteria:
-    """The requirements for a node to be up; None disables a rule.
-
-    `max_lag` is in heights (blocks, milestones); `max_latency`, `max_head_age` and `max_stall` in seconds.
-    `max_stall` None means: derive it from the pool's block time, but allow at least `min_stall`, the longest ordinary
-    gap between two blocks. With `lag_seconds`, a node may lack the blocks of that many seconds, and `max_lag` is only
-    the starting point (`core.health.lag_limit`). `chain_names` has the names of well-known chains, for display.
-    """
+    """The requirements that a node must meet to be up. A requirement that is None is not checked, unless its field says
+    otherwise."""
 
     max_lag: int | None = None
+    """How many heights (blocks, milestones) a node may be behind its pool."""
     lag_seconds: Seconds | None = None
+    """If set, a node may lack all blocks that the pool has added in this many seconds. `max_lag` is then only the
+    starting value of a limit that follows the block rate (`core.health.lag_limit`)."""
     min_peers: int | None = None
     min_version: str | None = None
     app: str | None = None
@@ -76,84 +74,105 @@ class Criteria:
     max_latency: Seconds | None = None
     max_head_age: Seconds | None = None
     max_stall: Seconds | None = None
+    """Seconds for which a node's height may stay unchanged. If None, the limit is derived from the pool's block
+    time."""
     min_stall: Seconds = MIN_STALL
+    """The longest ordinary gap between two blocks. A stall limit that is derived from the block time is never lower."""
     require_pow: bool = False
     chain_names: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
+    """Display names of well-known chains, by chain id."""
     unit: str = "height"  # singular noun for one height in health reasons, such as "block" or "slot"
 
     @property
     def may_serve_while_syncing(self) -> bool:
-        """Whether other evidence can override a node's syncing flag. A beacon node refuses duties while it sets it."""
+        """Whether a node that reports itself as syncing may still serve if other evidence shows that it is current.
+        False for beacon nodes, which refuse validator duties while they report syncing."""
         return self.unit != "slot"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeHealth:
-    """One node's health state, plus what the next evaluation needs from this one.
-
-    `since` is when `status` last changed. `reasons` is empty only if the node is up. `lag` is the distance behind the
-    pool's quorum height. `streak` counts consecutive observations that contradict `status`, `failures` those that call
-    for down. `height_at` is when `height` was first seen. `rules` names the failing rules of `nodegate.core.health`
-    ("lag", "chain", …), or the FailureKind of a failed probe. A node throttled by its provider gets no traffic until
-    `rests_until`, but is not down. `chain` is the last one that the node reported.
-    """
+    """One node's health, including the counters and times that its next evaluation builds on."""
 
     node_id: str
     status: Status
     since: Instant
+    """When `status` last changed."""
     reasons: tuple[str, ...] = ()
+    """Descriptions of what is wrong with the node. Empty only if the node is up."""
     height: int | None = None
     lag: int | None = None
+    """The number of blocks by which the node is behind the height that its pool agrees on."""
     latency: Seconds | None = None
     address: str | None = None
     version: str | None = None
     peers: int | None = None
     observed_at: Instant | None = None
     streak: int = 0
+    """The number of consecutive probe results that contradict `status`."""
     height_at: Instant | None = None
+    """When the node was first seen at `height`."""
     failures: int = 0
+    """The number of consecutive probe results that call for marking the node as down."""
     rules: tuple[str, ...] = ()
+    """The names of the health rules that the node fails, such as "lag" or "chain". After a failed probe, it has the
+    `FailureKind` instead."""
     deprioritised: DeprioritisedReason | None = None
-    ramp: float = 1.0  # the share of its weight that it has while it returns from an ejection
-    near_factor: float = 1.0  # multiplies its weight while its pool prefers near nodes; 0 for the others
+    ramp: float = 1.0
+    """The fraction of its normal weight that the node has while its traffic is ramped up after an ejection."""
+    near_factor: float = 1.0
+    """A factor for the node's weight in a pool with `prefer_near`. It is 0 for a node that is too distant to be
+    used."""
     standing: Standing = Standing.SERVES
     rests_until: Instant | None = None
+    """The end of a cooldown after the node's provider has throttled it. Until then the node gets no traffic, but is not
+    down."""
     chain: str | None = None
+    """The chain that the node last reported."""
     head_time: Instant | None = None
     keeps_pace: bool = False  # its blocks' timestamps advance about as fast as time does
 
     def deprioritise(self, reason: DeprioritisedReason, text: str) -> NodeHealth:
-        """Return a deprioritised copy, with `text` added to its `reasons`. Of several reasons, the first one stays."""
+        """Return a copy that is marked as deprioritised for `reason`, with `text` appended to `reasons`. If the node is
+        already deprioritised, it keeps its earlier `DeprioritisedReason`."""
         return replace(self, deprioritised=self.deprioritised or reason, reasons=(*self.reasons, text))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolView:
-    """A pool's consensus: the quorum `height`, when it was reached, and the number of `voters`. `stood_at` is when at
-    least half of the nodes were last seen at that height. `step` is the block time (None until learned), estimated from
-    `advances` samples; only a new `peak` (the maximum height, first reached at `peak_at`) counts as a sample.
-    `stall_after` is how many seconds a node may stall while the pool advances (None until known). `consensus` is
-    the result of comparing the nodes' blocks and data. `criteria` are those in effect, with the lag limit that was
-    derived from `recent_heights` (when the pool reached which height, oldest first). `by_owners`: third parties have
-    decided the height, because no trusted node is current. `reset_at` is when the height was first known, or last fell far."""
+    """The state of a pool's chain, as derived from the probes of all its nodes."""
 
     pool: str
     height: int | None = None
+    """The height that a quorum of the pool's nodes has reached."""
     height_at: Instant | None = None
+    """When the pool reached `height`."""
     stood_at: Instant | None = None
+    """The last time at which probes showed that at least half of the nodes had not advanced beyond `height`."""
     step: Seconds | None = None
+    """The estimated block time; None until it is learned."""
     stall_after: Seconds | None = None
+    """Seconds for which a node's height may stay unchanged while the pool advances; None until known."""
     voters: int = 0
+    """The number of votes from which `height` was determined."""
     chain: str | None = None
     advances: int = 0
+    """The number of height increases from which the block time was estimated. Only an increase beyond `peak` counts."""
     peak: int | None = None
+    """The greatest height that the pool has reached."""
     peak_at: Instant | None = None
+    """When the pool first reached `peak`."""
     reset_at: Instant | None = None
+    """When the pool's height first became known, or when it last dropped by many blocks."""
     consensus: Consensus = field(default_factory=Consensus)
+    """The result of comparing the nodes' blocks and data."""
     criteria: Criteria = field(default_factory=Criteria)
+    """The health criteria in effect, with a lag limit that is adapted to the recent block rate."""
     recent_heights: tuple[tuple[Instant, int], ...] = ()
+    """Pairs of a time and the height that the pool reached then, oldest first. They give the recent block rate."""
     trust: Trust = field(default_factory=Trust)
     by_owners: bool = False
+    """Whether third parties' nodes have decided `height`, because no trusted node is current."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,45 +188,53 @@ _NO_TIME = Seconds(0.0)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
-    """The daemon's state after one reconciliation; the single source for the CLI, API and UI.
-
-    `inventory` is None until the first registry read. `registry_error` and `haproxy_error` describe current failures;
-    the last good inventory and running state are kept meanwhile. `refused` lists the changes that HAProxy rejected in
-    this reconciliation, `storage_faults` the current write errors. `websockets` counts connections to out-of-service
-    nodes, by node id. `usage` and `usage_rates` are as in `ProviderState`. `ready` is True once a plan has been applied.
-    With `awaits_cluster`, HAProxy gets no nodes, because this gateway has never had the cluster's state.
-    """
+    """The daemon's state after one reconciliation; the single source for the CLI, API and UI."""
 
     at: Instant
     started_at: Instant
-    clock_error: float = 0.0  # as in `ReconcileFacts`
+    clock_error: float = 0.0
+    """Seconds by which the daemon's clock is ahead of the system's time."""
     passes: int = 0
     pass_duration: Seconds = _NO_TIME
     ready: bool = False
+    """True once the daemon has applied a plan to HAProxy."""
     awaits_cluster: bool = False
+    """True while HAProxy is given no nodes, because this gateway has never received the cluster's shared state."""
     inventory: Inventory | None = None
+    """The nodes from the last successful read of the registry; None until the first."""
     health: FleetHealth = field(default_factory=FleetHealth)
     observations: Mapping[str, Observation] = field(default_factory=dict)
     plan: Plan = field(default_factory=Plan)
     running: Running | None = None
     websockets: Mapping[str, int] = field(default_factory=dict)
+    """The number of WebSocket connections to each out-of-service node, by node id."""
     usage: Mapping[str, Usage] = field(default_factory=dict)
+    """The cluster's calls to providers, by node (`NODE`) and by method (`NODE/METHOD`)."""
     usage_rates: Mapping[str, float] = field(default_factory=dict)
+    """Recent calls per second to providers: all calls by node id, and the gateway's own under `NODE/(own)`."""
     calls: CallStats = field(default_factory=dict)
     rescues: Rescues = field(default_factory=Rescues)
     validator_registrations: Mapping[str, NodeRegistrations] = field(default_factory=dict)
     suspensions: Mapping[str, Suspension] = field(default_factory=dict)  # by owner
     shortfalls: Mapping[str, Shortfall] = field(default_factory=dict)  # by pool
-    lost_preferences: tuple[LostPreference, ...] = ()  # also those that have just been regained
+    lost_preferences: tuple[LostPreference, ...] = ()
+    """The trusted nodes that have lost their priority for some calls (`prefer_trusted`), or have only just regained
+    it."""
     registry_error: str | None = None
+    """Why the registry currently cannot be read. `inventory` keeps its last good value meanwhile."""
     haproxy_error: str | None = None
+    """Why communication with HAProxy currently fails. `running` keeps its last good value meanwhile."""
     refused: tuple[str, ...] = ()
+    """The changes that HAProxy rejected in this reconciliation."""
     storage_faults: tuple[str, ...] = ()
-    missing_guarantees: tuple[str, ...] = ()  # for the operator, each with its pools and its reason
+    """The current errors in writing files."""
+    missing_guarantees: tuple[str, ...] = ()
+    """Messages for the operator about consistency guarantees that pools lack. Each names the pools and the cause."""
 
     @property
     def system_time(self) -> Instant:
-        """`at` on the system's clock, for comparisons with dates."""
+        """The snapshot's time, converted from the daemon's clock to the system's, so that it can be compared with
+        calendar dates."""
         return Instant(self.at - self.clock_error)
 
     @property

@@ -1,5 +1,5 @@
-"""The data that each node of a pool keeps, and the rule for when an empty, short or "not found" result is final.
-Pure."""
+"""Which data each node of a pool keeps. This decides whether a node's empty, short or "not found" result can be
+believed, or another node may have more. Pure."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from enum import Enum, StrEnum, auto
 from typing import NamedTuple
 
 LAST_RANK = 3
-"""The worst rank in `Holdings`. All nodes below the first three ranks share it, so that their pruning causes no
-updates."""
+"""The worst rank when a pool's nodes are ranked by how much data they keep. All nodes beyond the best three ranks share
+it, so that their ongoing pruning does not keep changing the ranks."""
 
 
 class Data(StrEnum):
@@ -25,11 +25,16 @@ class Data(StrEnum):
 
 
 class Claim(StrEnum):
-    """How far a node's claim to have data is believed, which decides whose requests are routed by it."""
+    """How far a node is believed about which data it keeps. This decides which clients' requests may be routed to it
+    for that data."""
 
-    TRUSTED = auto()  # applies to all clients, even while the node is down
-    CONFIRMED = auto()  # applies to all: a serving third party whose claim is declared or confirmed
-    UNCONFIRMED = auto()  # applies only to the clients that the node serves anyway
+    TRUSTED = auto()
+    """A trusted node. Its data counts for all clients, even while the node is down."""
+    CONFIRMED = auto()
+    """A third party that is up, and either has a vote or has data that the operator has declared. Its data counts for
+    all clients."""
+    UNCONFIRMED = auto()
+    """Any other third party. Its data counts only for the clients that the node serves anyway."""
 
 
 class Availability(Enum):
@@ -45,8 +50,8 @@ class Need(NamedTuple):
 
     data: tuple[Data, ...] = ()
     listed_from: Data | None = None
-    """The index from which the result is listed. A node with a shorter index is no help, because its list would be
-    shorter too."""
+    """For a call that returns a list, the type of index that the list is read from. A retry skips nodes that keep less
+    of this index, because they would return a shorter list."""
 
 
 HISTORY = Need((Data.INDEXES, Data.BLOCKS, Data.OBJECTS))
@@ -55,9 +60,11 @@ STATE_INDEX = Need((Data.STATE,))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holdings:
-    """A node's rank in its pool for each type of `Data`. The defaults describe an unknown node.
+    """How much of each type of data a node keeps, as a rank among the nodes of its pool. The defaults describe an
+    unknown node.
 
-    A lower rank means more data. The best trusted node has rank 0, so only a third party can have a negative one."""
+    A lower rank means more data. The best trusted node has rank 0, so a negative rank marks a third party that keeps
+    even more."""
 
     indexes: int = LAST_RANK
     blocks: int = LAST_RANK
@@ -67,15 +74,15 @@ class Holdings:
     blobs: int = LAST_RANK
     claim: Claim = Claim.TRUSTED
     features: frozenset[str] = frozenset()
-    """The node's features, except those that describe its history."""
+    """The node's optional capabilities, except for those that say how much old data it keeps."""
 
     def rank(self, data: Data) -> int:
         return int(getattr(self, data))
 
     @property
     def ranks(self) -> tuple[int, int, int]:
-        """A sort key that puts the node with the most history first. Indexes count most, because a gap in them is not
-        visible in a result."""
+        """A sort key that puts the node with the most old data first. Indexes are compared first, because a result does
+        not reveal that index entries were missing."""
         return self.indexes, self.blocks, self.objects
 
 
@@ -84,20 +91,21 @@ class Shortfall:
     """The data that a pool cannot serve."""
 
     down: tuple[str, ...] = ()
-    """The trusted nodes that are down and are the only ones with some data. Calls that may need that data are
-    refused."""
+    """The ids of the trusted nodes that are down and keep data that no other node has. Calls that may need that data
+    are refused."""
     lacks: tuple[str, ...] = ()
     """Descriptions of the old data that no node has."""
     lacks_state: bool = False
-    """No node's indexes of current state are complete, and the policy allows a method that needs them."""
+    """True if the policy allows a method that needs the indexes of current state, such as an owner's coins, but no node
+    has these indexes complete."""
 
 
 def availability(need: Need, asked: Collection[str], pool: Mapping[str, Holdings]) -> Availability:
-    """Whether the `asked` nodes together have the data that a call needs. Only then is an empty, short or "not found"
-    result final.
+    """Whether the `asked` nodes together have the data that a call needs. Only then can their empty, short or "not
+    found" result be returned without trying other nodes.
 
-    Nodes are measured against their `pool`: data that no node of the pool has does not count as lacking. `pool`
-    includes the trusted nodes that are down, and is empty while all nodes have the same data."""
+    Data counts as lacking only if another node in `pool` has it. `pool` maps node ids to the data that they keep, and
+    includes trusted nodes that are down. It is empty while all nodes keep the same data."""
     if not nodes_with_more(need, asked, pool):
         return Availability.HAS
     if any(node in pool for node in asked):
@@ -106,7 +114,8 @@ def availability(need: Need, asked: Collection[str], pool: Mapping[str, Holdings
 
 
 def nodes_with_more(need: Need, asked: Collection[str], pool: Mapping[str, Holdings]) -> list[str]:
-    """The nodes that have some of the needed data which none of the `asked` ones is known to have."""
+    """The ids of the nodes in `pool` that keep more of the data in `need` than any of the `asked` nodes is known to
+    keep."""
     if not need.data or not pool:
         return []
     known = [pool[node] for node in asked if node in pool] or [Holdings()]

@@ -18,13 +18,13 @@ FEATURES_OPTION = "features"
 """The node option that declares features which a node does not report. Every kind accepts it."""
 
 OWNER_LABEL = "volunteer"
-"""The label that names the owner of a third party's node. It is a label because gateways of all releases can read
-those."""
+"""The node label that names the owner of a third party's node. The owner is stored in a label and not in a field,
+because gateways of every release can read labels."""
 
 PROBATION_LABEL = "probation"
 PROBATION_PASSED = "passed"
-"""The value of `PROBATION_LABEL` that makes a third party's node *established*. Without it, the node is on
-probation."""
+"""The value of the node label `probation` once a third party's node has passed its probation. Such a node is called
+*established*. A third party's node without this value is on probation."""
 
 WEBSOCKET_URL = "websocket_url"
 """The node option with a separate URL for WebSockets, which may contain the node's key too."""
@@ -58,7 +58,8 @@ class Ownership(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Secret:
-    """A node's resolved key. If it is unreadable, `fault` is the reason and `value` is the last one read, or ""."""
+    """A node's API key, as read from its file or environment variable. If reading fails, `fault` has the reason, and
+    `value` keeps the last key that was read ("" if none)."""
 
     value: str = field(default="", repr=False)
     fault: str = ""
@@ -66,42 +67,48 @@ class Secret:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """One full node as the registry declares it.
-
-    `url` is the node's API endpoint (scheme, host, port, path, query). `weight` uses HAProxy's scale, 0 to 256. A
-    higher `tier` serves only when lower ones have too few nodes. `maxconn` limits concurrent requests (None: the pool's
-    limit). `options` are specific to the kind (see `nodegate.nodes.kinds`). `version` is the compare-and-set token: the
-    registry's index at the record's last change, 0 if the record is not stored. `address` pins the IP address for
-    probes and traffic (None: resolve the name in `url`); it is set for third-party nodes, whose owners could later
-    point the name at our own network. `headers` are added to each request. `{key}` in them and in `url` is replaced by
-    the node's key, which `key` locates: `file:PATH` or `env:NAME`, or a literal key only inside the registry. `secret`
-    is the key as last read; it is never shown. `provider` holds a provider's limits, if any. `ownership` is what the
-    operator has stated; decisions use `effective_ownership`.
-    """
+    """One full node as the registry declares it."""
 
     id: str
     url: str
+    """The node's API endpoint: scheme, host, port, path and query. `{key}` in it stands for the node's API key."""
     kind: str
     pool: str = "main"
     weight: int = 100
+    """The load-balancing weight on HAProxy's scale, 0 to 256."""
     maxconn: int | None = None
+    """The limit on concurrent requests; None for the pool's limit."""
     intent: Intent = Intent.SERVE
     tls_verify: bool = True
     options: Mapping[str, Scalar] = field(default_factory=dict)
+    """Options that are specific to the node's kind (see `nodegate.nodes.kinds`)."""
     source: Source = Source.REGISTRY
     version: int = 0
+    """The compare-and-set token: the registry's change index when this record last changed. It is 0 if the record is
+    not stored."""
     address: str | None = None
+    """A fixed IP address for probes and traffic; None to resolve the name in `url`. Third parties' nodes have one,
+    because their owners could later point the name at the operator's own network."""
     tier: int = 1
+    """The failover priority. A higher tier serves only when the lower ones have too few nodes."""
     ownership: Ownership | None = None
+    """Whose node it is, if the operator has stated that. Base decisions on `effective_ownership`, which also covers
+    nodes without a statement."""
     provider: Provider | None = None
+    """The limits that an RPC provider sets for this node, if any."""
     labels: Mapping[str, str] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
+    """Headers that are added to each request. `{key}` in them stands for the node's API key."""
     key: str | None = field(default=None, repr=False)
+    """Where to read the node's API key: `file:PATH` or `env:NAME`. Only a record inside the registry may hold the key
+    itself."""
     secret: Secret = field(default_factory=Secret, repr=False)
+    """The node's API key as last read. It is never shown."""
     by_owner: bool = False
-    """The node's owner set the intent and may change it, until an operator sets one."""
+    """True if the node's third-party owner has set `intent`. The owner may then change it again, until an operator sets
+    an intent."""
     failing: str = ""
-    """Why the registry's own (Consul) checks exclude the node, "" if they do not."""
+    """Why Consul's own health checks exclude the node from service; "" if they do not."""
 
     @property
     def declared_features(self) -> list[str]:
@@ -109,13 +116,14 @@ class Node:
 
     @property
     def effective_ownership(self) -> Ownership | None:
-        """The stated ownership, or else the one that the record implies.
+        """Whose node it is: the stated `ownership`, or else a guess from the node's other fields.
 
-        None means unknown: a node with a key may be an own node or a provider's. The operator has chosen it in either
-        case, so it is not a third party's."""
+        Returns None if an API key is the only hint, because both own nodes and providers can have one. Such a node is
+        still not a third party's, since the operator has chosen it."""
         if self.ownership is not None:
             return self.ownership
-        if self.address is not None and self.source is Source.REGISTRY:  # as the registration page stores it
+        # The registration page stores volunteers' nodes in the registry with a fixed IP address.
+        if self.address is not None and self.source is Source.REGISTRY:
             return Ownership.THIRD_PARTY
         if self.has_third_party_labels:
             return Ownership.THIRD_PARTY
@@ -127,8 +135,10 @@ class Node:
 
     @property
     def has_third_party_labels(self) -> bool:
-        """Whether the labels mark the node as a third party's. A label `ownership` counts too, because in TOML that key
-        becomes a label if it is written below the table of labels."""
+        """Whether the node's labels mark it as a third party's.
+
+        A label named `ownership` counts too. It appears when an operator writes the field `ownership` below the header
+        of the labels table in TOML."""
         labels = self.labels
         return (
             (OWNER_LABEL in labels and not says_no(labels[OWNER_LABEL]))
@@ -138,8 +148,11 @@ class Node:
 
     @property
     def is_provider(self) -> bool:
-        """Whether the node is treated as a provider's, which may bill calls and must not be able to identify clients.
-        This is also True in doubtful cases, so it must not decide on trust or exclusion."""
+        """Whether the node is treated as a provider's: its calls may cost money, and it must not be able to identify
+        clients.
+
+        Also True for a node that merely has an API key or provider limits and may be someone else's. So do not use this
+        to decide whether to trust or exclude a node."""
         if self.ownership in {Ownership.OWN, Ownership.PROVIDER}:
             return self.ownership is Ownership.PROVIDER
         return self.key is not None or self.provider is not None
@@ -150,8 +163,8 @@ class Node:
 
     @property
     def paid_plan(self) -> Provider | None:
-        """The provider limits that make the gateway check the node less often; None if there are none. A volunteer's
-        rate limit alone does not count."""
+        """The node's provider limits, if they are a reason to check the node less often; otherwise None. A volunteer's
+        node that has only a rate limit is checked as often as usual."""
         if self.provider is not None and self.provider.has_only_rate and self.is_third_party:
             return None
         return self.provider
@@ -174,13 +187,15 @@ def by_pool(nodes: Iterable[Node]) -> dict[str, list[Node]]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loss:
-    """Nodes that vanished from the registry without being removed. They stay in the inventory until an operator
-    decides. `text` is one sentence on why this is considered data loss. `recovered` is True if gateways have
-    written lost records of any kind back to a shared store; `nodes` may be empty then."""
+    """A suspected data loss in the registry: nodes have vanished although nobody removed them."""
 
     nodes: tuple[str, ...]
+    """The ids of the vanished nodes. They stay in the inventory until an operator decides whether to keep them."""
     text: str
+    """One sentence on why this is considered data loss."""
     recovered: bool = False
+    """True if gateways have written lost records back to the shared store. These need not be node records, so `nodes`
+    may be empty."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,41 +211,45 @@ class SourceState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inventory:
-    """All nodes as last read, sorted by id.
-
-    `index` grows with every registry change. `faults` has one sentence per invalid record: these are reported, never
-    silently dropped, and do not hide valid ones. `routes` are those declared by services, None if the registry does
-    not support them. `loss` names the `nodes` that the registry no longer has.
-    """
+    """The result of reading the registry: all declared nodes, sorted by id."""
 
     nodes: tuple[Node, ...]
     index: int
+    """A number that grows with every change in the registry."""
     read_at: Instant
     faults: tuple[str, ...] = ()
+    """One sentence for each invalid record. Invalid records are reported instead of silently dropped, and do not hide
+    valid ones."""
     routes: tuple[Route, ...] | None = None
+    """The routes that services declare; None if the registry does not support routes."""
     loss: Loss | None = None
+    """Set if the registry seems to have lost records. The lost nodes are still included in `nodes`."""
     sources: tuple[SourceState, ...] = ()
     gone: frozenset[str] = frozenset()
     """The ids of recently removed nodes whose addresses may belong to other workloads by now."""
 
 
 class Retention(NamedTuple):
-    """Data retention in a pool: only some nodes have data for blocks below `old`, none below `first` (<= `old`)."""
+    """How far back a pool's nodes keep one type of data. Below block `old`, only some nodes have it. Below block
+    `first`, which is at most `old`, no node has it."""
 
     old: int = 0
     first: int = 0
 
 
 ALL_BLOCKS = 2**53
-"""The value of `Retention.old` that restricts all reads at a fixed block, however new, to some of the nodes."""
+"""A height above every real block. As `Retention.old`, it makes every block count as old, so all reads at a fixed block
+go only to the nodes that serve old data."""
 
 _FULL_HISTORY = Retention()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Heights:
-    """Chain state for validating calls about blocks: the pool's head and latest finalised block (None if unknown),
-    and how far back its nodes keep state, blocks and receipts."""
+    """A pool's chain state, against which the block numbers in calls are validated.
+
+    `head` and `final` are the latest and the latest finalised block; None if unknown. `state`, `blocks` and `receipts`
+    say how far back the nodes keep that data."""
 
     head: int | None = None
     state: Retention = _FULL_HISTORY
@@ -240,4 +259,5 @@ class Heights:
     cacheable: int | None = None
     """The highest block whose data the persistent cache may hold; None while that cache is not in use."""
     is_contested: bool = False
-    """The nodes may be on different branches of a recent fork. Only the guard knows this."""
+    """True while the pool's nodes may be on different branches of a recent fork. Only the guard detects this and sets
+    the flag."""

@@ -15,16 +15,18 @@ HEAVY_LANE = "heavy"
 """The lane of the policy class for calls that keep a node busy."""
 
 UPGRADE_LANE = "upgrade"
-"""The lane of WebSockets, which have no cost."""
+"""The lane of WebSocket upgrade requests, to which the policy assigns no cost."""
 
 ONCE_LANE = "once"
-"""The lane of requests that must not be retried, in pools without method names."""
+"""The lane of requests that must not be retried. It is used in pools whose requests have no method names, such as plain
+HTTP."""
 
 HISTORY_LANE = "history"
 """The lane of the least-pruned nodes, for data that a client's sticky node has pruned."""
 
 LONGEST_HISTORY = "longest history"
-"""The feature that `HISTORY_LANE` requires. Nodes do not report it: it is derived by comparing them."""
+"""The name of the node feature that marks the least-pruned nodes of a pool, which form `HISTORY_LANE`. Nodes do not
+report this feature: the gateway assigns it by comparing them."""
 
 ARCHIVE_LANE = "archive"
 """The lane of calls that read historical state, which only archive nodes have."""
@@ -40,7 +42,8 @@ OLD_BLOCKS = "old blocks"
 OLD_RECEIPTS = "old receipts"
 
 HISTORY_FEATURES = {ARCHIVE_LANE: OLD_STATE, BLOCKS_LANE: OLD_BLOCKS, RECEIPTS_LANE: OLD_RECEIPTS}
-"""The feature that each lane for old data requires. It is derived by probing and comparing the nodes."""
+"""Maps each lane for old data to the feature that a node needs to serve in it. The gateway assigns these features by
+probing and comparing the nodes."""
 
 SUBSCRIPTIONS_LANE = "subscriptions"
 """The lane of calls that the relay serves instead of a node (`nodegate.haproxy.config.relay.subscriptions`)."""
@@ -49,48 +52,54 @@ EVENTS_LANE = "events"
 """The lane of the method `events`: server-sent events, whose responses never end."""
 
 ISSUER_LANE = "issuer"
-"""The lane of requests with a token, which go to the node that issued it."""
+"""The lane of requests that carry a JWT issued by a node. They go to the issuing node, because no other node accepts
+the token."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaneConfig:
-    """The configuration of a lane's backend.
-
-    - `concurrency`: concurrent requests per node; None for the node's limit.
-    - `queue_timeout`: in seconds; None for the pool's.
-    - `stateless`: any node can serve the calls, whatever its chain state.
-    - `once`: calls are never retried.
-    - `feature`: only nodes with this feature are members. If none has it, all nodes are, unless `feature_only` is set.
-    - `history`: of those nodes, only the ones with the most of this type of history are members.
-    - `historic`: the methods whose "not found" is retried on the least-pruned nodes.
-    - `methods`: the lane's methods; empty if it takes any."""
+    """The configuration of a lane's backend."""
 
     concurrency: int | None
+    """The lane's limit on concurrent requests per node; None for the node's own limit."""
     queue_timeout: float | None
+    """Seconds that a request may wait in the lane's queue; None for the pool's timeout."""
     stateless: bool = False
+    """Whether any node can serve the lane's calls, whatever its chain state."""
     ordered: bool = True
     """Whether a client's calls wait for its sticky node however long the queue is, so that transactions stay in
     order."""
     once: bool = False
+    """Whether the lane's calls must not be retried."""
     feature: str | None = None
+    """Only nodes with this feature serve in the lane. If no node has it, all nodes serve, unless `feature_only` is
+    set."""
     feature_only: bool = False
     history: str | None = None
+    """A type of old data. Of the nodes that are otherwise eligible, only those that keep the most of it serve in the
+    lane."""
     finds_transactions: bool = False
-    """Whether the members are limited to the nodes with the longest transaction index, among those with the most old
-    state."""
+    """Whether the lane needs nodes that find old transactions by hash. Of the nodes with the most old state, only those
+    with the longest transaction index then serve in it."""
     historic: tuple[str, ...] = ()
+    """The methods that are retried on the least-pruned nodes after a "not found"."""
     partial: tuple[str, ...] = ()
-    """The `historic` methods whose results may have gaps that only the relay detects."""
+    """The methods for old data (a subset of `historic`) for which a pruned node may return an incomplete result instead
+    of an error. Only the relay can detect that."""
     paged: tuple[str, ...] = ()
-    """The `partial` methods that return one page of a list."""
+    """The methods whose result is one page of a list that a pruned node may return incomplete. They are a subset of
+    `partial`."""
     dated: tuple[tuple[str, str], ...] = ()
-    """Pairs of a `partial` method and a field of its result. If the field is missing, the node may have pruned the
-    data."""
+    """Pairs of a method from `partial` and the name of a field in its result. A result without that field may be
+    incomplete, because the node has pruned the data."""
     state_indexed: tuple[str, ...] = ()
-    """The `historic` methods whose results come from the indexes of current state."""
+    """The methods, among those in `historic`, that read the node's indexes of current state, such as the list of an
+    owner's coins."""
     oldest_first: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    """Pairs of a method and the words in a request body that send the request to the least-pruned nodes."""
+    """Pairs of a method and words that mark a query for old data. A request whose body contains one of its method's
+    words goes to the least-pruned nodes first."""
     methods: tuple[str, ...] = ()
+    """The methods that the lane serves; empty if it serves any method."""
     retry_statuses: tuple[tuple[str, tuple[int, ...]], ...] = ()
     """Methods, each with the HTTP statuses after which it is retried on the other nodes."""
     blob_lists: tuple[str, ...] = ()
@@ -98,7 +107,8 @@ class LaneConfig:
     streams: bool = False
     """Responses may be open-ended streams, such as server-sent events."""
     transactions: tuple[str, ...] = ()
-    """Methods that are retried although they are not idempotent (`resend`), also in a lane with `once`."""
+    """The methods that send transactions and that the policy marks with `resend`. They are retried although they are
+    not idempotent, even in a lane that otherwise never retries."""
 
 
 Lanes = Mapping[str, Mapping[str, LaneConfig]]
@@ -118,7 +128,7 @@ class Topology:
     service_pools: frozenset[str]
     """The pools that service routes lead to."""
     named: frozenset[str]
-    """The pools whose nodes get their own names as Host header."""
+    """The pools in which each node gets its own host name in the Host header of requests."""
     basic_auth_pools: frozenset[str]
     """The pools whose policy says that all nodes need a password."""
     with_trusted_backends: frozenset[str] = frozenset()

@@ -7,15 +7,15 @@ from typing import NamedTuple
 
 
 class ClientVotes(NamedTuple):
-    """The latency that a node's recent clients see for one class of calls. `clients` is their number.
-
-    `delays` has an entry for each client that gets slow responses: the seconds by which its last one exceeded that
-    method's usual time in the pool."""
+    """The latency that recent clients have seen from one node, for one class of calls."""
 
     clients: int
+    """The number of clients that the node has recently served."""
     delays: tuple[float, ...] = ()
+    """One entry for each client that gets slow responses: the seconds by which its last response was slower than usual
+    for that method in the pool."""
 
 
 Votes = Mapping[str, Mapping[str, ClientVotes]]
-"""`ClientVotes` by node id and class of calls. Calls outside their class's usual lane count separately, as
-`CLASS/LANE`, because old data takes longer."""
+"""The latency that clients have seen, by node id and class of calls. Calls that were routed outside their class's usual
+lane have the key `CLASS/LANE`, because reading old data takes longer."""

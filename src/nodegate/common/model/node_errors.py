@@ -36,7 +36,7 @@ ACCOUNT_LIMITS = frozenset({ErrorClass.RATE_LIMIT, ErrorClass.PLAN})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Classification:
-    """What a node's response says, according to an error table."""
+    """The meaning of a node's response, as determined by a policy's table of known node errors."""
 
     outcome: CallOutcome
     error_class: ErrorClass | None = None
@@ -44,7 +44,8 @@ class Classification:
     entry: int | None = None
     """The index of the entry that matches, in the policy's `errors`."""
     limit: int | None = None
-    """The limit that the error states: blocks for a range limit, otherwise results."""
+    """The limit that the node's error message names: a number of blocks for a range limit, and otherwise a number of
+    results."""
     suggested_blocks: int | None = None
     """The length of the block range that the error suggests."""
     is_throttling: bool = False
@@ -53,8 +54,8 @@ class Classification:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CodedError:
-    """An entry of the common error table that matches by error code. HAProxy applies these in pools whose responses the
-    guard does not read."""
+    """A rule that recognises a node's error by its JSON-RPC code, taken from the error table that all policies share.
+    HAProxy applies these rules in pools whose responses the guard does not read."""
 
     codes: tuple[int, ...]
     messages: tuple[str, ...]
@@ -64,8 +65,8 @@ class CodedError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnmatchedError:
-    """An error that a node has returned, and that no specific entry of the error table matches. `message` and `data`
-    are patterns."""
+    """A node's error that has no specific entry in the policy's table of known errors. `message` and `data` are
+    generalised into patterns that an operator could add to that table, with `{number}` in place of numbers."""
 
     node_id: str
     code: int | None

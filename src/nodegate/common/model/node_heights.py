@@ -19,26 +19,29 @@ class ProbedHead:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeHeight:
-    """The height of a node that may get requests. The node is `preferred` unless it is a backup or deprioritised.
-    `has_backends` means that several nodes may respond at its address, as at a provider."""
+    """The height of a node that may get requests."""
 
     server: Server
     height: int
     preferred: bool
+    """False if the node is a backup or is deprioritised."""
     head: ProbedHead | None = None
     trusted: bool = True
     has_backends: bool = False
+    """Whether the node's address may be a load balancer in front of several nodes, as at a provider."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolHeights:
-    """A pool's quorum `height`, its block time (None until learned), and its nodes. The `forked` ones are out of
-    service for a fork."""
+    """The heights of a pool and of its nodes."""
 
     height: int
+    """The height that a quorum of the pool's nodes has reached."""
     block_time: Seconds | None
+    """The estimated time between two blocks; None until it is learned."""
     nodes: tuple[NodeHeight, ...]
     forked: tuple[Server, ...] = ()
+    """The servers of the nodes that are out of service because they are on a fork."""
 
     @property
     def common(self) -> int:

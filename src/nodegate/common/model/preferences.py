@@ -10,7 +10,8 @@ from nodegate.common.model.times import Instant
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServedCalls:
-    """A number of preferred calls of one class that a trusted node has served."""
+    """The number of calls of one class that a trusted node has served, among the calls that the policy sends to trusted
+    nodes first (`prefer_trusted`)."""
 
     node_id: str
     call_class: str
@@ -19,7 +20,8 @@ class ServedCalls:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailedCall:
-    """A preferred call that a trusted node has failed, or has kept waiting for too long."""
+    """A call that the policy sent to a trusted node first (`prefer_trusted`), and that this node failed or kept waiting
+    for too long."""
 
     node_id: str
     call_class: str
@@ -27,7 +29,7 @@ class FailedCall:
     client: str
     """A hash of the client's address. A few clients may share one."""
     witness: str | None
-    """The node that then served the call promptly; None if the call could not be retried."""
+    """The id of the node that promptly served the failed call on a retry; None if the call could not be retried."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,7 +47,8 @@ PreferredOutcome = ServedCalls | FailedCall | OverdueCall
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LostPreference:
-    """A period, current or recent, in which a trusted node is not preferred for one class of calls."""
+    """A period in which calls of one class no longer go to a trusted node first, although the policy sets
+    `prefer_trusted` for them. The period may have ended recently."""
 
     node_id: str
     pool: str
@@ -53,16 +56,19 @@ class LostPreference:
     reason: str
     since: Instant
     trial_at: Instant
-    """From this time on, the node gets one preferred call at a time."""
+    """From this time on, the node is tested with one `prefer_trusted` call at a time, to see whether it has
+    recovered."""
     expires_at: Instant
-    """At this time the node regains the preference, unless its failures have extended the loss."""
+    """The time at which calls go to this trusted node first again. Further failures of the node postpone it."""
     regained_at: Instant | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Strain:
-    """A trusted node that has recently failed or stalled some preferred calls of one class. Before the time `until`,
-    overdue calls move to another node at once, and calls that could not be moved avoid this node from the start."""
+    """Marks a trusted node that has recently failed or stalled some `prefer_trusted` calls of one class.
+
+    Two precautions apply before the time `until`. A call that waits unusually long at this node moves to another node
+    at once. A call that cannot be moved once it is sent avoids this node from the start."""
 
     node_id: str
     pool: str

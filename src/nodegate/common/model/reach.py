@@ -17,17 +17,17 @@ class Reach:
     The defaults describe a node about which nothing is known."""
 
     kept: int = 0
-    """The greatest depth at which the node has had the data."""
+    """The greatest distance below its head, in blocks, at which the node was found to have the data."""
     lost: int | None = None
     """The least depth at which the node has lacked the data; None if it has lacked nothing."""
     is_final: bool = True
     """False while further samples may narrow the bounds."""
     is_stated: bool = False
-    """The node or its operator has said where the data begins, so no samples were taken."""
+    """True if the node or its operator has stated where the data begins, so that no blocks had to be sampled."""
 
     @classmethod
     def since(cls, first: int, head: int) -> Reach:
-        """The reach of a node at `head` whose data is stated to begin at block `first`."""
+        """Describe a node whose data is stated to begin at block `first`, and whose latest block is `head`."""
         if first <= 1:
             return cls(kept=max(1, head), is_stated=True)
         kept = max(0, head - first)
@@ -47,17 +47,19 @@ class Reach:
         """True only if the `other` node has had data at a depth at which this one lacks it."""
         if self.lost is None:
             return False
-        # A search begins with the oldest block, so its first sample already distinguishes a pruned node from a complete
-        # one.
+        # Decide early if this node lacks some data and the other lacks none. Sampling starts at the oldest block, so
+        # the first sample already tells a pruned node from a complete one.
         if not self.is_final and other.lost is None and other.kept > 0:
             return True
         return other.kept >= self.lost + TOLERANCE_BLOCKS + self.lost // 100
 
 
 def newer_reach(latest: Reach | None, earlier: Reach | None) -> Reach | None:
-    """The `latest` reach, unless it is unfinished or inconclusive, and the `earlier` one was not.
+    """Choose between two estimates of how far back a node keeps data. `latest` wins, unless it is unfinished or
+    inconclusive while `earlier` is finished and conclusive.
 
-    A `latest` of None keeps the earlier reach, because the probes that a gateway of 0.8.0 shares have none."""
+    `earlier` also wins if `latest` is None, because probe results shared by gateways of release 0.8.0 have no such
+    estimate."""
     if latest is None or (_is_settled(earlier) and not _is_settled(latest)):
         return earlier
     return latest
@@ -68,11 +70,11 @@ def _is_settled(reach: Reach | None) -> bool:
 
 
 def starts_of(reaches: Mapping[str, Reach], head: int) -> dict[str, int]:
-    """The block at which each node's data begins. Nodes that the samples cannot distinguish all get the earliest start
-    among them.
+    """The block at which each node's data begins, by node id. Nodes whose estimates are too close to tell apart all get
+    the earliest start among them.
 
-    Nodes with an unknown reach are left out. But if every known reach is a stated limit, the nodes that state none
-    count as complete."""
+    Nodes without an estimate are left out, with one exception. If all existing estimates come from nodes that state
+    their own pruning, the remaining nodes are assumed to have all data."""
     known = {node: reach for node, reach in reaches.items() if reach.is_known}
     has_only_limits = bool(known) and all(reach.is_stated and reach.lost for reach in known.values())
     starts = dict.fromkeys(reaches if has_only_limits else (), 0)

@@ -22,5 +22,5 @@ class GatewayResponse(NamedTuple):
 
     @property
     def line(self) -> str:
-        """The response as a value of HAProxy's map of refusal messages."""
+        """The response as `STATUS|RETRY_AFTER|TEXT`, the format in which an HAProxy map stores it."""
         return f"{self.status}|{self.retry_after}|{self.text}"

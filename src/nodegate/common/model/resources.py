@@ -8,7 +8,8 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resources:
-    """A process's limits on memory, CPU and open files. With the defaults, no limit restricts the gateway's sizing."""
+    """A process's limits on memory, CPU and open files, from which the gateway sizes itself. The defaults stand for one
+    core and practically no other limit."""
 
     memory: int = 2**40
     """The memory limit in bytes."""

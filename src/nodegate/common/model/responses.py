@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass
 
 ERROR_STATUSES = (400, 401, 403, 404, 405, 406, 409, 410, 413, 414, 415, 422, 429, 431, 500, 501, 502, 503)
-"""The error statuses that every API may return. They make no client repeat its request elsewhere, or send
-credentials."""
+"""The HTTP error statuses that a third party's node may return, whatever its API. None of them makes a client repeat
+its request at another address, or send credentials."""
 
 ERROR_TYPES = ("application/json", "text/plain")
 """The content types in which every API may report an error, because HTTP libraries use them for requests that never
@@ -33,7 +33,7 @@ class Responses:
     a call has had no effect, so it is retried on another node even if it is not idempotent."""
 
     def has_success(self, status: int, content_type: str, body: bytes) -> bool:
-        """Whether this is a successful response that the API may return. A JSON body may have any content type, as in
-        `screening.lua`."""
+        """Whether a response has a success status and a content type that the API allows. If the API uses JSON, a body
+        that looks like JSON is accepted with any content type. `screening.lua` has the same rule."""
         is_json = "application/json" in self.content_types and _JSON_START.match(body) is not None
         return status in self.statuses and (is_json or content_type.lower() in self.content_types)

@@ -19,35 +19,39 @@ class ServerState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Server:
-    """One server of one backend, desired or running.
-
-    `name` is the node's id. `address` is an IP address: the prober resolves names, so that traffic goes to the address
-    that was found healthy. `host` is the node's Host header, unique within the backend (None: the client's). A `backup`
-    gets requests only when no other server is available. `verify` and `sni` apply only with `tls`. Requests to a
-    `rewritten` server pass through the rewriting frontend, which holds everything except address and port
-    (`nodegate.haproxy.config.providers.rewriting`). For a running server, `marked_down` means that HAProxy itself took
-    it out after a refused connection, and `sessions` counts its requests in flight.
-    """
+    """One server entry in an HAProxy backend, either as desired or as it is running."""
 
     backend: str
     name: str
+    """The node's id, with a `:suffix` if this is an old server that is being replaced."""
     address: str
+    """An IP address. The prober resolves host names, so that traffic goes to the address that was found healthy."""
     port: int
     weight: int
     state: ServerState
     maxconn: int | None = None
     tls: bool = False
     verify: bool = True
+    """Whether to verify the node's certificate. It applies only with `tls`."""
     sni: str | None = None
+    """The server name to send in the TLS handshake. It applies only with `tls`."""
     host: str | None = None
+    """The Host header for the node, unique within the backend; None to forward the client's Host header."""
     backup: bool = False
+    """Whether the server gets requests only when no other server is available."""
     rewritten: bool = False
+    """Whether requests take a detour through the HAProxy frontend that adds a node's own path, headers or key
+    (`nodegate.haproxy.config.providers.rewriting`). That frontend then holds all connection settings except address and
+    port."""
     marked_down: bool = False
+    """For a running server: whether HAProxy itself took it out of service after a refused connection."""
     sessions: int = 0
+    """For a running server: the number of its requests in flight."""
 
     @property
     def node_id(self) -> str:
-        """`name` without the `:suffix` that the old server gets when a node's server is replaced."""
+        """The id of the server's node. A server that is being replaced is named `ID:suffix`, so any suffix is removed
+        from the name."""
         return self.name.partition(":")[0]
 
     @property
@@ -85,15 +89,18 @@ class ChangeKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """One change and its reason. `server` is the desired server (for `delete`, the running one). `map_name` and
-    `entries` (the whole desired map) are set only for `set map`, the desired `config_hash` only for `reload`."""
+    """One change to HAProxy's routing. `why` is its reason."""
 
     kind: ChangeKind
     why: str
     server: Server | None = None
+    """The server as it should be after the change. For a deletion, it is the running server."""
     map_name: str | None = None
+    """The name of the map to change. Set only for `set map`."""
     entries: Mapping[str, str] | None = None
+    """All entries that the map should have. Set only for `set map`."""
     config_hash: str | None = None
+    """The hash of the static config to load. Set only for `reload`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,19 +131,22 @@ class ServerTraffic:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Running:
-    """The running routing, with HAProxy's process id, uptime in seconds and per-server counters. `connections` counts
-    open client connections, limited to `max_connections` (0: unknown). `alias_key` derives the aliases that clients
-    see from node ids (`nodegate.haproxy.config.backend.server_names`); None: they see the ids.
-    `requests` counts all that HAProxy has received from clients and from the relay."""
+    """The state of the running HAProxy: its routing, process id, uptime in seconds, and counters."""
 
     routing: Routing
     pid: int
     uptime: float
     traffic: Mapping[tuple[str, str], ServerTraffic] = field(default_factory=dict)
+    """The counters of each server, by backend and server name."""
     requests: int = 0
+    """The number of requests that HAProxy has received from clients and from the relay."""
     connections: int = 0
+    """The number of open client connections."""
     max_connections: int = 0
+    """The limit on client connections; 0 if unknown."""
     votes: Votes = field(default_factory=dict)
     alias_key: str | None = field(default=None, repr=False)
+    """The secret key from which the public aliases of node ids are derived
+    (`nodegate.haproxy.config.backend.server_names`). None if clients see the real ids."""
     unreachable_gateways: frozenset[str] = frozenset()
     """The peer gateways that fail HAProxy's health checks for forwarding."""

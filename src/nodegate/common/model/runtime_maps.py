@@ -9,75 +9,85 @@ STANDBY = "standby"
 """The map of the pools that have nodes on standby (`nodegate.haproxy.config.backend.affinity`)."""
 
 ISSUERS = "issuers"
-"""The map from a token's issuer name and pool to the server."""
+"""The name of the HAProxy map that finds the node which issued a JWT. It maps `ISSUER/POOL` to that node's server."""
 
 HOLDINGS = "holdings"
 """The map of the pools in which some nodes lack data that others have (`nodegate.haproxy.config.retries.history`)."""
 
 SERVED = "served"
 UNSERVED = "unserved"
-"""The values of the key `POOL` in the map `HOLDINGS`: whether a node with all of the pool's history is up."""
+"""The two values of the entry `POOL` in the HAProxy map `HOLDINGS`. It is `SERVED` while a node with all of the pool's
+old data is up, and `UNSERVED` otherwise."""
 
 HAS_HISTORY = "history"
 HAS_STATE = "state"
-"""The words in the value of the key `SERVER/POOL` in the map `HOLDINGS`: the node has all of the pool's history, or
-complete indexes of current state."""
+"""Flags in the entry `SERVER/POOL` of the HAProxy map `HOLDINGS`. `HAS_HISTORY` means that the node has all of the
+pool's old data. `HAS_STATE` means that its indexes of current state are complete."""
 
 RECEIPTS_FALLBACK = ":receipts"
-"""Suffix of the key `POOL` in the map `HOLDINGS`. The value is a lane whose nodes have all receipts and logs, but not
-the longest index of transactions (`nodegate.haproxy.config.retries.pruned`)."""
+"""Forms the key `POOL:receipts` in the HAProxy map `HOLDINGS`. The entry names a fallback lane for receipts and logs.
+That lane's nodes have all of them, but not the longest transaction index (`nodegate.haproxy.config.retries.pruned`)."""
 
 FALLBACK_FIRST = ":fallback-first"
-"""Suffix of the key `POOL` in the map `HOLDINGS`. The entry exists if calls start in the `RECEIPTS_FALLBACK` lane even
-while a node with the longest transaction index is up."""
+"""Forms the key `POOL:fallback-first` in the HAProxy map `HOLDINGS`. If the entry exists, calls try the fallback lane
+for receipts (`RECEIPTS_FALLBACK`) first, even while a node with the longest transaction index is up."""
 
 LONGER_INDEXES = ":longer-indexes"
-"""Suffix of the key `POOL` in the map `HOLDINGS`. The value has the ids of nodes that find older transactions than the
-nodes with the most blocks, separated by commas."""
+"""Forms the key `POOL:longer-indexes` in the HAProxy map `HOLDINGS`. The entry has comma-separated node ids. These
+nodes find older transactions by hash than the nodes that keep the most blocks do."""
 
 UNSCREENED = "unscreened"
 """The map with the ids of the own nodes and providers in pools with third parties
 (`nodegate.haproxy.config.backend.screening`)."""
 
 METHOD_SERVERS = "="
-"""Key prefix in the map `SECRETS`: `=POOL/METHOD` lists the servers that serve a method which several others do not."""
+"""Starts the keys `=POOL/METHOD` in the HAProxy map `SECRETS`. Such an entry lists the servers that offer the method.
+It exists only if several of the pool's servers do not offer it."""
 
 SECRETS = "provider_secrets"
-"""The map with each node's upstream settings by id (`Upstream`), and its headers by `header_key`. It holds secrets, so
-support bundles skip it by file name."""
+"""The name of the HAProxy map that says how to reach each node and rewrite its requests. The key `NODE` has the fields
+of `rewriting.Upstream`, and `NODE/HEADER` has a header's value. The map holds secrets, so support bundles skip its file
+by this name."""
 
 REWRITE_HOST_SUFFIX = ":0"
-"""Suffix of the node id in the Host header for the rewriting frontend. No node has port 0, so it cannot collide."""
+"""Appended to a node's id to form an internal Host header, which tells HAProxy's request-rewriting frontend which node
+was chosen. It cannot collide with a real Host header, because no node has port 0."""
 
 PLAIN = "plain"
 UNVERIFIED = "unverified"
 VERIFIED = "verified"
-"""Transports to nodes; a pool with its own CA uses `verified:POOL`."""
+"""The names of the ways to connect to a node: without TLS, with TLS but no certificate check, and with verified TLS. A
+pool with its own CA uses `verified:POOL`."""
 
 WHOLE_PATH = "whole"
-"""A value in a node's entry of the map `SECRETS`: the node's path replaces the whole request path."""
+"""A rewrite mode in a node's entry of the HAProxy map `SECRETS`: the path of the node's URL replaces the whole request
+path."""
 
 HOST_ONLY = "host"
-"""A value in a node's entry of the map `SECRETS`: the node needs only its own Host header."""
+"""A rewrite mode in a node's entry of the HAProxy map `SECRETS`: only the Host header of requests is changed."""
 
 _STRIP_FIELD = 7
-"""The index of the field that has `WHOLE_PATH` or `HOST_ONLY` (`rewriting.Upstream.STRIP`)."""
+"""The position of the rewrite mode, such as `WHOLE_PATH` or `HOST_ONLY`, among the `|`-separated fields of a node's
+entry in the map `SECRETS`. It counts from 0, and must match `rewriting.Upstream.STRIP`."""
 
 NO_NAME = "."
 
 MAX_PATH_SEGMENTS = 8
-"""The maximum number of leading path segments that the rewriting frontend strips before it adds a node's own path."""
+"""The maximum number of leading segments that HAProxy can strip from a request's path before it prepends the path of
+the node's URL."""
 
 TERMS = ":terms"
 QUOTA = ":quota"
-"""Key suffixes after `NODE/`: the provider's terms, and the call count at which traffic stops. The colon keeps them
-from colliding with header names."""
+"""Form two HAProxy map keys for a provider's node. `NODE/:terms` has the provider's limits, and `NODE/:quota` the call
+count at which traffic to the node stops. The colon prevents collisions with the keys `NODE/HEADER`."""
 
 VOLUNTEER = ":volunteer"
-"""Key suffix after `NODE/`: the entry marks a third party's node that has limits."""
+"""Forms the HAProxy map key `NODE/:volunteer`. The entry exists if a node with provider limits belongs to a third
+party."""
 
 GUARDED_POOL = ":pool"
-"""Key suffix after `NODE/`: the pool of a provider's node, if it has a policy whose error table applies."""
+"""Forms the HAProxy map key `NODE/:pool`, whose value is the pool of a provider's node. The entry exists only if that
+pool has a policy, whose table of node errors then applies to the node's responses."""
 
 NO_POLICY = "."
 """The placeholder for a policy's name in pools without a policy."""
@@ -86,8 +96,8 @@ MAX_ENTRY_BYTES = 7_000
 """The size limit of a map entry, which has to fit into one command on HAProxy's runtime socket."""
 
 MASK_KEY = ":forms"
-"""Key suffix after `NODE/`: the strings to mask in the node's responses. The colon keeps it from colliding with a
-header name."""
+"""Forms the HAProxy map key `NODE/:forms`, whose value lists the secret strings to mask in the node's responses. The
+colon prevents collisions with the keys `NODE/HEADER`."""
 
 
 def is_host_only(value: str) -> bool:
@@ -96,8 +106,11 @@ def is_host_only(value: str) -> bool:
 
 
 def mask_entries(node_id: str, forms: Iterable[str]) -> dict[str, str]:
-    """The map entry that masks `forms` in the node's responses; empty without forms. Pass them in order of importance:
-    for a key with thousands of characters, the last ones do not fit."""
+    """Build the HAProxy map entry that masks a node's API key in its responses. `forms` are the strings to mask;
+    without any, the result is empty.
+
+    Pass the most important strings first. If the API key has thousands of characters, the later ones do not fit into
+    the entry and are dropped."""
     kept = []
     size = 0
     for form in forms:
@@ -112,21 +125,23 @@ def mask_entries(node_id: str, forms: Iterable[str]) -> dict[str, str]:
 
 
 def issuer_key(issuer: str, pool: str) -> str:
-    """The key of a node's server in the map of issuers."""
+    """The key under which the HAProxy map `ISSUERS` lists the server of the node that issues JWTs as `issuer` in
+    `pool`."""
     return f"{issuer}/{pool}"
 
 
 WEBSOCKET_ENTRY = ":websocket"
-"""Key suffix after `NODE/`: the node's separate WebSocket URL."""
+"""Forms the HAProxy map key `NODE/:websocket`, for a node that has a separate URL for WebSockets."""
 
 
 def header_key(node: str, header: str) -> str:
-    """The key of a node's header in the map."""
+    """The key under which the HAProxy map `SECRETS` holds the value of one of a node's request headers."""
     return f"{node}/{header.lower()}"
 
 
 def transport_name(*, tls: bool, verify: bool, pool: str | None, http2: bool) -> str:
-    """The name of a transport; `pool` is the pool whose CA applies, None for the system's CAs."""
+    """A name for one combination of TLS and HTTP/2 options for connecting to nodes, such as `plain` or
+    `verified:POOL:h2`. `pool` is the pool whose CA verifies certificates; None for the system's CAs."""
     if not tls:
         name = PLAIN
     elif not verify:

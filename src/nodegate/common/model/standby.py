@@ -10,8 +10,9 @@ from nodegate.common.model.inventory import Intent, Node
 from nodegate.common.model.usage import Provider
 
 STANDBY_QUOTA = 6_100_000
-"""A provider on standby is checked as if it had at most this monthly quota: it gets a probe every 52 seconds.
-That is within the default `health.max_age`, so that it keeps its vote."""
+"""The monthly call quota that is assumed, at most, when scheduling checks of a provider in an unused backup tier. It
+results in one probe every 52 seconds. That is within the default `health.max_age`, so the node still counts towards its
+pool's height."""
 
 
 def may_serve(node: Node, health: NodeHealth | None) -> bool:
@@ -29,22 +30,23 @@ def unused_backups(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> li
     serving = [node for node in pool if may_serve(node, health.get(node.id))]
     if not serving:
         return []
-    # A node has no meaningful standing while its status is unknown.
+    # Ignore nodes whose status is unknown, because it is not yet decided whether their tier serves.
     tiers = [node.tier for node in serving if node.id in health and health[node.id].status.is_healthy]
     last_tier = max(tiers, default=min(node.tier for node in serving))
     return [node for node in pool if node.tier > last_tier]
 
 
 def idle_providers(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> list[Node]:
-    """The providers in a pool's unused backup tiers, to which `with_standby_quota` applies."""
+    """The providers' nodes in the backup tiers that a pool is not currently using. They are checked less often, to save
+    paid calls."""
     if not any(node.tier > 1 and node.is_provider for node in pool):
         return []
     return [node for node in unused_backups(pool, health) if node.is_provider]
 
 
 def with_standby_quota(node: Node) -> Node:
-    """A copy of the node with at most `STANDBY_QUOTA`, so that probes and comparisons use it less while it is on
-    standby. Clients' calls are never limited by this quota."""
+    """A copy of the node with its monthly quota capped at `STANDBY_QUOTA`, so that an unused backup gets fewer probes
+    and comparisons. The cap never limits clients' calls."""
     limits = node.provider or Provider()
     quota = min(limits.requests_per_month or STANDBY_QUOTA, STANDBY_QUOTA)
     return replace(node, provider=replace(limits, requests_per_month=quota))

@@ -23,8 +23,8 @@ class Lie:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tally:
-    """The numbers of an owner's audits that were `confirmed` and that were `unverifiable`. `example` describes an
-    unverifiable one."""
+    """The audit results of one third-party owner: how many of its nodes' responses other nodes `confirmed`, and how
+    many were `unverifiable`. `example` describes an unverifiable response."""
 
     confirmed: float = 0
     unverifiable: float = 0

@@ -1,10 +1,11 @@
-"""The rule of trust: whose claim may reach other nodes' clients, and who votes. See docs/concepts/trust.md.
+"""Decides which nodes are believed, and which have a vote when nodes disagree. See docs/concepts/trust.md.
 
-- A *trusted* node is one that the operator has chosen: an own node or a provider's. Its claim needs no confirmation.
-- A third party's claim reaches only its own clients, until a hash proves it or `Trust.confirms` it.
-- Third parties vote by owner, only after their probation, and only where the trusted nodes do not decide.
-- A drained node neither votes nor confirms.
-"""
+A *claim* is anything that a node reports, such as its height or a block.
+
+- A *trusted* node is one that the operator has chosen: an own node or a provider's. Its claims need no confirmation.
+- A third party's claim affects only the clients that its node serves, until a hash proves it or other nodes confirm it.
+- Third parties have one vote per owner, only after their probation, and only where the trusted nodes do not decide.
+- A drained node neither votes nor confirms."""
 
 from __future__ import annotations
 
@@ -38,23 +39,24 @@ def is_on_probation(node: Node) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Trust:
-    """The trusted nodes and voters of one pool, by node id. The defaults describe a pool without third parties, in
-    which every node is trusted.
-
-    `owners` has the owner of each third party's node, and `voters` are the third parties' nodes that have a vote. A
-    claim is confirmed if the voters of `min_owners` owners make it."""
+    """Which nodes of one pool are trusted, and which third parties have a vote. The defaults describe a pool without
+    third parties, in which every node is trusted."""
 
     trusted: frozenset[str] = frozenset()
     owners: Mapping[str, str] = field(default_factory=dict)
+    """The owner of each third party's node, by node id."""
     voters: frozenset[str] = frozenset()
+    """The ids of the third parties' nodes that have a vote."""
     min_owners: int = MIN_OWNERS
+    """The number of different owners whose voting nodes must report the same thing for it to count as confirmed."""
 
     @classmethod
     def of(cls, nodes: Collection[Node]) -> Trust:
-        """Determine who votes among a pool's `nodes`.
+        """Determine which of a pool's `nodes` are trusted, and which have a vote.
 
-        A new pool of volunteers has no other voters, so all its owners vote until enough are established. The result
-        depends only on the declared nodes, so an outage gives nobody a vote."""
+        Third parties normally vote only after their probation. In a pool without trusted nodes, all of them vote until
+        enough owners have passed it, because nobody else could. Node health is ignored, so that an outage gives nobody
+        a vote."""
         owners = {node.id: owner_of(node) for node in nodes if node.is_third_party}
         if not owners:
             return cls()
@@ -76,7 +78,8 @@ class Trust:
         return self.is_trusted(node_id) or node_id in self.voters
 
     def confirms(self, node_ids: Collection[str]) -> bool:
-        """Whether a claim that all these nodes make may reach any client. If other nodes contradict it, use `elect`."""
+        """Whether something that all these nodes report may be passed to any client: one of them is trusted, or they
+        belong to enough voting owners. If other nodes report something else, use `elect` instead."""
         return any(map(self.is_trusted, node_ids)) or len(self.by_owner(node_ids)) >= self.min_owners
 
     def by_owner(self, node_ids: Iterable[str]) -> dict[str, list[str]]:
@@ -88,8 +91,8 @@ class Trust:
         return groups
 
     def delegates(self, items: Mapping[str, Item], key: Callable[[Item], float]) -> dict[str, Item]:
-        """Pick one of the nodes' `items` for each voting owner: the median of its nodes' items by `key`. Empty if there
-        are fewer than `min_owners` owners."""
+        """Reduce `items`, which are by node id, to one for each voting owner, so that an owner with many nodes counts
+        once. Each owner keeps its median item, ordered by `key`. Empty if there are fewer than `min_owners` owners."""
         groups = self.by_owner(items)
         if len(groups) < self.min_owners:
             return {}
@@ -98,12 +101,14 @@ class Trust:
         return {name: items[name] for name in medians}
 
     def deciding(self, items: Mapping[str, Item], key: Callable[[Item], float]) -> dict[str, Item]:
-        """The items that count towards a pool's median: those of the trusted nodes, or else the `delegates`."""
+        """Select the `items`, which are by node id, that count towards a pool's median. These are the trusted nodes'
+        items. If there are none, each voting owner contributes its median item, ordered by `key`."""
         trusted = {name: item for name, item in items.items() if self.is_trusted(name)}
         return trusted or self.delegates(items, key)
 
     def greatest_confirmed(self, claims: Mapping[str, int]) -> int | None:
-        """The greatest value that a trusted node or enough owners reach with their `claims`."""
+        """The greatest number in `claims`, which are by node id, that can be believed; None if there is none. A number
+        is believed if a trusted node reports it, or if `min_owners` voting owners report at least as much."""
         by_owner = sorted(
             (max(claims[name] for name in names) for names in self.by_owner(claims).values()), reverse=True
         )
@@ -111,8 +116,10 @@ class Trust:
         return max((*trusted, *by_owner[self.min_owners - 1 :]), default=None)
 
     def elect(self, values: Mapping[str, Value], asked: Collection[str] | None = None) -> Value | None:
-        """The value that wins the vote among the nodes' `values`; None if none does. `asked` also includes the nodes
-        that have returned no value. Owners can break a tie between trusted nodes, but never overrule them."""
+        """Hold a vote among the nodes' `values`, which are by node id, and return the winner; None if no value wins.
+        Third parties can break a tie between trusted nodes, but never overrule them.
+
+        `asked` has the ids of all nodes that were asked, including those that returned no value."""
         if asked is None:
             asked = values
         trusted = [name for name in asked if self.is_trusted(name)]
@@ -136,7 +143,8 @@ class Trust:
 
 
 def _majority(votes: Collection[Value], electors: int) -> Value | None:
-    """The value that is unopposed, or that more than half of the `electors` have chosen."""
+    """The winner among `votes`; None if there is none. A value wins if all cast votes are for it, or if it has more
+    than half of the `electors`, the number of possible votes."""
     for value, count in Counter(votes).most_common(1):
         if count == len(votes) or 2 * count > electors:
             return value

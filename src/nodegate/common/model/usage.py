@@ -12,10 +12,12 @@ from typing import Any
 from nodegate.common.model.times import Instant, Seconds
 
 PROBES_PER_FULL_PROBE = 100
-"""Single-call probes between two full probes, which take about 15 calls."""
+"""To save its quota, a provider's node mostly gets probes of a single call. This is the number of those between two
+full probes, which take about 15 calls each."""
 
 PROBE_QUOTA_SHARE = 0.0085
-"""Share of a quota spent on single-call probes; with the full probes it adds up to 1 %."""
+"""The fraction of a provider's quota that is spent on probes of a single call. Together with the occasional full
+probes, probing uses 1 % of the quota."""
 
 MAX_PROBE_INTERVAL = Seconds(6 * 3600.0)
 """Upper limit of the probe interval, however small the quota is."""
@@ -56,7 +58,7 @@ class Provider:
 
 
 def provider_of(fields: Mapping[str, Any]) -> Provider | None:
-    """The provider with these fields; None if all have their defaults."""
+    """Build a node's provider limits from `fields`. Returns None if all fields have their default values."""
     found = Provider(**fields)
     if found == Provider():
         return None
@@ -87,8 +89,10 @@ class Usage:
     this_month: int = 0
 
     def at(self, now: Instant) -> Usage:
-        """The usage that still counts at `now`. A clock that steps back over midnight does not restore the previous
-        day; a day recorded by a clock that was far ahead is discarded."""
+        """Return the counts as of `now`, reset if a new day or month has begun.
+
+        Counts dated one day ahead of `now` are kept, so that a clock that steps back over midnight does not reset them.
+        A daily count dated further ahead comes from a wrong clock, and is discarded."""
         day = int(now // DAY)
         if day <= self.day <= day + 1:
             return self
@@ -112,7 +116,8 @@ def own_calls_key(node_id: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallCounts:
-    """Calls that HAProxy has sent to a node, and how many of them the provider refused without counting them."""
+    """The number of `calls` that HAProxy has sent to a provider's node. `refused` of them were rejected by the
+    provider, and so do not count against its quota."""
 
     calls: int = 0
     refused: int = 0
@@ -137,12 +142,14 @@ def total_usage(usages: Iterable[Usage], now: Instant) -> Usage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedUsage:
-    """Usage shared in a cluster, by node: that of each of the `others`, and this gateway's `own` as they recorded it.
-    `gateways` is the number of gateways that share the quotas now."""
+    """The calls that the gateways of a cluster have made to providers, as stored in the registry."""
 
     others: tuple[Mapping[str, Usage], ...] = ()
+    """One mapping for each other gateway, with its usage by node id."""
     own: Mapping[str, Usage] = field(default_factory=dict)
+    """This gateway's usage by node id, as last stored in the registry."""
     gateways: int = 1
+    """The number of gateways that currently share the providers' quotas."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -197,16 +204,15 @@ class Cooldown:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProviderState:
-    """Current usage, limits and cooldowns of provider nodes.
-
-    `usage` covers all gateways, by node (`NODE`) and by method (`NODE/METHOD`). `rates` are recent calls per second,
-    by node and `own_calls_key`. For nodes with a quota, `limits` are
-    the counter values up to which the current HAProxy process lets calls pass. Nodes in `refusing` recently had a
-    request refused.
-    """
+    """Current usage, limits and cooldowns of provider nodes."""
 
     usage: Mapping[str, Usage] = field(default_factory=dict)
+    """The calls of all gateways, by node (`NODE`) and by method (`NODE/METHOD`)."""
     rates: Mapping[str, float] = field(default_factory=dict)
+    """Recent calls per second: all calls by node id, and the gateway's own calls under `own_calls_key(node_id)`."""
     limits: Mapping[str, int] = field(default_factory=dict)
+    """For each node with a quota: the value of the running HAProxy's call counter at which it stops sending calls to
+    the node. The key `NODE/rate` has this gateway's share of the node's rate limit."""
     cooldowns: Mapping[str, Cooldown] = field(default_factory=dict)
     refusing: frozenset[str] = frozenset()
+    """The ids of the nodes for which a request was recently refused."""

@@ -1,4 +1,5 @@
-"""Whether nodes have the validators' registrations."""
+"""Tracks whether each beacon node has received the registrations that validator clients have sent through the
+gateway."""
 
 from __future__ import annotations
 
@@ -6,12 +7,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 VALIDATORS_FEATURE = "validators"
-"""The feature of the lanes for registrations and block production. Nodes do not report it:
+"""The node feature that is required to receive validator registrations and to produce blocks. Nodes do not report it:
 `core.planner.validators.validator_nodes` selects the nodes that have it."""
 
 
 class RegistrationState(StrEnum):
-    """Whether a node has the registrations that the gateway has stored."""
+    """Whether a beacon node has received the validator registrations that the gateway has stored."""
 
     CURRENT = "current"
     PENDING = "pending"  # the registrations are being sent, or will be when the node responds
@@ -21,8 +22,8 @@ class RegistrationState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeRegistrations:
-    """The state of the validators' registrations at one node. `detail` says what is stored, or why the node does not
-    have it."""
+    """Whether one beacon node has received the stored validator registrations. `detail` describes those registrations,
+    or says why the node does not have them."""
 
     state: RegistrationState
     detail: str
