@@ -45,7 +45,8 @@ SIGNALS: Mapping[str, str] = {
     "peer-lost": "1 while another gateway of the cluster is gone",
     "channel-failed": "seconds since a channel started failing",
 }
-"""Measurable conditions, each with the value that `above` and `below` are compared with."""
+"""The conditions that an alert rule can watch. Each maps to a description of its measured value, which a rule compares
+with its thresholds `above` and `below`."""
 
 ALERT_EVENTS = (
     "node-added", "node-removed", "intent", "refused", "registry-fault", "haproxy-restarted", "relay-restarted",
@@ -70,8 +71,9 @@ _COMMON_CHANNEL_KEYS = frozenset({"kind", "timeout", "severity", "resolved"})
 
 
 def channel_class(kind: str) -> Any:
-    """The kind's `nodegate.monitoring.alerting.channels.Channel` class, which declares its settings. None if its
-    package fails to load: the channel reports that itself."""
+    """Load the class that implements this `kind` of alert channel, and declares its settings (see
+    `nodegate.monitoring.alerting.channels.Channel`). Returns None if its package fails to load; the channel reports
+    that error itself."""
     try:
         return load(ALERT_CHANNELS, kind)
     except Malformed:

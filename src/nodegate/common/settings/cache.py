@@ -38,8 +38,9 @@ class CacheSettings(Section):
     """Valkey or Redis 7 server that several gateways share, as `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, or
     `rediss://…` for TLS. If unset, the cache is a file in the state directory."""
     trust_single_node: bool = False
-    """Store a node's result even if no second node can confirm it, as in a pool of one node or of providers. That
-    node's fault is then served until a recheck finds it. If false, such pools store only blocks."""
+    """Store a node's result even if no second node can confirm it, as in a pool of one node or of providers. A wrong
+    result is then served until a recheck finds it. If false, such pools store only blocks."""
     combine_log_ranges: bool = False
-    """Answer an `eth_getLogs` range from the entries of other ranges, and fetch only the gaps. Logs can then be lost
-    if nodes truncate their responses without an error. If false, only a call for the same range is a hit."""
+    """Answer an `eth_getLogs` call from cached results for other block ranges, and fetch only the missing blocks. Logs
+    can then be lost if nodes truncate their responses without an error. If false, only a call for the same range is a
+    hit."""

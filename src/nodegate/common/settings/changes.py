@@ -13,8 +13,8 @@ RESTART_KEYS = (
     "gateway.admin", "gateway.haproxy", "gateway.start_haproxy", "gateway.watchdog_timeout", "registry", "cluster",
     "dashboard.enabled", "dashboard.trusted_proxies", "dashboard.session_idle", "dashboard.session_max",
 )  # fmt: skip
-"""The keys and tables that a reload does not apply: the gateway's identity, and the parts that keep running during
-it."""
+"""The keys and tables whose changes need a restart. They define the gateway's identity, or configure components that
+keep running during a reload."""
 
 _PUBLIC_TABLES = frozenset(
     {"gateway", "probe", "health", "safety", "cluster", "dashboard", "portal", "remote_firewall"}

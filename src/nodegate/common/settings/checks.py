@@ -75,8 +75,8 @@ def checked_host_or_ip(text: str) -> str:
 
 
 def checked_address(text: str, usual: str = "") -> str:
-    """`HOST:PORT` with an IPv4 address, a name, or an IPv6 address in brackets; `*` is all IPv4 addresses. If a part is
-    missing, the error suggests the one from `usual`."""
+    """Validate a `HOST:PORT` address. The host is a name, an IPv4 address, an IPv6 address in brackets, or `*` for all
+    IPv4 addresses. If the host or port is missing, the error suggests taking it from the address `usual`."""
     if "@" in text:
         raise ValueError(f"{shown_url(text)!r} is not HOST:PORT: it must have no user name or password")
     host, colon, port = text.rpartition(":")
@@ -98,14 +98,15 @@ def checked_address(text: str, usual: str = "") -> str:
 
 
 def has_unencoded_login(url: str) -> bool:
-    """True if a `/`, `?` or `#` in its login would make a parser take a part of the password for the host or path."""
+    """True if the URL's user name or password contains a raw `/`, `?` or `#`. A URL parser would then mistake a part of
+    the password for the host or path."""
     address = re.sub(r"^[\w+]+:/{1,2}", "", url)
     return re.search(r"[/?#].*@", address, re.DOTALL) is not None and not _AT_IN_QUERY.fullmatch(address)
 
 
 def check_login(url: str) -> None:
-    """Raise ValueError if the URL's user name or password is not percent-encoded. Call this before splitting the URL,
-    because its parts cannot be redacted."""
+    """Raise ValueError if the URL's user name or password is not percent-encoded. Call this before splitting the URL.
+    Otherwise pieces of the password could end up in the host or path, where error messages would show them."""
     if has_unencoded_login(url):
         raise ValueError(
             f"{shown_url(url)!r} has a user name or password that is not valid in a URL; {_ENCODING_HINT}"
@@ -124,8 +125,10 @@ def split_url(url: str) -> SplitResult:
 
 
 def checked_url(text: str) -> str:
-    """An absolute http or https URL without credentials, query or fragment. Scheme and host are
-    lower-cased, and a trailing slash is removed. IOTA EVM's WebSocket URL becomes its API URL."""
+    """Validate and normalise an absolute http or https URL without credentials, query or fragment.
+
+    Scheme and host are lower-cased, and a trailing slash is removed. The WebSocket URL of an IOTA EVM node,
+    `…/v1/chain/evm/ws`, loses its `/ws` and so becomes the node's API URL."""
     check_login(text)
     shown = shown_url(text)
     parts = split_url(text)

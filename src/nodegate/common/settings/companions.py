@@ -1,4 +1,5 @@
-"""Adds the companion of each pool with `grpc = true` to the settings. Pure."""
+"""Adds companion pools to the settings. A companion is the derived pool that serves the gRPC API of a pool with
+`grpc = true`. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +22,8 @@ _NOT_INHERITED = frozenset(
 
 
 def with_companion_pools(settings: Settings) -> Settings:
-    """The settings with the companion pools. A companion's own table overrides what it inherits."""
+    """Return the settings with a derived gRPC pool added for each pool with `grpc = true`. The gRPC pool inherits most
+    of that pool's settings, and its own table in `[pools]` overrides them."""
     companions = companion_pools(settings)
     if not companions:
         return settings
@@ -41,19 +43,19 @@ def with_companion_pools(settings: Settings) -> Settings:
 
 
 def companion_pools(settings: Settings) -> dict[str, str]:
-    """The name of the companion of each pool that has one, by pool name."""
+    """Map the name of each pool with `grpc = true` to the name of the derived pool that serves its gRPC API."""
     return {name: companion_name(name) for name, pool in settings.pools.items() if pool.grpc}
 
 
 def portal_pools(settings: Settings) -> tuple[str, ...]:
-    """The pools that the registration page adds nodes to, with their companions."""
+    """The names of the pools that the registration page adds nodes to, and of the gRPC pools derived from them."""
     pools = settings.portal.pools
     return (*pools, *(companion_name(name) for name in pools if settings.pool(name).grpc))
 
 
 def serving_pool(settings: Settings, pool: str, kind: str) -> str:
-    """The pool that serves a node of `kind` which is declared in `pool`. A gRPC-only node serves in the companion
-    pool."""
+    """The name of the pool in which a node of `kind` serves if it is declared in `pool`. That is `pool` itself, except
+    that a gRPC-only node serves in the derived gRPC pool if there is one."""
     if kind == COMPANION_KIND and settings.pool(pool).grpc:
         return companion_name(pool)
     return pool

@@ -57,7 +57,7 @@ class FabioSettings(Section):
     )
     """Statuses of a Consul check that allow an instance to serve."""
     checks_required: Literal["one", "all"] = "one"
-    """Whether one or all of an instance's own checks must have such a status."""
+    """Whether one or all of an instance's own checks must have a status from `service_status`."""
     unchecked: bool = False
     """Also route to instances that have no check of their own, which Fabio never does. nodegate's probes then
     determine their health."""

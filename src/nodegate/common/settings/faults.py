@@ -26,8 +26,8 @@ Found = Iterator[tuple[KeyPath, str]]
 
 
 def cross_faults(settings: Settings, document: Document, kinds: Collection[str]) -> list[Fault]:
-    """Errors that involve several fields: duplicate names, conflicting routes, mixed kinds. `kinds` are the known
-    ones."""
+    """Find the errors that involve several settings, such as duplicate names, conflicting routes or mixed node kinds in
+    a pool. `kinds` are the names of the installed node kinds."""
     checks: tuple[Callable[[Settings, Document], Found], ...] = (
         partial(_kinds, known=kinds),
         partial(_nodes, known=kinds),
@@ -61,7 +61,8 @@ def _kinds(settings: Settings, _: Document, known: Collection[str]) -> Found:
 
 
 def _portal(settings: Settings, _: Document) -> Found:
-    """The portal needs a public URL, a mail server, and a kind for each pool, which third parties must not choose."""
+    """Errors in the settings of the registration page. It needs a public URL and a mail server. Each of its pools needs
+    a declared node kind, so that third parties cannot choose the kind."""
     portal = settings.portal
     if portal.listen is None:
         if portal.path:
@@ -201,7 +202,8 @@ def _companions(settings: Settings, _: Document) -> Found:
     guarded = [name for name, policy in policies.items() if policy != "off"]
     for name, companion in companions.items():
         pool = settings.pool(name)
-        # Without a fixed kind, nodes that have only gRPC could take the pool over once `grpc` is turned off.
+        # The pool must have a declared kind. Otherwise its gRPC-only nodes could determine its kind once `grpc` is
+        # turned off.
         kind = pool.kind or next((node.kind for node in settings.nodes if node.pool == name), None)
         if kind is None:
             yield ("pools", name, "grpc"), f'set kind = "{PRIMARY_KIND}" too'
@@ -223,8 +225,8 @@ def _companions(settings: Settings, _: Document) -> Found:
 
 
 def _keyless_pools(settings: Settings, _: Document) -> Found:
-    """Errors in `gateway.keyless_pools`. Each entry must name a declared pool, because a mistyped one would open
-    whichever pool later gets that name."""
+    """Errors in `gateway.keyless_pools`, the pools that need no API key. Each must be a declared pool: a mistyped name
+    would silently exempt any pool that later gets that name."""
     gateway = settings.gateway
     if gateway.keyless_pools and not gateway.key_required:
         yield ("gateway", "keyless_pools"), "set gateway.key_required = true too: these are its exceptions"
@@ -252,7 +254,8 @@ def _pools(settings: Settings, _: Document) -> Found:
 
 
 def _routes(settings: Settings, _: Document) -> Found:
-    """Routes claimed by two pools, including the default routes of implicit pools."""
+    """Errors for routes (host and path prefix) that lead to two pools. This includes the default routes of pools that
+    have no table of their own and are only named by a node or a source."""
     keys: dict[str, KeyPath] = {name: ("pools", name) for name in settings.pools}
     keys |= {companion: ("pools", name, "grpc") for name, companion in companion_pools(settings).items()}
     for number, node in enumerate(settings.nodes):
@@ -309,7 +312,8 @@ def file_faults(settings: Settings, document: Document) -> list[Fault]:
 
 
 def _certificates(settings: Settings) -> Iterator[tuple[KeyPath, Path | None, Callable[[Path], object]]]:
-    """The checks of the listeners' certificates, except for a default one that ACME has not issued yet."""
+    """Yield the setting's key, the path and a validation function for each TLS certificate and key file of the
+    listeners. The default certificate is skipped while it is missing and ACME is set up to issue it."""
     for number, each in enumerate(settings.gateway.all_certificates):
         if number == 0 and settings.gateway.acme and is_missing(each.certificate):
             continue
@@ -333,7 +337,7 @@ def _check_key(certificate: Path, key: Path) -> None:
     try:
         _check_certificate(certificate)
     except UnusableFile:
-        return  # the certificate's own check reports this
+        return  # an invalid certificate is reported separately, so do not blame the key
     try:
         read_chain(certificate, key)
     except UnusableFile as error:

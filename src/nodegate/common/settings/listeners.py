@@ -19,8 +19,10 @@ LISTEN_KEYS = {
 
 
 def fit_listeners(settings: Settings, families: Families, *, ipv6_fallback: bool = False) -> Settings:
-    """The settings with each listen address as `Families.fitted` returns it."""
-    # A pod with an IPv6 cluster address may have IPv4, but only for outgoing requests.
+    """Return the settings with each listen address adapted to the machine's address families, such as `*` instead of
+    `[::]` on a machine without IPv6. `ipv6_fallback` turns `*` into `[::]` on an IPv6-only machine."""
+    # Treat the machine as IPv6-only if `cluster.address` is IPv6. Such a Kubernetes pod may have IPv4 too, but only for
+    # outgoing connections.
     if is_ipv6(settings.cluster.address or ""):
         families = replace(families, is_ipv6_only=True)
     fitted = partial(families.fitted, ipv6_fallback=ipv6_fallback)

@@ -55,8 +55,8 @@ def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: b
 
 
 def relative_files(document: Document) -> list[str]:
-    """The files that a nodegate.toml references by relative path, and its kind files, which must be copied along with
-    it."""
+    """The relative paths of the files that must be copied along with a nodegate.toml. These are the files that it
+    references by a relative path, and the definitions of node kinds in its folder `kinds`."""
     mark = Path("/\0")
     names = [
         text.rpartition(f"{mark}/")[2]
@@ -114,7 +114,8 @@ def _resolve(table: Any, model: type[Section], base: Path) -> None:
 
 
 def _tables(field: FieldInfo, value: object) -> Iterable[object]:
-    """The tables in the value of a section: the value itself, or the elements of a list or a mapping of sections."""
+    """The TOML tables in `value`, which is the raw value of the setting `field`. If the setting is a list or a mapping
+    of tables, these are its elements; otherwise `value` itself is the only table."""
     if get_origin(field.annotation) not in {Mapping, tuple}:
         return (value,)
     if isinstance(value, dict):
@@ -154,7 +155,8 @@ def _field(path: tuple[str, ...]) -> FieldInfo | None:
 def _apply_variables(
     data: dict[str, Any], variables: Mapping[tuple[str, ...], str], environ: Mapping[str, str]
 ) -> dict[str, Any]:
-    """Apply the variables to `data`. Raises BadDocument for those whose key path is not in a table."""
+    """Override settings in `data` with the values of `NODEGATE_*` environment variables. `variables` maps each key path
+    to its variable's name. Raises BadDocument if a key path leads into a value that is not a table."""
     faults = []
     for (*above, key), name in variables.items():
         table: Any = data

@@ -12,8 +12,9 @@ from pydantic import AfterValidator, Field
 from nodegate.common.addresses import ascii_host
 from nodegate.common.settings.checks import Address, Section
 
-# The local part follows HTML forms (WHATWG, valid e-mail address), plus letters of any script (RFC 6531); the domain is
-# a host name. Quoted local parts and address literals are excluded on purpose: only what modern servers deliver to.
+# The syntax of e-mail addresses. The local part follows HTML forms (WHATWG, valid e-mail address), plus letters of any
+# script (RFC 6531). The domain is a host name. Quoted local parts and address literals are rejected on purpose, to
+# accept only addresses that modern servers deliver to.
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _MAILBOX = re.compile(rf"(?i:[a-z0-9.!#$%&'*+/=?^_`{{|}}~-]{{1,64}}@(?:{_LABEL}\.)*{_LABEL})")
 MAX_MAILBOX_BYTES = 254
@@ -40,8 +41,8 @@ def checked_mailbox(text: str) -> str:
 
 
 def _is_letter(char: str) -> bool:
-    """True for ASCII and for letters, marks and digits of any script. Excludes characters that normalise to ASCII,
-    which would let two owners look like one."""
+    """Whether `char` is ASCII, or a letter, mark or digit of any script. Non-ASCII characters that normalise to ASCII
+    are rejected, because they would let two different e-mail addresses look the same."""
     return char.isascii() or (category(char)[0] in "LMN" and not normalize("NFKC", char).isascii())
 
 

@@ -60,8 +60,10 @@ def is_reference(key: str) -> bool:
 
 
 def extract_key(fields: Any) -> Any:
-    """Move a key in a node's URL to `key`, leaving `{key}`; turn user name and password into an Authorization header.
-    An invalid URL is left for later validation."""
+    """Move a secret out of the URL in a node's raw `fields`, so that the URL can be shown.
+
+    An API key in the URL moves to the field `key`, and `{key}` takes its place. A user name and password also move to
+    `key`, and are then sent in an Authorization header. An invalid URL is left for later validation."""
     if not isinstance(fields, Mapping) or not isinstance(fields.get("url"), str) or fields.get("key"):
         return fields
     url = fields["url"]
@@ -117,7 +119,8 @@ def checked_websocket_url(text: str) -> str:
 
 
 def _secret_in(path: str, is_secret: Callable[[str], bool]) -> tuple[str, str, str]:
-    """Split `path` around its first secret segment; the middle part is empty if it has none."""
+    """Find the first segment of a URL path that looks like a secret. Returns the text before it, the segment, and the
+    text after it; `(path, "", "")` if there is none."""
     segments = path.split("/")
     for number, segment in enumerate(segments):
         if is_secret(segment) and segments[number - 1] not in _PUBLIC:
@@ -160,8 +163,10 @@ def checked_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def check_key_usage(url: str, headers: Mapping[str, str], key: str | None) -> None:
-    """Raise ValueError if `{key}` is used without a key or vice versa, or if the URL holds a second secret, which would
-    not be redacted. With basic authentication, a key-like path segment is taken to be the account name."""
+    """Check that a node has a `key` exactly if its URL or headers contain `{key}`. Raises ValueError otherwise.
+
+    Also raises if the URL seems to hold a second secret, which would not be redacted. With basic authentication, a
+    random-looking path segment is allowed, because it is assumed to be the account name."""
     used = KEY in url or any(KEY in value for value in headers.values())
     if used and key is None:
         raise ValueError(

@@ -1,7 +1,7 @@
-"""Recognises a node's ownership and owner in the many ways that people write them. Pure.
+"""Recognises whether a node is a third party's, and who owns it, in the many ways that people write this. Pure.
 
-A node without a stated ownership is trusted. So nothing that may be meant as such a statement is ignored: in doubt, the
-node is untrusted."""
+A node is trusted unless something marks it as a third party's. A misspelt marker must therefore not be ignored: in
+doubt, the node is treated as untrusted."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from nodegate.common.settings.labels import FIELD_PREFIX
 from nodegate.common.spelling import FALSE_WORDS, folded, resembles, says_no, says_third_party, words_of
 
 IN_DOUBT = {"ownership": Ownership.THIRD_PARTY.value}
-"""The label that marks a node as possibly a third party's. Unlike the field `ownership`, it makes `nodegate status` ask
-the operator to state the ownership, and a stated ownership overrides it."""
+"""The label that nodegate adds to a node that may be a third party's, so that the node is not trusted.
+`nodegate status` then asks the operator to set the node's field `ownership`, which overrides the label."""
 
 _OUTSIDERS = re.compile(
     r"""
@@ -41,8 +41,8 @@ def parse_ownership(text: str) -> Ownership:
 
 
 def may_mean_outsider(text: str) -> bool:
-    """Whether an `ownership` value may denote a third party. False for the team and contract names that inventories of
-    the operator's own machines often have there."""
+    """Whether the free text in a field named `ownership` may mean a third party. False for names of teams and
+    contracts, which operators' inventories of their own machines often have in that field."""
     words = words_of(text)
     return _OUTSIDERS.search(" ".join(words)) is not None or any(map(_resembles_third_party, (text, *words)))
 
@@ -74,7 +74,8 @@ def suggests_third_party(name: str, value: object) -> bool:
 
 
 def affirms(name: str, text: str) -> bool:
-    """Whether a field's value may mean yes. False for a no, and for a count such as `volunteers=3`."""
+    """Whether the value `text` of the field `name` may mean "yes". False for any form of "no", and for a number under a
+    plural name, such as `volunteers=3`."""
     word = text.strip().casefold()
     is_count = folded(name).endswith("s") and word.isdecimal()
     return not (says_no(text) or word in FALSE_WORDS or word == "n/a" or is_count)
@@ -85,13 +86,15 @@ def _resembles_third_party(text: str) -> bool:
 
 
 def states_ownership(keys: Collection[str]) -> bool:
-    """True if nodegate's own `keys` among a workload's labels or meta, without their prefix, say whose node it is."""
+    """Whether a discovered service explicitly says whose node it is, by setting its ownership or its volunteer owner.
+    `keys` are the names of its nodegate-specific labels or metadata, without the nodegate prefix."""
     return "ownership" in keys or FIELD_PREFIX + OWNER_LABEL in keys
 
 
 def marks_third_party(pairs: Iterable[tuple[str, str]]) -> bool:
-    """Whether a workload's labels, metadata or tags declare a third party under a key that is not nodegate's. Other
-    programs use such keys too, so a team's name under `ownership` does not count."""
+    """Whether a discovered service's labels, metadata or tags (name-value `pairs`) say that it is a third party's, even
+    without nodegate's own key names. Other programs use the name `ownership` too, so a team's name as its value does
+    not count."""
     for name, text in pairs:
         bare = _PREFIX.sub("", folded(name)).removeprefix("label")
         is_stated = is_ownership_key(name) and _resembles_third_party(text)
@@ -104,12 +107,16 @@ class LabelFault(NamedTuple):
     node: Node
     message: str
     correction: Mapping[str, str]
-    """The labels to set, so that the node is untrusted and its owner has one vote."""
+    """The labels that repair the node's mistaken ones. With them, the node is untrusted, and all its owner's nodes
+    share one vote."""
 
 
 def label_faults(nodes: Collection[Node], others: Iterable[Node] = ()) -> Iterator[LabelFault]:
-    """The `nodes` whose labels would give one owner a second vote, or that seem to be a third party's but count as
-    trusted. The spellings of `others` are taken to be right."""
+    """Find mistakes in the ownership labels of `nodes`.
+
+    One mistake is a different spelling of a known owner's name, which would give that owner a second vote. The
+    spellings in `others` count as correct. The other mistake is a wrong label name, which would leave a third party's
+    node trusted."""
     spellings: dict[str, str] = {}
     for node in (*others, *nodes):
         if node.is_third_party and (owner := node.labels.get(OWNER_LABEL)):

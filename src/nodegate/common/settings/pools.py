@@ -95,12 +95,12 @@ class PoolSettings(Section):
     """Send `eth_getLogs` for new blocks only to nodes that have [indexed them](concepts/consistency.md#complete-logs). The check
     takes about three calls per node and block, so if unset it is on, except in pools with a provider."""
     cache_changing_state: bool = False
-    """On IOTA Rebased, serve the system state and coins' metadata [from the cache](concepts/caching.md#results-of-an-epoch),
-    up to five seconds old. They are never from an earlier epoch, and a client that has just sent a transaction gets them from a
-    node. `init` and `setup` turn this on."""
+    """On IOTA Rebased, serve the system state and coins' metadata [from the
+    cache](concepts/caching.md#results-of-an-epoch), up to five seconds old but never from an earlier epoch. A client
+    that has just sent a transaction bypasses the cache. `nodegate init` and `nodegate setup` turn this on."""
     grpc: bool = False
-    """On IOTA Rebased, also serve the nodes' [gRPC](guides/iota-grpc.md) at the pool's address. `init` and `setup` turn this on
-    if they find it."""
+    """On IOTA Rebased, also serve the nodes' [gRPC API](guides/iota-grpc.md) at the pool's address. `nodegate init` and
+    `nodegate setup` turn this on if the nodes offer gRPC."""
     degraded_weight: float = Field(0.1, ge=0, le=1)
     """Fraction of its weight that a degraded node keeps."""
     probation_share: float = Field(0.25, gt=0, le=1)
@@ -171,7 +171,8 @@ class PoolSettings(Section):
 
 
 def routes_of(name: str, pool: PoolSettings) -> tuple[str, ...]:
-    """The `host/path` prefixes that lead to a pool, host empty for any; the bare "/" is the catch-all."""
+    """The routes that lead to a pool, each as a `host/path` prefix. An empty host matches any host, so "/" matches
+    every request."""
     if pool.paths is not None:
         paths = pool.paths
     elif name == "main" or pool.hosts:

@@ -56,7 +56,8 @@ def _checked_registry_url(text: str) -> str:
 
 
 def _as_list(value: object) -> object:
-    """Accept a string as a list: one address, or several separated by commas, as in a variable."""
+    """Split a string of comma-separated URLs into a list, as needed for a value from an environment variable. Other
+    types are returned unchanged."""
     if not isinstance(value, str):
         return value
     if "@" in value:  # do not split a password at a comma: error messages would quote the pieces
@@ -122,26 +123,27 @@ class RegistrySettings(Section):
     """Name of the Consul service under which `nodegate nodes add` registers a node. `{kind}` and `{pool}` are
     replaced by the node's kind and pool."""
     check: Literal["http", "script", "none"] = "http"
-    """Consul check for such a service. `http` sends the kind's first probe request, `script` runs `nodegate check`
-    (the agent needs `enable_script_checks`), and `none` relies on nodegate's own probes."""
+    """Consul check for the services that `nodegate nodes add` registers. `http` sends the kind's first probe request,
+    `script` runs `nodegate check` (the agent needs `enable_script_checks`), and `none` relies on nodegate's own
+    probes."""
     check_command: tuple[str, ...] = Field(("nodegate", "check"), min_length=1)
     """Command of the `script` check. The node's URL is appended to it."""
     check_interval: float = Field(10.0, ge=1, le=3600)
-    """Seconds between two runs of that check."""
+    """Seconds between two runs of the Consul check that `check` selects."""
     publish_verdict: bool = False
     """Publish the health state of each service of the local agent to Consul as a TTL check, so that Fabio, Traefik
     and Consul DNS follow nodegate's health checks."""
     verdict_ttl: float = Field(60.0, ge=3, le=3600)
-    """Seconds after which that TTL check turns critical unless nodegate refreshes it."""
+    """Seconds after which the TTL check of `publish_verdict` turns critical unless nodegate refreshes it."""
     take_over_after: float = Field(60.0, ge=5, le=86400)
-    """Seconds that a Consul agent must have been absent before another gateway registers the nodes that `nodegate
-    nodes add` had registered there."""
+    """Seconds that a Consul agent must have been absent before another gateway takes over the nodes that
+    `nodegate nodes add` had registered with that agent."""
     max_vanish: float = Field(0.5, ge=0, le=1)
     """Largest fraction of all service instances that may disappear from Consul at once. If more disappear, they are
     kept for `vanish_hold`."""
     vanish_hold: float = Field(30.0, ge=0, le=3600)
-    """Seconds for which those instances are kept, and for which checks keep their state after their agent restarts;
-    0 disables both."""
+    """Seconds for which service instances are kept if more than `max_vanish` disappear at once. Consul checks also keep
+    their state this long after their agent restarts. 0 disables both."""
 
     @model_validator(mode="after")
     def _fits_together(self) -> Self:
@@ -174,18 +176,19 @@ class RegistrySettings(Section):
 
     @property
     def former_gateways(self) -> tuple[str, ...]:
-        """Like `gateways`, for `migrate_from`."""
+        """`HOST:PORT` of the gateways whose replicated registry is being migrated to Kubernetes (`migrate_from`)."""
         return _gateways(self.migrate_from)
 
     @property
     def kubernetes(self) -> tuple[str, str] | None:
-        """The namespace and the cluster's name of a registry in Kubernetes, None for other registries."""
+        """The Kubernetes namespace and the name of the gateway cluster, from the URL `kubernetes://NAMESPACE/NAME`.
+        None for other registries."""
         found = next(filter(None, map(_KUBERNETES_URL.fullmatch, self.url)), None)
         return found and (found[1], found[2] or "nodegate")
 
     @property
     def base_urls(self) -> tuple[str, ...]:
-        """`consul_urls` as http and https."""
+        """Consul's base URLs, with `consul://` and `consuls://` replaced by `http://` and `https://`."""
         parts = (url.partition("://") for url in self.consul_urls)
         return tuple(f"{SCHEMES[scheme]}://{rest}" for scheme, _, rest in parts)
 

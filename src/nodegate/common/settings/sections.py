@@ -55,7 +55,7 @@ class PortalSettings(Section):
     pools: tuple[Name, ...] = Field(("main",), min_length=1)
     """Pools that registered nodes may join. Each needs a declared `kind`, so that owners cannot choose it."""
     approval: bool = False
-    """Keep confirmed nodes waiting until an operator approves them."""
+    """Require an operator's approval before a node that its owner has registered and confirmed may serve."""
     networks: tuple[Network, ...] = ()
     """Private networks in which registered nodes are allowed, such as your own `10.0.0.0/8`."""
     nodes_per_address: int = Field(1, ge=1, le=1000)
@@ -112,8 +112,9 @@ class ClusterSettings(Section):
     forget_after: float = Field(3600.0, ge=60, le=2_592_000)
     """Seconds after which an absent gateway is forgotten. Until then, it can rejoin without a reload of HAProxy."""
     join_wait: float = Field(7.0, ge=0, le=600)
-    """Seconds for which a new gateway serves no clients while no other gateway has confirmed that Consul or Kubernetes
-    has [lost no data](concepts/clustering.md#new-gateways). The first gateway of a cluster waits this long."""
+    """Seconds that a new gateway waits, without serving clients, for another gateway to confirm that Consul or
+    Kubernetes has [lost no data](concepts/clustering.md#new-gateways). The first gateway of a cluster always waits this
+    long."""
     peers: Address | None = None
     """Address on which HAProxy receives bans and rate limit counters from the other gateways. If unset, rate limits
     and automatic bans apply per gateway."""
@@ -126,9 +127,9 @@ class ClusterSettings(Section):
     """Apply each client's budget and rate limits across all gateways; this needs `peers`. If false, only bans are
     shared."""
     forward_clients: bool = True
-    """Pass a client that reaches several gateways to its [home gateway](concepts/clustering.md#home-gateways), so that its filters
-    work and its reads are monotonic; this needs `peers`. Set it to false if `peers_ca` also issues certificates to other
-    machines."""
+    """Forward a client that reaches several gateways to its [home gateway](concepts/clustering.md#home-gateways), so
+    that its filters work and it never sees the chain go backwards. This needs `peers`. Set it to false if the CA in
+    `peers_ca` also issues certificates to machines other than the gateways."""
     share_alerts: bool = True
     """Deduplicate alerts: only one gateway sends an alert that several have, and silences apply to all. If false,
     each gateway sends its own."""
@@ -193,8 +194,8 @@ class GatewaySettings(Section):
     """Networks of the [proxies in front of the gateway](guides/behind-a-proxy.md). For their requests, the client's
     address is read from `client_header`, and nodes get their `X-Forwarded-Proto`."""
     client_header: str = Field("X-Forwarded-For", pattern=r"^[A-Za-z0-9-]+$")
-    """Header in which listed proxies send the client's address, such as `CF-Connecting-IP` or `X-Real-IP`. A list
-    of addresses is read from the right, skipping at most four listed proxies."""
+    """Header in which the `trusted_proxies` send the client's address, such as `CF-Connecting-IP` or `X-Real-IP`. A
+    list of addresses is read from the right, skipping at most four trusted proxies."""
     proxy_protocol: tuple[Network, ...] = ()
     """Networks of the load balancers that begin each connection with a PROXY protocol header (version 1 or 2)."""
     key_required: bool = False
@@ -207,8 +208,9 @@ class GatewaySettings(Section):
     """Address on which HAProxy serves ACME HTTP challenges, usually `"[::]:80"`. While it is set, `tls_certificate` may
     be missing until the first [certificate](guides/https.md) is issued. If unset, no challenges are served."""
     acme_peers: tuple[Address, ...] = Field((), max_length=16)
-    """IP addresses and ports at which the other gateways of the same name serve `acme`. A challenge that this host has not
-    asked for is [passed on to them](guides/https.md#several-gateways-with-one-name)."""
+    """IP addresses and ports of the `acme` listeners of the other gateways that share this one's DNS name. An ACME
+    challenge that this host has not asked for is [passed on to
+    them](guides/https.md#several-gateways-with-one-name)."""
     health: Address | None = None
     """Address of a plain HTTP health check endpoint that reports whether HAProxy has nodes to send requests to, for
     [keepalived](guides/high-availability.md#virtual-ip), cloud load balancers and DNS. If unset, there is no such endpoint."""
@@ -228,8 +230,8 @@ class GatewaySettings(Section):
     2.8 to 3.4, and otherwise the bundled one."""
     guard_binding: Literal["auto", "lua"] = "auto"
     """How HAProxy calls the [guard](decisions/guard.md), which validates requests. `auto` calls it directly if the
-    build [passes its trial](decisions/haproxy-internals.md), and through Lua otherwise. `lua` uses HAProxy's documented
-    interface for that, but costs more CPU."""
+    HAProxy binary [passes a self-test](decisions/haproxy-internals.md), and through Lua otherwise. `lua` always uses
+    HAProxy's documented Lua interface, which costs more CPU."""
     start_haproxy: bool = True
     """Start HAProxy if it is not running. Set it to false if a service manager runs `nodegate haproxy` as [a
     separate service](guides/install.md#run-as-a-systemd-service)."""
@@ -245,7 +247,7 @@ class GatewaySettings(Section):
     balancer in front](guides/behind-a-proxy.md#idle-connections), which is 60 seconds on AWS."""
     max_body: int = Field(16_384, ge=1024, le=4_194_304)
     """Bytes of a request body that HAProxy buffers in order to retry the request on another node. A larger request
-    may not be retried. Only pools without a policy need it."""
+    might not be retried. Only pools without a policy need this setting."""
     access_log: bool = True
     """Write one JSON line per request to `access.log` in the state directory."""
     access_log_bytes: int = Field(50_000_000, ge=10_000)
@@ -288,8 +290,8 @@ class ProbeSettings(Section):
     """Seconds between two probes of a node. If you leave it at its default, a fleet of more than 1,000 nodes is
     probed less often, at 500 probes per second in total."""
     timeout: float = Field(3.0, ge=0.05, le=300)
-    """Seconds that one probe may take, including all of its requests. Handshakes that lead to a response may take as
-    long again."""
+    """Seconds that one probe may take, including all of its requests. The time spent on connection handshakes extends
+    this limit, at most to twice its value, if the node then responds."""
     max_bytes: int = Field(1_048_576, ge=1024)
     """Maximum size of a probe response in bytes. A typical one has about 1,000."""
     concurrency: int = Field(512, ge=1, le=10_000)
@@ -364,7 +366,7 @@ class RemoteFirewallSettings(Section):
 
 
 class Settings(Section):
-    """The whole document."""
+    """All settings of a nodegate.toml."""
 
     gateway: GatewaySettings = Field(default_factory=GatewaySettings)
     probe: ProbeSettings = Field(default_factory=ProbeSettings)
