@@ -1,5 +1,7 @@
-"""Local files. This module edits files that nodegate does not own: atomically, keeping encoding, mode and owner.
-See `text` for operators' text files, `private` for nodegate's own, and `sqlite` for its databases."""
+"""Access to local files. This module edits files that nodegate does not own. Its edits are atomic, and keep the file's
+encoding, mode and owner.
+
+The submodule `text` reads operators' text files, `private` handles nodegate's own files, and `sqlite` its databases."""
 
 from __future__ import annotations
 

@@ -11,8 +11,10 @@ _ARGUMENTS_START = 45
 
 
 def replace_arguments(given: Sequence[str], shown: Sequence[str], proc: Path = Path("/proc/self")) -> None:
-    """Overwrite the last arguments, `given`, with `shown`, truncated to fit. Does nothing if unsupported
-    (non-Linux)."""
+    """Overwrite the last arguments of this process's command line, as other users see it in the process list.
+
+    `given` are the original arguments. Each is replaced by its counterpart in `shown`, truncated to the same length.
+    Does nothing on systems other than Linux."""
     try:
         line = (proc / "cmdline").read_bytes()
         start = int((proc / "stat").read_text().rpartition(")")[2].split()[_ARGUMENTS_START])

@@ -1,7 +1,6 @@
 """Self-healing private files: this process remembers their content, and restores them if they are damaged or deleted.
-All functions block.
 
-That suits files that are derived from other data, and files that only persist what is in memory."""
+Use it for files that are derived from other data, or that only persist what is in memory. All functions block."""
 
 from __future__ import annotations
 
@@ -28,8 +27,10 @@ _lock = threading.Lock()
 
 
 def keep(path: Path, text: str | bytes, *, reserve: Purpose | None = None) -> bool:
-    """Write `text` to `path`, and remember it for `restore`. Returns False if the file had this content already. Raises
-    as `write_private`."""
+    """Write `text` to a private file, and remember it so that `restore` can repair the file. Returns False if the file
+    had this content already.
+
+    On a full disk, a spare file of the `reserve` group is used. Raises Unavailable or DiskFull if the write fails."""
     content = text.encode() if isinstance(text, str) else text
     with _lock:
         is_written = _write_unless_equal(path, content, reserve)
@@ -46,7 +47,8 @@ def release(path: Path) -> None:
 
 
 def restore(directory: Path) -> dict[Path, Unavailable | None]:
-    """Rewrite the altered files below `directory`. Returns each of them, with the error if it stays damaged."""
+    """Restore the remembered content of the files below `directory` that were changed or deleted. Returns each such
+    file's path, mapped to None if it was repaired, or to the error that prevented this."""
     altered: dict[Path, Unavailable | None] = {}
     with _lock:
         for path, kept in _files.items():

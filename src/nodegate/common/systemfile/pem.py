@@ -56,7 +56,11 @@ def read_chain(*paths: Path) -> str:
 
 
 def _chain_orders(text: str) -> Iterator[str]:
-    """Yield the text, then variants with each later certificate first, followed by its predecessors in reverse."""
+    """Yield a PEM file's `text` with its certificates in different orders, to find one that starts with the leaf
+    certificate.
+
+    The original order comes first. Then each later certificate is moved to the front, followed by the ones before it in
+    reverse order."""
     yield text
     blocks = [f"{found[0]}\n" for found in _BLOCK.finditer(text)]
     certificates = [block for block in blocks if block.startswith("-----BEGIN CERTIFICATE-----")]
@@ -91,7 +95,7 @@ def client_context(ca_file: Path | None, certificate: Path | None = None) -> ssl
 
 @cache
 def system_context() -> ssl.SSLContext:
-    """The context with the system's CAs. A reload clears the cache."""
+    """A cached TLS client context that trusts the system's CAs. Reloading the settings clears the cache."""
     return client_context(None)
 
 

@@ -47,7 +47,7 @@ def write_private(
     """Replace `path` atomically, optionally owned by (uid, gid). On a full disk, a spare file from the pool `reserve`
     is used. Raises Unavailable or DiskFull on failure; the old file stays."""
     content = text.encode() if isinstance(text, str) else text
-    # Unique for each concurrent writer.
+    # The temporary file's name has the process and thread ids, so that concurrent writers do not share it.
     draft = path.with_name(f".{path.name}.{os.getpid()}-{threading.get_ident()}")
     try:
         handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -88,8 +88,8 @@ def fingerprint(path: Path) -> Fingerprint | None:
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Serialise a read-modify-write of a file in `directory` with other processes and threads. The directory is locked
-    because its files are replaced. Raises Unavailable."""
+    """Lock `directory` against other processes and threads, for a read-modify-write of one of its files. A lock on the
+    file itself would not work, because each write replaces the file. Raises Unavailable."""
     with ExitStack() as stack:
         try:
             stack.enter_context(directory_lock(directory))
@@ -107,8 +107,11 @@ def owner_for(path: Path) -> tuple[int, int] | None:
 
 
 def set_aside(path: Path) -> Path:
-    """Rename a corrupt file so that it is not overwritten, and return its new path. The first copies are kept, because
-    they have the most data; later ones share the last name. Raises OSError."""
+    """Rename a corrupt file to `NAME.damaged-NUMBER` so that it is not overwritten, and return its new path. Raises
+    OSError.
+
+    Once all numbers are taken, the newest copy is overwritten. The oldest copies stay, because they have the most
+    data."""
     names = [path.with_name(f"{path.name}{DAMAGED}{number + 1}") for number in range(MAX_DAMAGED_COPIES)]
     return path.replace(next((name for name in names if not name.exists()), names[-1]))
 
@@ -143,7 +146,8 @@ class TokenFile:
                 write_private(path, self._token + "\n", owner=owner_for(path), reserve=Purpose.CHANGES)
 
     def fault(self) -> str | None:
-        """Why commands cannot read the token, if its file is damaged."""
+        """A warning for the operator if the token file is damaged, so that CLI commands cannot read the token;
+        otherwise None."""
         with suppress(Unavailable):
             if read_token(self.path) or not self.path.exists():
                 return None

@@ -23,16 +23,18 @@ MIN_FREE_INODES = 64
 """A disk counts as full with fewer free inodes than this, or fewer free bytes than `MIN_FREE_BYTES`."""
 
 START_INODES = 32
-"""Inodes for the sockets, pipes, logs and WALs that a start of the gateway creates."""
+"""The number of free inodes that the gateway needs to start, for its sockets, pipes, logs and SQLite WAL files."""
 SPARE_INODES = 6 * START_INODES
 
 _INODES = "inodes"
 _MAX_DEPTH = 3
-"""The maximum depth of a file below its state directory."""
+"""The maximum number of directory levels between a file and the state directory. The search for the folder of spare
+files goes up this far."""
 
 
 class Purpose(StrEnum):
-    """The pools of spare files. They are separate, so that flapping nodes cannot use up the space for a revocation."""
+    """The groups of preallocated spare files that allow writes on a full disk. They are separate, so that frequent
+    rewrites for flapping nodes cannot use up the space for an operator's change, such as revoking a key."""
 
     SERVING = "serving"
     """Spare files for the configuration and data that HAProxy and the relay need."""
@@ -52,8 +54,11 @@ def shortage(directory: Path, more_bytes: int = 0) -> str | None:
 
 
 def refill(state: Path, sizes: Mapping[Purpose, Mapping[str, int]]) -> None:
-    """Provide the spare inodes, and spare files of at least these `sizes` by name, as far as there is room. Raises
-    OSError."""
+    """Preallocate files in the `state` directory for use when its disk is full, as far as there is room. Raises
+    OSError.
+
+    `sizes` has the minimum size in bytes of each spare file, by purpose and file name. Empty files are created too, to
+    reserve inodes."""
     if shortage(state):
         return
     (state / FOLDER).mkdir(mode=0o700, exist_ok=True)
@@ -73,8 +78,8 @@ def refill(state: Path, sizes: Mapping[Purpose, Mapping[str, int]]) -> None:
 
 
 def release_inodes(path: Path, count: int = START_INODES) -> None:
-    """Delete spare inodes until the disk has `count` free ones. That is for files that cannot reuse a spare file, such
-    as sockets. `path` is any path in the state directory."""
+    """Delete empty placeholder files until the disk has `count` free inodes. This makes room for files that cannot be
+    written into a preallocated spare file, such as sockets. `path` is any path in the state directory."""
     with suppress(OSError):
         if (folder := _folder_for(path)) is not None and (disk := os.statvfs(folder)).f_files:
             missing = max(0, count - disk.f_favail)
@@ -115,8 +120,10 @@ def _exchange(spare: Path, path: Path) -> None:
 
 
 def _capacity(spare: Path) -> int:
-    """The allocated bytes of a spare file. One with a second hard link counts as 0: a crash has interrupted its
-    exchange, and it is still in use."""
+    """The number of bytes that are allocated to a spare file.
+
+    Returns 0 if the file has a second hard link. A crash has then interrupted its swap with a real file, so its data is
+    still in use."""
     try:
         status = spare.stat()
     except FileNotFoundError:
@@ -125,7 +132,8 @@ def _capacity(spare: Path) -> int:
 
 
 def _allocate(spare: Path, size: int) -> None:
-    """Recreate a spare file, with some slack, so that a slowly growing file does not cause this each time."""
+    """Recreate a spare file with `size` bytes plus an eighth. The margin avoids a new allocation each time the file
+    that it stands in for grows a little."""
     spare.unlink(missing_ok=True)
     with _created(spare) as file:
         os.posix_fallocate(file.fileno(), 0, size + size // 8)

@@ -23,7 +23,7 @@ _CAPABILITIES = re.compile(r"^CapEff:\s+(\w+)$", re.MULTILINE)
 
 def resources_of(pid: int, proc: Path = Path("/proc")) -> Resources:
     """The resource limits of a process. Raises OSError if the process is gone, or belongs to another user."""
-    # `hidepid` may hide other processes.
+    # Fall back to this process's own cgroups, because the mount option `hidepid` may hide other processes in /proc.
     memberships = _text(proc / f"{pid}/cgroup") or _text(proc / "self/cgroup")
     groups = list(_cgroups(memberships, _text(proc / "self/mountinfo")))
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -56,7 +56,8 @@ def _cgroups(memberships: str, mounts: str) -> Iterator[Path]:
         names = {""} if mount["type"] == "cgroup2" else {"cpu", "memory"} & {*mount["options"].split(",")}
         for name in names & paths.keys():
             for group in (paths[name], *paths[name].parents):
-                if group.is_relative_to(mount["root"]):  # a container has only its own group mounted
+                # Skip ancestor cgroups that are outside the mount. A container has only its own cgroup mounted.
+                if group.is_relative_to(mount["root"]):
                     yield Path(mount["point"]) / group.relative_to(mount["root"])
 
 

@@ -34,22 +34,21 @@ _DISK_FULL = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseSpec:
-    """A database's identity and schema. `application` is the header's application id; `tables` are SQL statements.
-
-    `synchronous`: with FULL, commits survive a power cut; NORMAL may lose the last ones, but is as safe against
-    corruption. `busy` is the timeout in seconds for another process's lock.
-
-    `has_reserve`: the database holds what an operator or a client has changed, so it must also work on a full disk.
-    `sqlite_journal.Journal` has the details.
-    """
+    """The identity, schema and durability settings of one SQLite database."""
 
     name: str
     application: int
+    """The application id in the database file's header, which tells this database from foreign ones."""
     schema: int
     tables: str
+    """The SQL statements that create the schema."""
     synchronous: Literal["FULL", "NORMAL"] = "FULL"
+    """With FULL, commits survive a power cut. NORMAL may lose the last commits, but is as safe against corruption."""
     has_reserve: bool = False
+    """Whether space is preallocated so that writes work on a full disk (see `sqlite_journal.Journal`). Set it for
+    databases that hold changes made by operators or clients."""
     busy: float = 2.0
+    """Seconds to wait for another process's lock."""
 
 
 class NewerSchema(sqlite3.DatabaseError):
@@ -69,8 +68,10 @@ class SqliteFile:
         return f"{self._form.name} {self._path}"
 
     def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
-        """Run `work` in one transaction; an exception rolls back and propagates. On a full disk, reads work, and so do
-        writes to a database with a reserve. `work` may then run a second time."""
+        """Run `work` in one transaction. An exception rolls the transaction back and propagates.
+
+        On a full disk, reads still succeed, and so do writes if the database preallocates space (`has_reserve`). `work`
+        may be called twice in that case."""
         try:
             return self._transact(work, write=write)
         except Unavailable as error:
@@ -136,7 +137,8 @@ class SqliteFile:
 
     @contextmanager
     def _alone(self, options: str) -> Iterator[sqlite3.Connection]:
-        """Connect with an exclusive lock, with which SQLite keeps the WAL's index in memory."""
+        """Open a temporary connection that locks the database exclusively. SQLite then keeps the WAL's index in memory,
+        and needs no disk space for it. `options` is the query of the SQLite URI."""
         uri = f"{self._path.absolute().as_uri()}?{options}"
         with closing(sqlite3.connect(uri, uri=True, timeout=self._form.busy)) as db:
             db.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -160,8 +162,6 @@ class SqliteFile:
                 self._db.close()
         self._db = None
 
-    # Hooks for subclasses
-
     def _ready(self) -> sqlite3.Connection:
         if self._db is None:
             self._db = self._connect()
@@ -172,12 +172,15 @@ class SqliteFile:
             return open_database(str(self._path), self._form)
         with locked(self._path.parent.resolve(strict=True)):  # another process may be creating it
             if self._path.exists() and self._is_missing_or_empty():
-                set_aside(self._path)  # an emptied file means data loss, which must not go unnoticed
+                # An empty database file means that data was lost. Rename it to `NAME.damaged-N`, so that the loss is
+                # noticed.
+                set_aside(self._path)
             os.close(os.open(self._path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600))
             try:
                 return open_database(str(self._path), self._form)
             finally:
-                if self._is_missing_or_empty():  # the disk is full
+                # A file that is still empty could not be initialised, because the disk is full. Do not leave it behind.
+                if self._is_missing_or_empty():
                     self._path.unlink(missing_ok=True)
 
     def _is_missing_or_empty(self) -> bool:
@@ -199,7 +202,9 @@ class SqliteStore:
         self._file = file
         self._worker = ThreadPoolExecutor(max_workers=1, thread_name_prefix=thread)
         self._closed = False
-        self._written = asyncio.Event()  # replaced, not cleared, so that every waiter of the old one wakes
+        # Signals a write. After each write it is set and replaced by a new event, instead of cleared, so that every
+        # waiter wakes.
+        self._written = asyncio.Event()
 
     async def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
         """Run `SqliteFile.transact` in the store's thread."""
@@ -209,8 +214,9 @@ class SqliteStore:
         return result
 
     async def next_index(self, index: Callable[[sqlite3.Connection], int], after: int, every: float) -> int:
-        """Wait until the result of `index` differs from `after`, and return it. This store's writes are noticed at
-        once, and those of other processes within `every` seconds."""
+        """Wait for a change in the database: run the query `index` until its result differs from `after`, and return
+        that result. Writes through this store are noticed at once, and those of other processes within `every`
+        seconds."""
         while True:
             written = self._written
             found = await self.transact(index, write=False)
@@ -243,8 +249,10 @@ class SqliteStore:
 def open_database(
     database: str, form: DatabaseSpec, *, uri: bool = False, make: bool = True
 ) -> sqlite3.Connection:
-    """Verify the database; `make` creates the tables if empty. Raises sqlite3.Error (DatabaseError: foreign,
-    corrupt)."""
+    """Open a database, and verify that it matches `form`. With `make`, an empty database gets its tables instead.
+
+    Raises sqlite3.DatabaseError if the file is corrupt or belongs to another application, and sqlite3.Error for other
+    failures."""
     db = sqlite3.connect(database, uri=uri, isolation_level=None, timeout=form.busy, check_same_thread=False)
     try:
         if make and _is_empty(db):

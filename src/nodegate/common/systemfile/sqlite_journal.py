@@ -23,23 +23,25 @@ MAX_WAL_BYTES = 4 * 2**20
 RESERVED_JOURNAL_BYTES = 2**19
 """The space that is allocated for the rollback journal: enough for a transaction that changes 120 pages."""
 RESERVED_WAL_BYTES = 2**18
-"""The space that is allocated for the WAL: enough for 60 changed pages. It is kept small, because the fallback to a
-rollback journal releases it."""
+"""The disk space that is preallocated for the write-ahead log (WAL): enough for 60 changed pages. It is kept small,
+because this space is given up when a full disk forces the database to switch to a rollback journal."""
 RESERVED_PAGES = 32
 """The minimum number of free pages in a database with a reserve. On a full disk, new data goes into them."""
 CHECKPOINT_TIMEOUT_MS = 50
-"""How long the checkpoint after a commit waits for other connections. It should get the write lock, because SQLite
-before 3.51.3 can corrupt a database if a checkpoint coincides with another connection's commit."""
+"""How long the WAL checkpoint after a commit waits for other connections to release their locks. The checkpoint should
+hold the write lock: SQLite before 3.51.3 can corrupt a database if a checkpoint coincides with another connection's
+commit."""
 
 _MAX_PAGES = 2**30 - 1
 _FALLOC_FL_KEEP_SIZE = 1
 
 
 class Journal:
-    """The journal of the database at `path`. Its methods take a connection that is outside a transaction.
+    """Manages the write-ahead log or rollback journal of the database at `path`. Call its methods only with a
+    connection that is outside a transaction.
 
-    With `has_reserve`, each commit is checkpointed at once, so that the main file alone is a complete copy. In a
-    gateway's state directory, such a database also keeps space for changes on a full disk."""
+    With `has_reserve`, each commit is checkpointed at once, so that the main file alone is a complete copy. If such a
+    database is in a gateway's state directory, space is also preallocated so that it can be changed on a full disk."""
 
     def __init__(self, path: Path, *, has_reserve: bool) -> None:
         self._path = path
@@ -61,15 +63,19 @@ class Journal:
         return True
 
     def limit_growth(self, db: sqlite3.Connection) -> None:
-        """On a full disk, refuse commits that the WAL could take but the main file could not. They would prevent every
-        later checkpoint, and thereby also the changes that need no space."""
+        """Forbid the database to grow while the disk is full.
+
+        Otherwise a commit might fit into the WAL but not into the main file. Every later checkpoint would then fail,
+        which would block even the changes that need no extra space."""
         if self._has_reserve:
             is_full = _is_wal(db) and reserve.shortage(self._path.parent) == "space"
             db.execute(f"PRAGMA max_page_count = {pragma(db, 'page_count') if is_full else _MAX_PAGES}")
 
     def maintain(self, db: sqlite3.Connection, *, has_written: bool) -> bool:
-        """Checkpoint the WAL and restore the reserve, as far as possible. Returns True if that may have written to the
-        main file. Raises nothing, because the transaction before it has succeeded, and the next one tries again."""
+        """After a transaction, checkpoint the WAL and refill the space that is preallocated for a full disk. Returns
+        True if that may have written to the main database file.
+
+        Errors are ignored: the transaction itself has succeeded, and this runs again after the next one."""
         if not self._has_reserve:
             return False
         is_changed = False
@@ -81,7 +87,8 @@ class Journal:
                     _add_free_pages(db)
             if has_commits(self._path):
                 is_changed = True
-                # Truncation frees the WAL's space, which a node on a full disk would take at once.
+                # On a full disk, do not truncate the WAL. A blockchain node on the same disk would take the freed space
+                # at once.
                 mode = "TRUNCATE" if self.has_room() else "RESTART"
                 with _busy_timeout(db, timeout_ms):
                     db.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
@@ -89,7 +96,8 @@ class Journal:
         return is_changed
 
     def allocate(self) -> None:
-        """Allocate the space of both journals, if the disk has room. SQLite ignores an empty WAL. Raises OSError."""
+        """Preallocate disk space for the rollback journal and the WAL, if the disk has room. This may create an empty
+        WAL file, which is harmless because SQLite ignores it. Raises OSError."""
         if not self._is_in_state_directory():
             return
         if _is_short(self._rollback_journal, RESERVED_JOURNAL_BYTES) and self.has_room():
@@ -138,7 +146,8 @@ def _is_wal(db: sqlite3.Connection) -> bool:
 
 
 def _add_free_pages(db: sqlite3.Connection) -> None:
-    # Use two transactions: pages that one transaction adds and frees again might never be allocated on disk.
+    # Add free pages by creating a large table and dropping it. This takes two transactions, because pages that one
+    # transaction adds and frees again might never be allocated on disk.
     size = 2 * RESERVED_PAGES * pragma(db, "page_size")
     db.execute(f"PRAGMA max_page_count = {_MAX_PAGES}")
     db.execute(f"CREATE TABLE IF NOT EXISTS reserve AS SELECT zeroblob({size})")

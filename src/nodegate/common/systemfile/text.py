@@ -62,11 +62,12 @@ def is_missing(path: Path) -> bool:
 
 
 def decoded(raw: bytes, *, errors: str = "strict") -> tuple[str, TextFormat]:
-    """Decode to text and format; `form.encoded(text)` restores `raw`.
+    """Decode a file's bytes. Returns the text, and its format, whose method `encoded` converts the text back to `raw`.
+    Raises UnusableFile.
 
-    The byte-order mark selects the encoding (default UTF-8). Uniform line endings become line feeds. `errors` is as in
-    `bytes.decode`: "surrogateescape" preserves non-UTF-8 bytes in lines that are not ours. Raises UnusableFile.
-    """
+    The byte-order mark selects the encoding; the default is UTF-8. If all lines have the same ending, it becomes a line
+    feed. `errors` is as in `bytes.decode`: "surrogateescape" lets an edit preserve non-UTF-8 bytes elsewhere in the
+    file."""
     mark, encoding = next((known for known in _BOMS if raw.startswith(known[0])), (b"", "utf-8"))
     if encoding == "utf-8" and b"\0" in raw:
         raise UnusableFile("contains NUL bytes: it is binary, or UTF-16 without a BOM; save it as UTF-8")
@@ -99,7 +100,8 @@ def text_of(raw: bytes, *, errors: str = "strict") -> str:
 
 
 def read_bytes(path: Path) -> bytes:
-    """Read a file named as for `read_text`. Raises UnusableFile, chained to the OSError if there is one."""
+    """Read an operator's file as bytes; `-` is standard input, and `~` is expanded. Raises UnusableFile, whose cause is
+    the OSError if there was one."""
     try:
         if path == STANDARD_INPUT:
             raw = _read_stdin(sys.stdin.buffer)
