@@ -129,7 +129,9 @@ def faults_of(
     inside = {finding["loc"][:-1] for finding in findings}
     for item in findings:
         if item["type"] == "too_short" and item["loc"] in inside:
-            continue  # pydantic counts only the valid elements, and the invalid ones are already reported
+            # Skip a misleading "too short" error. pydantic does not count a list's invalid elements, which have errors
+            # of their own.
+            continue
         key = _key_path(item["loc"], document.data, missing=item["type"] == "missing")
         message = _format_error(item)
         if item["type"] == "extra_forbidden" and model is not None:
@@ -139,7 +141,8 @@ def faults_of(
 
 
 def _key_path(loc: KeyPath, data: object, *, missing: bool) -> KeyPath:
-    """`loc` without the parts that pydantic adds (`str`, `[key]`, `function-after[…]`), which are not in the data."""
+    """Convert a pydantic error location to a key path in `data`. This drops the parts that pydantic adds, such as `str`
+    or `[key]`. With `missing`, the last part is kept although `data` lacks it."""
     path: KeyPath = ()
     for position, part in enumerate(loc):
         inside = (isinstance(data, Mapping) and part in data) or (
@@ -200,7 +203,8 @@ def _merge_messages(messages: list[str]) -> str:
 
 
 def _names_at(model: type[BaseModel], key: KeyPath) -> list[str]:
-    """The field names of the model at `key` below `model`; empty if there is no model there."""
+    """The valid key names in the table at the path `key`, according to `model` and its nested models. Empty if no model
+    describes that table."""
     here: object = model
     for part in key:
         if isinstance(here, type) and issubclass(here, BaseModel):

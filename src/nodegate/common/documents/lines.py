@@ -72,7 +72,8 @@ class _Lines:
                 path = (*path, self._elements[path] - 1)
                 self.lines.setdefault(path, line)
         if not array:
-            self.lines[path] = line  # an earlier [a.b] may have defined [a] implicitly
+            # Overwrite the line: an earlier header [a.b] may have recorded its own line for the table [a].
+            self.lines[path] = line
         return path
 
     def _pair(self, table: KeyPath) -> None:
@@ -129,12 +130,13 @@ _SEPARATORS = re.compile(r"[\s:,]*")
 
 
 def explain_json_error(error: json.JSONDecodeError) -> str:
-    """Explain a JSON syntax error, with hints for extensions that editors tolerate."""
+    """Explain a JSON syntax error, with specific advice for comments, trailing commas and single quotes."""
     rest = error.doc[error.pos :].lstrip()
     before = error.doc[: error.pos].rstrip()
     if rest.startswith(("//", "/*", "#")):
         return "JSON has no comments: remove this one"
-    # Python 3.13 and later report the comma's position, and older versions the bracket's.
+    # Detect a trailing comma. Python 3.13 and later report the error at the comma, and older versions at the closing
+    # bracket.
     is_at_comma = re.match(r",\s*[\]}]", rest)
     if is_at_comma or (rest.startswith(("]", "}")) and before.endswith(",")):
         return "there is a comma after the last element: remove it"
@@ -144,7 +146,8 @@ def explain_json_error(error: json.JSONDecodeError) -> str:
 
 
 def spans(text: str, begin: int) -> list[Span]:
-    """The span of each array element, or each object key and value, of the valid JSON that starts at `begin`."""
+    """The start and end offsets of the items in the JSON array or object at offset `begin` of `text`. For an object,
+    keys and values alternate. The JSON must be valid."""
     scan = json.JSONDecoder().raw_decode
     found = []
     at = skip_separators(text, begin + 1)
