@@ -90,8 +90,10 @@ def within(address: str, networks: Iterable[str]) -> bool:
 
 
 def limit_key_of(address: str) -> str:
-    """The key that limits use for an IP address: the address itself for IPv4 and IPv4-mapped addresses, the /64
-    network (one household) for IPv6. Raises ValueError for an invalid address."""
+    """The key under which rate limits count an IP address. Raises ValueError for an invalid address.
+
+    An IPv4 or IPv4-mapped address gives the IPv4 address. An IPv6 address gives its /64 network, which is one
+    household."""
     ip = ip_address(address.partition("%")[0])
     if ip.version == 4:
         return str(ip)
@@ -99,7 +101,8 @@ def limit_key_of(address: str) -> str:
 
 
 def table_key_of(address: str) -> str:
-    """The form of `limit_key_of` that HAProxy's stick tables use: an IPv6 network has no prefix length there."""
+    """The key of an IP address in HAProxy's stick tables: an IPv4 address itself, or the first address of an IPv6
+    address's /64 network."""
     return limit_key_of(address).removesuffix("/64")
 
 
@@ -110,7 +113,7 @@ def local_host_port(address: str) -> str:
 
 
 def ipv4_part(listen: str) -> str:
-    """The IPv4 listen address that `listen` includes: `*:80` for `[::]:80`. Any other address is returned as it is."""
+    """Narrow a dual-stack listen address to IPv4: `[::]:80` becomes `*:80`. Any other address is returned unchanged."""
     return listen.replace("[::]:", "*:")
 
 

@@ -19,15 +19,15 @@ MAX_PAUSE = 60.0
 """The longest pause, in seconds, that a `Backoff` takes for one `Retry-After`. The Kubernetes API server asks for up to
 32."""
 MAX_WAIT = 10.0
-"""Seconds after which a request stops waiting for `Retry-After`, and fails."""
+"""The longest time, in seconds, that one request may be delayed by a server's `Retry-After` before it fails."""
 MAX_JITTER = 0.25
 """The maximum random time, in seconds, that is added to a pause, so that requests that were rejected together are not
 retried together."""
 
 
 class Throttled(Unavailable):
-    """The server rate-limited the request and did not process it. `retry_after` is in seconds, and 0 if it named
-    none."""
+    """The server rate-limited the request and did not process it. `retry_after` is the pause that the server asked for,
+    in seconds; 0 if it asked for none."""
 
     def __init__(self, text: str, *, retry_after: float = 0.0) -> None:
         super().__init__(text)
@@ -49,10 +49,10 @@ def retry_after(header: str, now: float) -> float:
 
 
 class Backoff:
-    """Retries throttled requests. `delays` has the minimum pause before each retry, in seconds.
+    """Retries requests that a server has rate-limited. `delays` has the minimum pause before each retry, in seconds.
 
-    `Retry-After` is remembered for each resource, so it also holds for a caller that tries again by itself, and it does
-    not delay requests for other resources."""
+    A `Retry-After` pause is remembered for the requested resource. It delays all later requests for that resource,
+    including a caller's own retries, but no requests for other resources."""
 
     def __init__(self, delays: Sequence[float]) -> None:
         self._delays = delays

@@ -45,8 +45,8 @@ async def connect(addresses: Sequence[str], port: int) -> socket.socket:
 
 
 async def first_reachable(addresses: Sequence[str], port: int) -> str | None:
-    """Return the first of the IP `addresses` to accept a connection, or None if all fail. This is for HTTP clients that
-    cannot take a connected socket."""
+    """Return the first of the IP `addresses` that accepts a connection, or None if all fail. The test connection is
+    closed again: this is for HTTP clients that can be given an address, but not a connected socket."""
     with suppress(OSError), await connect(addresses, port) as connection:
         return str(connection.getpeername()[0])
     return None

@@ -94,8 +94,8 @@ def dropped_lines() -> int:
 
 
 def unblock_output() -> None:
-    """Make standard output and error non-blocking, so that a stalled reader cannot block the program that replaces this
-    process."""
+    """Make standard output and error non-blocking before this process execs another program, so that a stalled log
+    reader cannot block that program."""
     for descriptor in (1, 2):
         with suppress(OSError):
             mode = os.fstat(descriptor).st_mode

@@ -63,7 +63,8 @@ def installer_command() -> str:
 
 
 def read_origin() -> tuple[str, Path] | None:
-    """The installer command and the program of the installation that this one is a copy of; None if it is no copy."""
+    """Find the original installation, if this process runs from the copy that was made for the system services. Returns
+    the original's command for adding packages and the path of its program; None if this is no copy."""
     try:
         installer, line = (Path(sys.prefix) / ORIGIN_FILE).read_text().splitlines()
         (program,) = shlex.split(line)
@@ -73,8 +74,10 @@ def read_origin() -> tuple[str, Path] | None:
 
 
 def install_command(requirement: str) -> str:
-    """The shell command that adds a Python package. The system services' copy of an installation has no installer, so
-    there the command adds the package to the original, and then copies that again."""
+    """The shell command that adds a Python package to this installation of nodegate.
+
+    The system services run from a copy of the installation, which has no package installer. For such a copy, the
+    command adds the package to the original installation and then renews the copy."""
     if (origin := read_origin()) is None:
         return f"{installer_command()} '{requirement}'"
     installer, program = origin

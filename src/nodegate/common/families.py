@@ -23,8 +23,11 @@ class Families:
     is_ipv6_only: bool = False
 
     def fitted(self, address: str, *, ipv6_fallback: bool = False) -> str:
-        """Adapt a listen address to the families that the machine has. The result accepts no more clients than
-        `address`, except with `ipv6_fallback`, which turns `*` into `[::]` on an IPv6-only machine."""
+        """Adapt a listen address to the machine's address families: `[::]` becomes `*` without IPv6, and `127.0.0.1`
+        becomes `[::1]` without IPv4.
+
+        With `ipv6_fallback`, `*` also becomes `[::]` on an IPv6-only machine. Only this change can expose a listener to
+        more clients."""
         host, port = split_host_port(address)
         if host == "::" and not self.has_ipv6_loopback and self.has_ipv4_loopback:
             return host_port("*", port)
@@ -44,7 +47,7 @@ def own_families() -> Families:
 
 
 def loopback() -> str:
-    """This machine's loopback address, preferably that of IPv4."""
+    """This machine's loopback address: `127.0.0.1`, or `::1` if only IPv6 is available."""
     return split_host_port(own_families().fitted("127.0.0.1:0"))[0]
 
 

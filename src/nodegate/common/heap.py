@@ -26,10 +26,10 @@ M_ARENA_MAX = -8
 
 
 def use_one_arena() -> None:
-    """Make all threads that start later allocate from the main heap.
+    """Make all threads that start later allocate from glibc's main heap arena.
 
-    Otherwise each gets a heap of its own, which keeps the size of its largest job. Sharing one heap costs little,
-    because the GIL runs only one thread at a time."""
+    Otherwise each thread gets an arena of its own, which stays as large as the thread's peak memory use. Sharing one
+    arena costs little, because the GIL runs only one thread at a time."""
     if IS_GLIBC:
         LIBC.mallopt(M_ARENA_MAX, 1)
 

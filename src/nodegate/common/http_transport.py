@@ -13,8 +13,8 @@ from nodegate.common.dialing import first_reachable, resolve
 
 
 class DualStackTransport(httpx.HTTPTransport):
-    """Sends the requests for a name with both address families to the address that accepts a connection first. It keeps
-    that address until a request fails."""
+    """An httpx transport for hosts that have both IPv4 and IPv6 addresses. It uses whichever address accepts a
+    connection first, and keeps using it until a request fails."""
 
     def __init__(self) -> None:
         super().__init__(trust_env=False)
@@ -27,7 +27,8 @@ class DualStackTransport(httpx.HTTPTransport):
         port = request.url.port or DEFAULT_PORTS.get(request.url.scheme, 80)
         address = self._chosen.pop((host, port), None)
         if address is None:
-            with ThreadPoolExecutor(1) as thread:  # the caller may be in an event loop
+            # Use another thread, because `asyncio.run` fails if the caller's thread already runs an event loop.
+            with ThreadPoolExecutor(1) as thread:
                 choosing = _choose(host, port, request.extensions["timeout"]["connect"])
                 address = thread.submit(asyncio.run, choosing).result()
         response = super().handle_request(
@@ -44,8 +45,10 @@ class DualStackTransport(httpx.HTTPTransport):
 
 
 async def _choose(host: str, port: int, seconds: float | None) -> str:
-    """Choose the address of a dual-stack `host` that accepts a connection first. Otherwise return `host` itself, so
-    that httpx connects, or reports why it cannot. Raises ConnectTimeout."""
+    """Return the address of `host` that accepts a connection first. Raises ConnectTimeout after `seconds`.
+
+    Returns `host` itself if it does not have both IPv4 and IPv6 addresses, or if all of them fail. httpx then connects
+    as usual, and reports any error."""
     try:
         addresses = await resolve(host)
     except (OSError, UnicodeError):

@@ -36,7 +36,8 @@ _CONFIG_TABLES = frozenset({"gateway", "nodes", "pools", "registry", "sources"})
 
 @dataclass(frozen=True, eq=False)
 class KindFiles:
-    """The operator's kind files as they were read from `folder`: by kind, the document or why it is unreadable."""
+    """The operator's kind files (TOML definitions of node kinds), as read from `folder`. `documents` maps each kind's
+    name to its parsed file, or to the error that prevented parsing."""
 
     folder: Path | None = None
     documents: Mapping[str, Document | BadDocument] = field(default_factory=dict)
@@ -52,7 +53,8 @@ class KindFiles:
 
 
 def cached_per_files(derive: Callable[[str, KindFiles], Value]) -> Callable[[str, KindFiles], Value]:
-    """Cache the results of `derive` for as long as their `KindFiles` object exists. Each reload creates a new one."""
+    """Decorator that caches `derive(kind, files)` for as long as the `files` object exists. Each reload creates a new
+    `KindFiles` object, so it starts with an empty cache."""
     results: WeakKeyDictionary[KindFiles, dict[str, Value]] = WeakKeyDictionary()
 
     @wraps(derive)
@@ -86,19 +88,21 @@ def kind_paths(folder: Path | None) -> dict[str, Path]:
 
 
 def _is_kind_file(path: Path) -> bool:
-    """Whether a TOML file has a table `probe`, even if the file has errors. The folder may also hold policies and other
-    files."""
+    """Whether a TOML file defines a node kind, as opposed to a policy or other settings. Such a file is recognised by
+    its table `probe`, even if the file has errors."""
     try:
         data = _load(path).data
     except BadDocument:
         try:
             return _PROBE_KEY.search(read_text(path)) is not None
         except UnusableFile:
-            # An unreadable file may be meant to override a shipped kind, so it must be reported.
+            # Count an unreadable file as a kind file, so that its error is reported. It may be meant to override a
+            # shipped kind.
             return not path.is_dir()
     if "probe" in data and _CONFIG_TABLES.isdisjoint(data):
         return True
-    # Recognise a misspelt `probe` table too. Otherwise the shipped kind of that name would silently take effect.
+    # Also accept a file whose `probe` table has a misspelt name, recognised by its subtable `height`. If the file were
+    # skipped, a shipped kind that it is meant to override would silently stay in effect.
     tables = (table for name, table in data.items() if name != "methods" and isinstance(table, dict))
     return any(isinstance(table.get("height"), dict) for table in tables)
 
@@ -115,8 +119,8 @@ def read_kind_files(folder: Path | None) -> KindFiles:
 
 @cache
 def built_in_kind_files() -> Mapping[str, Path]:
-    """The shipped kind files, by kind. A file without a table `probe` is only the policy of a kind written in
-    Python."""
+    """The paths of the shipped TOML files that define node kinds, by kind. Files without a table `probe` are left out:
+    they hold only the policy of a kind that is written in Python."""
     paths = sorted(path for path in _BUILT_IN_FOLDER.glob("*/*.toml") if path.stem == path.parent.name)
     return {path.stem: path for path in paths if b"[probe]" in path.read_bytes().splitlines()}
 
@@ -135,13 +139,15 @@ def active_kind_files() -> KindFiles:
 
 
 def use_kind_files(files: KindFiles) -> None:
-    """Make `files` the active ones in all threads, or only within the enclosing `kind_files_on_trial`."""
+    """Activate the operator's definitions of node kinds for all threads. Inside a `kind_files_on_trial` block, they are
+    active only within that block."""
     _slot.get().files = files
 
 
 @contextmanager
 def kind_files_on_trial() -> Iterator[None]:
-    """Confine `use_kind_files` to this block, so that a reload can validate new files while the old ones serve."""
+    """Make calls of `use_kind_files` in this block affect only this block. A reload can thus validate new definitions
+    of node kinds while the rest of the process still uses the old ones."""
     token = _slot.set(_Slot(active_kind_files()))
     try:
         yield

@@ -21,7 +21,8 @@ SOURCES = "nodegate.sources"
 
 @cache
 def installed_plugins(group: str = GROUP) -> Mapping[str, tuple[EntryPoint, ...]]:
-    """The group's entry points, sorted by name, one per package: a package may be on the path more than once."""
+    """The installed entry points of `group`, by name and sorted. A name has one entry point for each package that
+    provides it, even if that package is on `sys.path` more than once."""
     found: dict[str, dict[str, EntryPoint]] = {}
     for point in sorted(entry_points(group=group), key=lambda point: point.name):
         found.setdefault(point.name, {}).setdefault(package_name(point), point)
@@ -52,13 +53,15 @@ def _name_of(distribution: Distribution) -> str:
 
 
 def package_of(kind: str) -> str:
-    """The package that provides `kind`; "" for an operator's kind file, and if unknown."""
+    """The name of the Python package that provides a node kind; "" if the kind is unknown or defined in an operator's
+    file."""
     is_built_in = kind in built_in_kind_files() and kind not in active_kind_files().documents
     return next(map(package_name, installed_plugins().get(kind, ())), "nodegate" if is_built_in else "")
 
 
 def installed_kinds() -> set[str]:
-    """The names of all node kinds: those in Python, and the built-in and active kind files."""
+    """The names of all known node kinds: those written in Python, and those defined in shipped or operators' TOML
+    files."""
     return {*installed_plugins(), *built_in_kind_files(), *active_kind_files().documents}
 
 

@@ -10,8 +10,11 @@ from nodegate.common.errors import Conflict
 
 
 def bind_listener(address: str, *, key: str, advice: str) -> socket.socket:
-    """Listen on `address` (HOST:PORT, * for all IPv4 addresses, [::] for both families). Raises Conflict, naming the
-    setting `key` and the address, if that fails; `advice` is the remedy if it is in use."""
+    """Open a listening socket on `address`, which is HOST:PORT. The host `*` means all IPv4 addresses, and `[::]` both
+    families.
+
+    Raises Conflict on failure. Its message names the address and the setting `key`. If binding failed, it ends with
+    `advice`, the remedy for an address that is in use."""
     host, port = split_host_port(address)
     try:
         found = socket.getaddrinfo(

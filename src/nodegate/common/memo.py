@@ -16,32 +16,34 @@ Result = TypeVar("Result")
 Arguments = ParamSpec("Arguments")
 
 REMEMBERED_CALLS = 2
-"""Number of recent calls that a `Memo` keeps for each function. A reconciliation has two sets of nodes: with and
-without the copies that shared routes need."""
+"""The number of recent calls that a `Memo` remembers for each function. It is two, because a reconciliation calls some
+functions for two sets of nodes: the declared nodes, and those plus the copies made for routes that need a pool of their
+own."""
 
 MAX_FLEET_ENTRIES = 65_536
 """Hard limit on the entries of one `fleet_cache`."""
 MIN_FLEET_ENTRIES = 1024
 """Entries that a `fleet_cache` may keep however small the fleet is."""
 ENTRIES_PER_SERVER = 8
-"""Further entries that a `fleet_cache` may keep for each HAProxy server."""
+"""The entries that a `fleet_cache` may keep for each HAProxy server, in addition to `MIN_FLEET_ENTRIES`."""
 
 _fleet_caches: list[Any] = []
 
 
 def fleet_cache(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]:
-    """An `lru_cache` for a function of a node or server, which `trim_fleet_caches` keeps in proportion to the fleet."""
+    """Decorator: an `lru_cache` for a function that is called for each node or HAProxy server. `trim_fleet_caches`
+    keeps the cache's size in proportion to the number of servers."""
     cached = lru_cache(maxsize=MAX_FLEET_ENTRIES)(function)
     _fleet_caches.append(cached)
     return cast("Callable[Arguments, Value]", cached)
 
 
 def trim_fleet_caches(servers: int) -> None:
-    """Empty all fleet caches once one has far more entries than this number of servers needs. Otherwise entries of
-    former nodes and states would fill them even on the smallest gateway.
+    """Empty all `fleet_cache` caches if one of them has far more entries than this number of HAProxy `servers` needs.
+    Otherwise entries for removed nodes and past states would pile up even on the smallest gateway.
 
-    All are emptied together: caches with one entry per node fill far more slowly, but with the same former nodes.
-    """
+    A cache with one entry per node reaches the limit far later than the others, but also holds removed nodes. That is
+    why all are emptied together."""
     limit = MIN_FLEET_ENTRIES + ENTRIES_PER_SERVER * servers
     if any(cached.cache_info().currsize > limit for cached in _fleet_caches):
         for cached in _fleet_caches:
@@ -49,10 +51,10 @@ def trim_fleet_caches(servers: int) -> None:
 
 
 class Memo(Generic[Key, Value]):
-    """Reuses the results of pure functions while their arguments are equal. Neither may be changed afterwards.
+    """A cache for the results of pure functions. Callers must not modify the arguments or results afterwards.
 
-    Unlike `lru_cache`, it hashes no arguments: comparing collections whose items are the same objects takes next to no
-    time. `Key` and `Value` are the types of the one collection that `renew` keeps up to date."""
+    Unlike `lru_cache`, it compares arguments instead of hashing them, which is very fast for collections of the same
+    objects. `call` caches single calls. `renew` caches one mapping of results, from `Key` to `Value`."""
 
     def __init__(self) -> None:
         self._calls: dict[object, list[tuple[object, Any]]] = {}
@@ -61,7 +63,8 @@ class Memo(Generic[Key, Value]):
     def call(
         self, function: Callable[Arguments, Result], *args: Arguments.args, **kwargs: Arguments.kwargs
     ) -> Result:
-        """Call a module-level function, or return the result of one of its last calls if the arguments are equal."""
+        """Call `function`, or return the cached result of a recent call with equal arguments. `function` must be
+        defined at module level, because results are cached per function object."""
         result: Result
         arguments = (args, kwargs)
         calls = self._calls.get(function, [])
@@ -76,7 +79,8 @@ class Memo(Generic[Key, Value]):
         return result
 
     def renew(self, inputs: Mapping[Key, tuple[Any, ...]], compute: Callable[..., Value]) -> dict[Key, Value]:
-        """Return `compute(*arguments)` for each key of `inputs`, reusing unchanged results. Drops all other keys."""
+        """Map each key of `inputs` to `compute(*inputs[key])`. A result from the previous call is reused if its key's
+        arguments are unchanged. Cached results for keys that are not in `inputs` are discarded."""
         previous = self._results
         self._results = {}
         for key, arguments in inputs.items():
@@ -89,4 +93,5 @@ class Memo(Generic[Key, Value]):
 
 
 CallMemo = Memo[None, None]
-"""The type of a `Memo` that is only used for `call`, and so has no collection."""
+"""The type of a `Memo` that caches only single function calls. Its type parameters are None, because only `Memo.renew`
+uses them."""

@@ -14,13 +14,15 @@ _ADDRESS = re.compile(
     rf"|^(?:[\w-]+\.)+[\w-]+{_PORT}"
     rf"|^(?:[23][0-9a-f]{{3}}|f[cd][0-9a-f]{{2}}|fe80)(?:-[0-9a-f]{{1,4}}){{1,7}}{_PORT}"
 )
-"""Matches an id that reveals an address: an IPv4 address, or a host followed by a port as in generated ids
-(`settings.default_id`). Ports start at 80, which hand-numbered nodes rarely reach."""
+"""Matches a node id that reveals the node's address. Such an id contains an IPv4 address, or has the form `HOST-PORT`
+that `settings.default_id` generates. Only numbers from 80 count as ports, so that hand-numbered ids such as `eu.node-3`
+do not match."""
 
 
 @fleet_cache  # called for every server whenever one changes, because the whole map is rewritten
 def alias(name: str, key: str) -> str:
-    """The public name for a `Server.name`: the node's id, or its HMAC with `key` if the id reveals an address."""
+    """The name under which clients see the node of the HAProxy server `name`. It is the node's id, unless that reveals
+    an address. In that case it is an HMAC of the id, with the secret `key`."""
     node_id = name.partition(":")[0]
     if _ADDRESS.search(node_id) is None:
         return node_id

@@ -17,8 +17,8 @@ Sleep = Callable[[float], Awaitable[None]]
 
 
 def tick_delay(now: float, interval: float) -> float:
-    """Seconds from `now` to the next multiple of `interval`. A multiple that is less than `TIMER_ERROR` away is
-    skipped."""
+    """Seconds from `now` to the next multiple of `interval`. A multiple less than `TIMER_ERROR` away is skipped, so
+    that a job whose timer fired slightly early does not run twice."""
     if interval <= TIMER_ERROR:
         return interval
     return interval + TIMER_ERROR - (now + TIMER_ERROR) % interval

@@ -16,7 +16,8 @@ NULL = "{null}"
 
 
 def fill(template: Any, height: int, previous: Any = None) -> Any:
-    """A copy of the JSON value `template`, with a value in place of each string that is a placeholder."""
+    """Copy the JSON value `template`, and replace each string that is exactly a placeholder: `{height}` and its
+    variants by `height`, `{previous}` by `previous`, and `{null}` by None."""
     if isinstance(template, list | tuple):
         return [fill(each, height, previous) for each in template]
     if isinstance(template, Mapping):
@@ -32,7 +33,8 @@ def fill(template: Any, height: int, previous: Any = None) -> Any:
 
 
 def fill_url(template: str, height: int, previous: Any = None) -> str:
-    """A path and query with its placeholders replaced by percent-encoded values."""
+    """Replace the placeholders in a URL's path and query, such as `{height}` and `{previous}`, by their percent-encoded
+    values."""
     return PLACEHOLDER.sub(
         lambda found: quote(str(fill(found[0], height, previous)), safe="", errors="replace"), template
     )

@@ -23,35 +23,33 @@ from nodegate.common.model import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Conventions:
-    """Defaults and conventions of a node kind: an adapter's optional attribute `conventions`.
-
-    `port` is the default port (None: there is none), `headers` are those that every client library sends. `policy` is
-    the shipped policy as package and file name (None: that of `http`); with `guarded` it is active unless a pool's
-    settings say otherwise.
-
-    Three sets of probe options: `examination` for the thorough check when an owner registers a node; `single_question`
-    to make the first request a sufficient liveness check, since Consul's checks send no other; `proof_of_work` to test
-    whether the node offers remote proof of work (None: not applicable). A fourth, `brief_probe`, leaves out the node's
-    software, peers and sync flag, which an idle pool reads less often.
-
-    `label` is the kind's name for owners (empty: the kind itself). `peers` shows operators where to manage peers if
-    the node's API cannot. `closed` explains what it may mean when a node closes connections without a response.
-
-    `finality_depth` is the kind's default for the pool setting of that name.
-    """
+    """Defaults and conventions of a node kind. A kind's adapter may provide them as its attribute `conventions`."""
 
     port: int | None = None
+    """The default port of the kind's nodes; None if there is none."""
     headers: Mapping[str, str] = field(default_factory=dict)
+    """The request headers that every client library for this kind sends."""
     policy: tuple[str, str] | None = None
+    """The kind's shipped policy, as a package and a file name; None to use the policy of the kind `http`."""
     guarded: bool = False
+    """Whether the shipped policy is active in pools whose settings do not choose a policy."""
     examination: Mapping[str, Scalar] = field(default_factory=dict)
+    """Probe options for the thorough check when a third party registers a node."""
     single_question: Mapping[str, Scalar] = field(default_factory=dict)
+    """Probe options that make the probe's first request a sufficient liveness check. Consul's checks send only that
+    request."""
     proof_of_work: Mapping[str, Scalar] | None = None
+    """Probe options that test whether a node offers remote proof of work; None if the kind has no such service."""
     label: str = ""
+    """The kind's name as shown to node owners; empty to show the kind's id."""
     peers: str = ""
+    """A hint for operators on where to manage a node's peers, if the node's API cannot do that."""
     closed: str = ""
+    """A hint for operators on the likely cause when a node closes connections without a response."""
     finality_depth: int | None = None
+    """The kind's default for the pool setting `finality_depth`."""
     brief_probe: Mapping[str, Scalar] = field(default_factory=dict)
+    """Probe options that skip reading the node's software, peers and sync flag. An idle pool reads these less often."""
 
 
 class Adapter(Protocol):
@@ -88,8 +86,9 @@ class Learner(Protocol):
     """Optional adapter capability: learn from a node's responses which requests to skip."""
 
     def learned(self, node: Node, answers: tuple[Answer, ...]) -> Mapping[str, Scalar]:
-        """Options that spare this node useless requests, after a successful probe; may be empty. They apply for an
-        hour, and options in the node's record take precedence."""
+        """Derive probe options from the responses to a successful probe, so that later probes skip requests that are
+        useless for this node. The result may be empty. The options apply for an hour, and the node's configured options
+        take precedence."""
         ...
 
 
@@ -100,38 +99,44 @@ class BlockReader(Protocol):
     def blocks(
         self, node: Node, heights: Sequence[int]
     ) -> Generator[tuple[Question, ...], tuple[Answer, ...], BlockReport]:
-        """A generator that yields requests, receives one response for each, and returns the node's hashes at `heights`.
+        """Read a node's block hashes at `heights`. This generator yields requests, is sent one response for each, and
+        returns a report. A failed request gets a response with status 0.
 
-        A failed request has a response with status 0. Leave out the heights that the node lacks: an error is no
-        evidence of a fork. On a chain with finality, set `finalized`, and include that block and the node's head in
-        `hashes`. The node's options include the learned ones. An exception is logged, and leaves the node uncompared.
-        """
+        Leave out the heights that the node lacks, because an error is no evidence of a fork. On a chain with finality,
+        set the report's `finalized`, and include that block and the node's head in its `hashes`.
+
+        `node.options` includes the options that the adapter has learned from earlier probes. If the generator raises,
+        the exception is logged and the node is left out of the comparison."""
         ...
 
 
 class NodeSource(Protocol):
-    """Service discovery beside the registry: a file, a DNS name, a cluster's API. Read-only; loaded from the entry
-    point group `nodegate.sources`, where the name is the URL scheme.
+    """A read-only source of nodes in addition to the registry, such as a file, a DNS name or a cluster's API. It is
+    loaded from the entry point group `nodegate.sources`, where its name is the URL scheme.
 
-    The constructor takes the `SourceSettings` of one of `[[sources]]`, and raises ValueError for a bad URL or option.
-    A source may set the attribute `reuses_addresses = True` if other workloads get a delisted node's address. Such a
-    node then gets no more traffic, even if it was the last one.
-    """
+    The constructor takes the `SourceSettings` of one `[[sources]]` table, and raises ValueError for a bad URL or
+    option.
+
+    Set the attribute `reuses_addresses = True` if other workloads may take over the address of a node that is no longer
+    listed. Such a node then gets no more traffic, even if it was the last one."""
 
     options: Collection[str]
     """The keys accepted besides `url`, `pool` and `kind`."""
 
     def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
-        """Yield the complete node list: after each change, and at least once a minute. Empty means no nodes.
+        """Yield the complete list of nodes after each change, and at least once a minute. An empty list means that
+        there are no nodes.
 
-        Each node has the fields that an operator could write (`url`, `id`, `kind`, `weight`…); values may be strings.
-        `pool` and `kind` default to the settings, and a kind given nowhere is detected by probing. `key` must never
-        come from people who may not read the gateway's files. Use intent `drain` for nodes that are terminating. For
-        an invalid node, give its `id` and the reason as `fault`.
+        Each node is a mapping with the fields of `[[nodes]]`, such as `url`, `id`, `kind` and `weight`. Values may be
+        strings.
+
+        - `pool` and `kind` default to the source's settings. If neither has a kind, it is detected by probing.
+        - Never take `key` from people who may not read the gateway's files, because it can name any such file.
+        - Give a node that is terminating the intent `drain`.
+        - For an invalid node, give its `id`, and the reason as `fault`.
 
         Any exception means that the nodes are unknown: the last list stays active, and `lists` is called again.
-        Built-in sources raise a NodegateError with a message for the operator.
-        """
+        Built-in sources raise a NodegateError with a message for the operator."""
         ...
 
 
@@ -167,8 +172,8 @@ class Registry(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One key. `version` is the compare-and-set token, never reused for the key. `flags` is a number chosen by the
-    writer, if the store supports it."""
+    """One entry of the cluster's key-value store. `version` is the compare-and-set token, and is never reused for the
+    same key. `flags` is a number that the writer has attached, if the store supports that."""
 
     key: str
     value: bytes
@@ -185,11 +190,14 @@ def version_of(entry: Entry | None) -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Listing:
-    """Keys by name, and the index to wait on, which is at least 1. `fresh` is False for a read without a leader."""
+    """The result of listing keys in the cluster's key-value store."""
 
     entries: Mapping[str, Entry]
+    """The entries, by key."""
     index: int
+    """The store's change index, at least 1. Pass it to `KeyValues.below` to wait for the next change."""
     fresh: bool = True
+    """False if the store had no leader, so that the entries may be outdated."""
 
 
 MAX_BLOCKING_WAIT = Seconds(60.0)
@@ -229,14 +237,14 @@ class Clock(Protocol):
 
 
 def system_clock(clock: Clock) -> Clock:
-    """The clock for times that HAProxy or other gateways read: the system's time. A clock that smooths time corrections
-    provides it as its attribute `system`."""
+    """The clock with the system's real time, for timestamps that HAProxy or other gateways read. This is `clock.system`
+    if `clock` smooths out time corrections, and otherwise `clock` itself."""
     return getattr(clock, "system", clock)
 
 
 def retention_time(clock: Clock) -> Instant:
-    """The current time for deciding which stored data is old enough to delete. A clock that may be wrong provides a
-    safe time through its method `confirmed`."""
+    """The time to use when deciding which stored data is old enough to delete. If the system clock has a method
+    `confirmed`, that is used: it returns a time that has certainly passed, even if the clock has jumped ahead."""
     system = system_clock(clock)
     return getattr(system, "confirmed", system.now)()
 

@@ -132,8 +132,8 @@ async def _terminate(process: asyncio.subprocess.Process, signals: Sequence[sign
 
 
 def _read_output(handle: int, count: int, *, from_end: bool = False) -> bytes:
-    """Read at most `count` bytes of a program's output file. The file offset, which the program shares, shows how much
-    it wrote."""
+    """Read at most `count` bytes from the start or the end of the file that a subprocess wrote its output to. The
+    subprocess shares the offset of `handle`, so that offset is the length of the output."""
     end = os.lseek(handle, 0, os.SEEK_CUR)
     offset = 0
     if from_end:

@@ -81,8 +81,10 @@ SECRET_PATTERNS: Mapping[str, Pattern[str]] = {
     "seed": re.compile(r"(?<![A-Z9])[A-Z9]{81}(?![A-Z9])"),
     "32-byte key": re.compile(r"\b0x[0-9a-fA-F]{64}\b"),
 }  # fmt: skip
-"""Patterns that are always secret, by kind; the group `secret` (else the whole match) is replaced.
-An IRI seed is indistinguishable from an address, and an EVM key from a hash, so those are removed too."""
+"""Regular expressions for text that is always redacted, by type of secret. The group `secret` is replaced, or the whole
+match if there is no such group.
+
+IRI addresses and EVM hashes are redacted too, because they look exactly like seeds and private keys."""
 
 
 def looks_secret(word: str) -> bool:
@@ -99,13 +101,14 @@ def looks_secret(word: str) -> bool:
 
 
 def without_login(address: str) -> str:
-    """Remove the user name and password from an address as it was typed, valid or not.
+    """Remove the user name and password from a URL or address, even a malformed one.
 
-    They may contain any character, so they end at the last `@`. A non-numeric port is taken for a password whose end
-    was cut off, for example by a comment or a comma."""
+    Everything up to the last `@` is removed, because a password may contain any character. A non-numeric port is
+    removed too: it may be the start of a password whose `@` was cut off, for example by a comment sign or a comma."""
     scheme = found[0] if (found := _BEFORE_LOGIN.match(address)) else ""
     login, _, rest = address.removeprefix(scheme).rpartition("@")
-    if "=" in login.partition("?")[2]:  # the `@` is inside a query, so the rest may hold a key
+    # The last `@` is inside the URL's query, so the text after it is no host and may hold a key. Hide it all.
+    if "=" in login.partition("?")[2]:
         return f"{scheme}…"
     if scheme and (user := _BEFORE_CUT_PASSWORD.match(rest)):
         return f"{scheme}{user[0]}…"
@@ -137,15 +140,18 @@ def _shown(before: str, argument: str) -> str:
         if argument.startswith((ENV_KEY_PREFIX, "file:")):
             return argument
         return "…"
-    # A URL may lack its scheme; a leading slash or dot marks a file path.
+    # Redact only arguments that may be URLs, even without a scheme. One that starts with `/`, `.` or `~` is a file
+    # path.
     if not re.search("/|:.*@", argument) or argument.startswith(("/", ".", "~")):
         return argument
     return shown_url(argument)
 
 
 def subprocess_environ(environ: Mapping[str, str], keys: Iterable[str | None] = ()) -> dict[str, str]:
-    """The environment for an external program: without nodegate's variables, Consul's token and the variables that
-    node `keys` refer to. All others stay, since the operator may have set them for the program."""
+    """A copy of `environ` without nodegate's secrets, for running an external program.
+
+    It omits all `NODEGATE_*` variables, Consul's token, and each variable that one of the nodes' `keys` names as
+    `env:NAME`. All other variables stay, since the operator may have set them for the program."""
     ours = {
         CONSUL_TOKEN,
         *(key.removeprefix(ENV_KEY_PREFIX) for key in keys if key and key.startswith(ENV_KEY_PREFIX)),

@@ -1,9 +1,9 @@
-"""Service routes: targets, traffic shares, request rewriting and Fabio's matching order. Pure.
+"""Routes that services declare: their targets, traffic shares, request rewriting and matching order. The order is that
+of the load balancer Fabio. Pure.
 
-All matching hosts are tried, the most specific first: hosts are compared as reversed strings, and the greater one is
-more specific (`z.abc.com` > `*.aaa.abc.com` > `*.abc.com`); routes for any host come last. Within a host, paths are
-tried in reverse string order, so longer prefixes come first. A host without a matching path falls through to the next.
-"""
+All matching hosts are tried, the most specific first: `z.abc.com`, `*.aaa.abc.com`, `*.abc.com`, then routes for any
+host. This order results from comparing the host names backwards. Within a host, paths are tried in descending string
+order, so longer prefixes come first. If no path of a host matches, the next host is tried."""
 
 from __future__ import annotations
 
@@ -27,21 +27,24 @@ class Redirect:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RouteActions:
-    """The actions applied to a route's requests, in field order; empty or None: no action.
-
-    `closed` explains why the route denies everybody: its access rules are invalid. `allow` and `deny` are CIDR
-    networks; at most one of them is set. `auth` names a scheme in the settings. `host` is the Host header sent to the
-    node. `strip` and `prepend` are path prefixes.
-    """
+    """The actions that are applied to a route's requests, in the order of the fields. An empty or None field means no
+    action."""
 
     closed: str = ""
+    """If set, the route denies all clients because its access rules are invalid. The text explains the error."""
     allow: tuple[str, ...] = ()
+    """The only networks (CIDR) whose clients are admitted. It is never set together with `deny`."""
     deny: tuple[str, ...] = ()
+    """The networks (CIDR) whose clients are refused."""
     auth: str = ""
+    """The name of the basic authentication scheme in `[fabio.auth]` that clients must pass."""
     redirect: Redirect | None = None
     strip: str = ""
+    """A prefix to remove from the request's path."""
     prepend: str = ""
+    """A prefix to add to the request's path."""
     host: str = ""
+    """The Host header to send to the node."""
 
     @property
     def id(self) -> str:
@@ -66,22 +69,27 @@ _NO_ACTIONS = RouteActions()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """One node of a route. `weight` is its fixed share of the requests (0: it shares the remainder in proportion to
-    `part`). `pool` and `kind` are the node's. `service`, `url`, `options` and `tags` are as registered, for route
-    listings; `command` is the equivalent Fabio command, by which targets are sorted. A node may be several targets of
-    one route, with different actions or weights."""
+    """A node that receives some of a route's requests. A node may appear several times in one route, with different
+    actions or weights.
+
+    `pool` and `kind` are those of the node. `service`, `url`, `options` and `tags` repeat the service's registration,
+    for display in route listings."""
 
     node_id: str
     pool: str
     kind: str
     weight: float = 0.0
+    """The target's fixed fraction of the route's requests; 0 if it has none, and shares what the fixed fractions leave
+    over."""
     part: int = 1
+    """The target's relative weight among the targets that have no fixed fraction."""
     treatment: RouteActions = field(default_factory=RouteActions)
     service: str = ""
     url: str = ""
     options: str = ""
     tags: tuple[str, ...] = ()
     command: str = ""
+    """The Fabio route command that would create this target. Targets are sorted by it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +103,8 @@ class Route:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Variant:
-    """A share (0 to 1) of a route's requests that go to one pool with the same actions."""
+    """One destination of a route: the `pool` that gets a `share` (0 to 1) of the route's requests, and the actions that
+    are applied to those requests."""
 
     pool: str
     share: float = 1.0
@@ -111,16 +120,18 @@ class PlacedRoute:
 
 MAX_SERVER_WEIGHT = 256
 BASE_WEIGHT = 100
-"""The weight of nodes with equal shares. `MAX_SERVER_WEIGHT` is HAProxy's maximum."""
+"""The HAProxy weight that each node of a route gets if all have equal shares of its traffic."""
 
 
 def shares(targets: Sequence[Target], out: Set[str] = frozenset()) -> tuple[float, ...]:
-    """Each target's share of a route's requests; the sum is 1 unless all weights are 0.
+    """Each target's fraction of a route's requests. The fractions add up to 1, unless all weights are 0.
 
-    Fixed weights are used as they are, but are normalised if their sum exceeds 1 or no target is dynamic. Otherwise
-    the dynamic targets split the remainder, which may be 0, in proportion to `part`. Nodes in `out` do not affect the
-    others' shares, unless all are out; each gets the share that it would have if it came back.
-    """
+    A target with a `weight` gets that fixed fraction. The targets without one split the remainder, which may be 0, in
+    proportion to `part`. Fixed fractions are scaled to add up to 1 if their sum exceeds 1, or if no target is left to
+    take the remainder.
+
+    `out` has the ids of out-of-service nodes. They do not affect the other targets' fractions, unless all nodes are
+    out. Each of them is given the fraction that it would have if it came back."""
     alive = [target for target in targets if target.node_id not in out]
     shared = iter(_shares(alive or targets))
     return tuple(
@@ -166,8 +177,8 @@ def is_glob(text: str) -> bool:
 
 ANY = "."
 IN_HOST = "[^/!]"
-"""Regexes for a wildcard character: any character, or any host character. The latter excludes `!`, which the gateway
-uses to prefix the keys of an additional table."""
+"""The regexes that a glob's wildcard character becomes: `ANY` in a path, and `IN_HOST` in a host name. `IN_HOST` does
+not match `!`, because that prefix marks the keys of a second route lookup, which ignores redirects."""
 
 
 _PART = re.compile(r"\*+|\[(?P<letters>.[^\]]*)\]|\\(?P<plain>.)|.", re.DOTALL)
@@ -215,7 +226,7 @@ def _class(glob: str, body: str, any_one: str) -> str:
         inside = f"{re.escape(letters[0])}-{re.escape(letters[2])}"
     else:
         inside = re.escape(letters)
-    # re.escape has escaped any caret, so it cannot negate the class.
+    # Only a leading `!` in the glob negates the character class. A `^` stays literal, because re.escape has escaped it.
     if letters == body:
         return f"[{inside}]"
     return f"[^{inside}{'' if any_one == ANY else '/!'}]"
@@ -226,14 +237,16 @@ AnyRoute = Route | PlacedRoute
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MatchOptions:
-    """Route matching options. `tls`: clients use TLS, so the default port is 443, not 80. `exact_port`: a port in the
-    Host header must be in the route too; otherwise a route with that exact host and port comes first, and the others
-    ignore the port. `glob_hosts`: hosts may be globs."""
+    """Options for matching requests to routes."""
 
     matcher: Matcher = "prefix"
     tls: bool = False
+    """Whether clients use TLS, which makes the default port 443 instead of 80."""
     exact_port: bool = False
+    """Whether a Host header with a port matches only routes that name this port. If False, such routes are tried first,
+    and then the other routes with the port ignored."""
     glob_hosts: bool = True
+    """Whether the hosts of routes may be globs."""
 
 
 def normal_host(host: str, *, tls: bool) -> str:
@@ -243,7 +256,7 @@ def normal_host(host: str, *, tls: bool) -> str:
 
 
 def host_key(host: str) -> tuple[bool, str]:
-    """Sorts hosts from the least to the most specific."""
+    """A sort key that orders the host patterns of routes from the least to the most specific."""
     return bool(host), host[::-1]
 
 

@@ -20,7 +20,8 @@ _BOOLEAN_WORDS = (
 )
 TRUE_WORDS = frozenset(pair.partition("/")[0] for pair in _BOOLEAN_WORDS.split())
 FALSE_WORDS = frozenset(pair.partition("/")[2] for pair in _BOOLEAN_WORDS.split())
-"""Booleans as spreadsheets write them in several languages, in lower case."""
+"""The lower-case words that spreadsheets in several languages use for true (`TRUE_WORDS`) and for false
+(`FALSE_WORDS`)."""
 
 
 @lru_cache(maxsize=4096)
@@ -53,6 +54,7 @@ def says_third_party(text: str) -> bool:
 
 
 def says_no(text: str) -> bool:
-    """Whether `text` is a plain no. Most `FALSE_WORDS` do not count, because an owner may be called `N` or `Nee`, and
-    their node must stay untrusted."""
+    """Whether `text` clearly means "no": it is empty, `no`, `false`, `0` or `none`. Other words for no, such as `N` or
+    `Nee`, do not count. In the label that names a node's owner they may be a name, and that node must stay
+    untrusted."""
     return folded(text) in {"", "no", "false", "0", "none"}
