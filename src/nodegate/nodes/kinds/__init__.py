@@ -1,7 +1,7 @@
 """Adapters for the kinds of node: which probe requests to send, and how to parse the responses. Pure.
 
-They are loaded from the entry point group `nodegate.protocols` (the name is the kind), so plug-ins can add kinds, and
-from kind files (`nodegate.common.kind_files`).
+Adapters are loaded from two places. Python packages, including plug-ins, register them in the entry point group
+`nodegate.protocols`, under the kind's name. A kind file describes one in TOML (`nodegate.common.kind_files`).
 
 Each built-in kind has a folder of its name, with its policy in `KIND.toml` and its adapter in `__init__.py`. For
 Bitcoin and CometBFT, that TOML file is a kind file, so they need no Python. Everything else here is shared by several
@@ -24,7 +24,7 @@ from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Tra
 from nodegate.common.ports import Adapter, Conventions
 
 if TYPE_CHECKING:
-    # Kind files need pydantic and all settings. The relay imports this package without them, which saves it 8 MB.
+    # These modules load pydantic and all settings, so they are imported only where needed. That saves the relay 8 MB.
     from nodegate.common.documents import Document
     from nodegate.nodes.kinds.files.adapter import FileKind
 
@@ -42,10 +42,11 @@ def adapters() -> Mapping[str, Adapter]:
     return adapters_with(active_kind_files())
 
 
-@lru_cache(maxsize=2)  # for the active kind files, and those that a reload is validating
+# One entry is for the kind files in use, and one for the new files that a reload is validating.
+@lru_cache(maxsize=2)
 def adapters_with(files: KindFiles) -> Mapping[str, Adapter]:
-    """The adapters by kind, given the operator's kind `files`. An operator's file or a plug-in replaces the built-in
-    kind file of the same name."""
+    """Return all adapters by kind: built-in ones, plug-ins, and those that the operator's TOML `files` define. An
+    operator's file or a plug-in replaces a built-in TOML definition of the same name."""
     found: dict[str, Adapter] = {kind: _built_in_kind(kind) for kind in built_in_kind_files()}
     for kind, document in files.documents.items():
         try:
@@ -74,7 +75,8 @@ def _built_in_kind(kind: str) -> FileKind:
 
 
 def load_kind_file(kind: str, document: Document | BadDocument) -> FileKind:
-    """The adapter for one of `KindFiles.documents`. Raises BadDocument."""
+    """Build the adapter for a kind that an operator has defined in a TOML file. Raises BadDocument if the file is
+    invalid, or if an installed package already provides the kind."""
     from nodegate.nodes.kinds.files.adapter import file_kind
 
     if isinstance(document, BadDocument):
@@ -130,7 +132,8 @@ def option_faults(adapter: Adapter, node: Node) -> tuple[str, ...]:
 
 
 def conventions_of(kind: str) -> Conventions:
-    """The conventions of `kind`; the defaults for a kind that has none, or that is not installed."""
+    """Return a kind's defaults, such as its usual port, headers and policy file. A kind that declares none, or is not
+    installed, gets generic ones."""
     found: Conventions = getattr(adapters().get(kind), "conventions", Conventions())
     return found
 
@@ -164,7 +167,8 @@ class BrokenKind:
     traffic = Traffic()
     criteria = Criteria()
     conventions = Conventions(guarded=True)
-    """Safety checks may keep a broken kind's nodes in service, so the strictest policy must protect them."""
+    """Turns the firewall on by default. A safety check may keep this kind's nodes in service, and they must not be left
+    unprotected."""
 
     def __init__(self, kind: str, fault: str) -> None:
         self.kind = kind

@@ -17,7 +17,8 @@ Result = TypeVar("Result")
 Answers = tuple[Answer, ...]
 Questions = tuple[Question, ...]
 Conversation = Generator[Questions, Answers, Result]
-"""Yields the next requests and receives one response for each. Raises Malformed for an invalid response."""
+"""A generator that talks to one node without doing any I/O itself. It yields a tuple of requests, is sent one response
+for each, and finally returns a result. It raises Malformed for an invalid response."""
 
 NO_RESPONSE = Answer(status=0, body=b"", duration=Seconds(0.0))
 """Placeholder for a missing response."""
@@ -26,8 +27,8 @@ TIMED_OUT = Answer(status=0, body=b"", duration=Seconds(0.0), timed_out=True)
 """Placeholder for a response that did not come in time. It proves nothing about the node."""
 
 MAX_REPEATS = 5
-"""The most probes that repeat a call after it has timed out. The call then waits for its regular interval, because it
-may be expensive."""
+"""The number of times that a timed-out call is retried in the following probes. After that, the call is sent only when
+it is next due, because it may be expensive for the node."""
 
 
 def noting_timeouts(conversation: Conversation[Result]) -> Conversation[tuple[Result, bool]]:
@@ -45,7 +46,8 @@ def noting_timeouts(conversation: Conversation[Result]) -> Conversation[tuple[Re
 
 @dataclass(frozen=True, slots=True)
 class ProbeResult:
-    """A node's reading, and learned options that save requests in later probes (`nodegate.common.ports.Learner`)."""
+    """The outcome of a successful probe. `reading` is the state that the node has reported. `learned` has node options
+    that the probe has discovered, which let later probes skip requests."""
 
     reading: Reading
     learned: Mapping[str, Scalar] = field(default_factory=dict)
@@ -77,8 +79,8 @@ class KindAdapter:
 
     _options: Mapping[str, OptionValidator] = {}
     _finished: tuple[Node, Answers, ProbeResult] | None = None
-    """The inputs and the result of the last complete replay. A probe ends by calling `ask`, `read` and `learned`, which
-    would otherwise each parse the same responses."""
+    """Caches the node, the responses and the result of the last finished probe. The prober ends by calling `ask`,
+    `read` and `learned`, which would otherwise each parse the same responses."""
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         raise NotImplementedError
@@ -99,7 +101,8 @@ class KindAdapter:
         return tuple(errors)
 
     def ask(self, node: Node, answers: Answers) -> Questions:
-        """The next requests; none if a response is malformed."""
+        """Return the requests to send next in a probe, given all responses so far. Return none if the probe is
+        finished, or a response is malformed."""
         try:
             pending = self._replay(node, answers)
         except Malformed:
@@ -112,7 +115,8 @@ class KindAdapter:
         return self._result(node, answers).reading
 
     def learned(self, node: Node, answers: Answers) -> Mapping[str, Scalar]:
-        """See `nodegate.common.ports.Learner`."""
+        """Return the node options that a probe has discovered from these responses. They let later probes skip
+        requests."""
         return self._result(node, answers).learned
 
     def _result(self, node: Node, answers: Answers) -> ProbeResult:
@@ -123,7 +127,8 @@ class KindAdapter:
         return pending
 
     def _replay(self, node: Node, answers: Answers) -> ProbeResult | Questions:
-        """Replay the conversation: return the requests that are still pending, or the result."""
+        """Run the probe's generator from the start, feeding it the responses received so far. Return its result if it
+        finishes, and otherwise the requests that still need a response."""
         finished = self._finished
         if finished is not None and finished[0] is node and finished[1] is answers:
             return finished[2]

@@ -38,14 +38,14 @@ class Lookup(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Source(Lookup, frozen=True, kw_only=True):
-    """An alternative lookup for an audited item, such as finding a receipt's transaction in its block.
+    """Another way to verify an audited item on a second node, such as finding a receipt's transaction in its block.
 
-    In `params`, `{PATH}` stands for a field of the item, `{PATH:number}` for the same as a number, and `{params.N}` for
-    an argument of the client's call.
-
-    Without `field`, the result is the item itself. Otherwise `field` is a list that must contain the item, or the value
-    of the item's field `member`. `shape` maps each field of the item to its path in a result of a different structure.
-    A lookup `by_height` is used only if the item's block is final.
+    - `params`: `{PATH}` stands for a field of the item, `{PATH:number}` for that field as a number, and `{params.N}`
+      for an argument of the client's call.
+    - `field`: the list in the lookup's result that must contain the item. If empty, the whole result is the item.
+    - `member`: if set, that list must contain only this field of the item, such as its hash.
+    - `shape`: for a result that is structured differently, the path at which it has each field of the item.
+    - `by_height`: the lookup names the item's block by number, so it is used only if that block is final.
     """
 
     member: str = ""
@@ -62,61 +62,70 @@ class Marker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class StateProof(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The lookups that test whether a node has the state of `{block}`, the last argument of a client's call. One of the
-    `accounts` lookups finds an `{account}` that had funds at that block, and `balance` reads its balance there."""
+    """The requests that test whether a node still has the state of the block that a client's call names.
+
+    The `accounts` requests look for an account that had funds at that block, and `balance` then reads its balance
+    there. In their parameters, `{block}` stands for the call's last argument, and `{account}` for the account found.
+    """
 
     accounts: tuple[Lookup, ...]
     balance: Lookup
 
 
 class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How the results of some calls are audited. Among rules with the same `fields`, only the first that matches a call
-    applies."""
+    """Describes how to audit a group of calls: which parts of their results to compare between two nodes. If several
+    rules match a call and compare the same `fields`, only the first applies."""
 
     calls: tuple[str, ...]
     """Regular expressions for the calls that the rule covers. They match a REST path, or a method and its arguments as
     compact JSON with sorted keys.
 
-    A group named `height` captures a block number: once that block is final, the results must be equal even if their
-    anchors differ. A group named `anchor` captures a block hash, which replaces the anchor that the node has returned.
+    A group named `height` captures a block number. Once that block is final, two nodes' results must be equal even if
+    they name different block hashes. A group named `anchor` captures a block hash. The result is then attributed to
+    that block, whichever hash the node has returned.
     """
     items: str | None = None
     """The path of a list whose items are checked one by one. By default, the result is the only item."""
     is_set: bool = False
-    """True if the order of the items is meaningless, so that two results' items are paired by identity, not by
-    position."""
+    """True if the items of a result, such as logs, come in no particular order. Two nodes' items are then paired by
+    their ids, not by position."""
     subject: str = ""
-    """The path of the field that identifies an item, such as a receipt's `transactionHash`. Unless the rule `is_set`,
-    this is the id that the client has requested."""
+    """The path of the field that identifies an item, such as a receipt's `transactionHash`. Unless the result is an
+    unordered set, that field holds the id that the client has asked for."""
     anchor: tuple[str, ...] = ()
-    """The paths of the fields that identify one immutable version of an item, such as its block's hash. If there are
-    none, the call's arguments or the `subject` alone determine the item's content."""
+    """The paths of the fields that identify one immutable version of an item, such as its block's hash. Empty if the
+    call's arguments or the item's id alone determine its content."""
     height: str = ""
     """The path of the field that has an item's block number."""
     fields: str = ""
-    """The key, in `KindAudits.fields`, of the set of fields to compare. They are compared at any depth."""
+    """The name of the set of fields that an audit compares, at any depth of an item. The sets are defined in
+    `KindAudits.fields`."""
     absent: dict[str, tuple[str, ...]] = {}
     """The values that mean "not found", by their path in the item."""
     reads_state: bool = False
     may_be_shifted: bool = False
-    """True if the result is a page of blocks, which a pruned IOTA node may return with other blocks' contents. See
-    `Differences.more_pages`."""
+    """True if the result is a page of a list of blocks. A pruned IOTA node may fill the last page with other blocks'
+    contents, so a mismatch there does not prove a lie."""
     may_be_pending: bool = False
     """True if an item without a block may be pending, and so known to only one node."""
     may_be_unknown: bool = False
     """True if any item may be known to only one node, because the client can request an orphaned or pending block."""
     outlives_blocks: bool = False
-    """True if a node may keep an item after it has pruned the item's block."""
+    """True if a node may still return an item, such as a receipt, after it has pruned the block that contains it."""
     sources: tuple[Source, ...] = ()
-    """The alternative lookups that are tried, in order, for an item that the witness has not returned."""
+    """Other ways to verify an item, which are tried in order if the second node has not returned it for the repeated
+    call."""
 
     def match(self, call: str) -> re.Match[str] | None:
         return next(filter(None, (_compiled(pattern).fullmatch(call) for pattern in self.calls)), None)
 
 
 class Submission(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How a `method` that executes a transaction is audited. The call must not be repeated, so its result is audited as
-    if `lookup` had returned it. In the lookup, `{digest}` is the base58 digest of the transaction in the request."""
+    """Describes how to audit a `method` that executes a transaction, and so must not be repeated on another node.
+
+    Its result is compared with what the other node returns for the read-only call `lookup`. There, `{digest}` stands
+    for the transaction's base58 digest.
+    """
 
     method: str
     names: tuple[str, ...]
@@ -125,8 +134,8 @@ class Submission(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     digest_prefix: str
     lookup: Lookup
     unsettled: frozenset[str] = frozenset()
-    """The fields of the result that are not audited, because the node cannot know them yet when it executes the
-    transaction."""
+    """The fields of an execution's result that are not audited, because the node cannot know them yet when it
+    responds."""
 
     def digest_of(self, transaction: bytes) -> bytes:
         return blake2b(self.digest_prefix.encode() + transaction, digest_size=32).digest()
@@ -147,7 +156,8 @@ class KindAudits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     identity: Lookup | None = None
     """The lookup of a node's id in its peer-to-peer network."""
     marker: Marker | None = None
-    """The methods that identify a node if its public API does not reveal its peer-to-peer id."""
+    """The methods that create and delete a temporary object on a node. They reveal whether two addresses lead to the
+    same node, for kinds whose public API has no peer-to-peer id."""
 
 
 @cache

@@ -26,13 +26,14 @@ from nodegate.nodes.kinds.beacon import SLOTS_PER_EPOCH
 from nodegate.nodes.kinds.jsonrpc import HEADERS
 
 BATCH = "batch"
-"""The pseudo-method under which the statistics count batches."""
+"""The name that stands for batch requests in a list of methods, such as those on which a node times out."""
 
 INDEXED_DEPTH = 32
 """Logs and receipts are requested this many blocks below the node's head: healthy nodes index new blocks late."""
 
 GENERAL_CANARIES = 4
-"""The number of general canaries that are sent in place of a batch, or of a method that has no canary of its own."""
+"""How many of a kind's most basic test calls are sent when the failing request has no test call of its own, as with a
+batch."""
 
 MAX_TIMEOUT = Seconds(10.0)
 """The cap on a canary's timeout. A working node never needs this long, even if the policy allows the method more."""
@@ -47,7 +48,7 @@ _CONSTANTS = {
 }
 
 Call = str | list[Any] | dict[str, Any]
-"""A REST path, or the parameters of a call."""
+"""The variable part of a test request: its path for a REST API, or its parameters for an RPC method."""
 
 
 class _Listed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -77,8 +78,8 @@ def methods_to_test(
     wanted = {*hanging, *(name for name in failing if name in succeeding)}
     if BATCH in hanging or not set(failing) <= set(succeeding):
         wanted.update(succeeding[:GENERAL_CANARIES])
-    # Any call in a batch may have caused the timeout, so all cheap reads are tested, unless a provider charges for
-    # each.
+    # Any call in a batch may have caused the timeout, so all cheap read methods are tested. On a paid provider that
+    # would cost too much.
     if BATCH in hanging and node.paid_plan is None:
         wanted.update(cheap)
     return [name for name in testable if name in wanted]
@@ -130,7 +131,8 @@ def _filled(call: Call, height: int, tip: int) -> Call:
 
 
 def _rpc_request(policy: Policy, method: str, params: Call) -> Question:
-    # A variant's name exists only in the policy. The node must be called with the name of the base method.
+    # The policy may list a special case of a method (a variant) under a name that nodes do not know. Send the real
+    # method's name instead.
     name = next((name for name, rules in policy.methods.items() if rules.variant == method), method)
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": name, "params": params})
     return Question(headers=HEADERS, body=body.encode(), partial=True)

@@ -1,4 +1,8 @@
-"""The interface of a kind's data checks, and the pool that runs them; see `nodegate.core.health.consensus`."""
+"""The base class for checks that compare the data of a pool's nodes, and the per-pool state that runs them.
+
+The checks run in rounds. Each round fetches the same blocks from several nodes and compares their hashes. It may add a
+spot check of other data, such as logs. `nodegate.core.health.consensus` judges the results.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +27,8 @@ from nodegate.nodes.kinds.adapter import Conversation, Result
 Finding = TypeVar("Finding")
 Reports = Mapping[str, BlockReport]
 NodeTest = tuple[Node, Callable[[], Awaitable[tuple[Finding, bool]]]]
-"""A node, and the function that tests it. The function returns the node's new finding, and whether that changes the
-routing."""
+"""A node, and the function that tests it. The function returns the test's result, and True if that result changes which
+requests the node may get."""
 
 
 class Link(Protocol):
@@ -35,20 +39,21 @@ class Link(Protocol):
     async def ask(
         self, node_id: str, conversation: Callable[[Node], Conversation[Result]], *, can_wait: bool = False
     ) -> Result | None:
-        """Run a conversation with a node and return its result; None after a failure. Conversations that `can_wait` are
-        paced through one queue for all pools."""
+        """Exchange a series of requests with a node, as `conversation` directs, and return its result; None after a
+        failure. With `can_wait`, the exchange is not urgent, and is paced through a queue that all pools share."""
 
     async def ask_all(
         self,
         members: Sequence[Candidate],
         conversation: Callable[[Candidate, Node], Conversation[Result | None]],
     ) -> dict[str, Result]:
-        """Run a conversation with each of the `members`. Return the results by node id, without the nodes that gave
-        none."""
+        """Exchange a series of requests with each of the nodes `members`, as `conversation` directs. Return the results
+        by node id, leaving out the nodes that gave none."""
 
 
 class StoredEntry(BaseModel):
-    """One node's finding as stored in `consensus.json`. It is valid only while the node keeps its URL."""
+    """The result of testing one node's data, as saved in `consensus.json` to survive a restart. It is valid only while
+    the node keeps its URL."""
 
     node: str
     url_digest: str
@@ -62,7 +67,8 @@ class DataChecks(Generic[Finding]):
     """
 
     stored: ClassVar[tuple[str, type[StoredEntry]] | None] = None
-    """The key in `consensus.json` for the findings that outlast a restart, and the type of their entries."""
+    """How this kind's test results are saved across restarts: their key in `consensus.json`, and the model of one
+    entry. None if nothing is saved."""
 
     findings: Mapping[str, Finding] = {}
     """The results of the tests of single nodes, by node id."""
@@ -71,28 +77,32 @@ class DataChecks(Generic[Finding]):
         return True
 
     def heights(self, pool: CheckedPool, low: int) -> Iterable[int]:
-        """The additional heights whose blocks a round must read. `low` is the height that all its nodes have
-        reached."""
+        """Return further heights whose blocks the next comparison of the pool's nodes must fetch. `low` is the height
+        that all compared nodes have reached."""
         return ()
 
     async def read_blocks(self, pool: CheckedPool, planned: Round, *, is_sampled: bool) -> Reports:
-        """Read a round's blocks from its nodes. `is_sampled`: a spot check may follow."""
+        """Fetch the blocks for the comparison `planned` from each node in it. `is_sampled` is True if other data of
+        these blocks, such as logs, may be compared next."""
         return await pool.link.ask_all(planned.members, lambda _, node: _read_hashes(node, planned.heights))
 
     async def compare(self, pool: CheckedPool, planned: Round, reports: Reports) -> list[votes.Result]:
-        """Run a round's spot check, and return the conclusive results."""
+        """Fetch and compare a sample of the nodes' data, such as logs, and return the conclusive results. `reports` has
+        the blocks that each node has just returned."""
         return []
 
     def learn(self, pool: CheckedPool, results: Sequence[votes.Result]) -> None:
-        """Called after `compare`, once the pool's state includes its `results`."""
+        """Let a subclass remember what a comparison of the nodes' data has shown. Called after the pool's state has
+        been updated with the `results`."""
 
     def due_tests(self, pool: CheckedPool, running: Collection[str]) -> Iterable[NodeTest[Finding]]:
-        """The tests of single nodes to start now, between rounds. `running` has the ids of the nodes that are being
-        tested already."""
+        """Return the tests of individual nodes that should start now, such as a search for a node's oldest logs.
+        `running` has the ids of the nodes that are being tested already."""
         return ()
 
     def report(self, pool: CheckedPool, consensus: Consensus) -> Consensus:
-        """Add the findings to the pool's `consensus`. Called in each reconciliation, after the pool is updated."""
+        """Return `consensus`, the summary of the pool's checks, with the results of the tests of individual nodes
+        added. Called in each reconciliation, after the pool is updated."""
         return consensus
 
     def forget(self, node_ids: Collection[str]) -> None:
@@ -104,11 +114,12 @@ class DataChecks(Generic[Finding]):
         self.findings = {}
 
     def save(self, finding: Finding) -> Mapping[str, object] | None:
-        """The kind's own fields for storing `finding` in `consensus.json`; None if it need not survive a restart."""
+        """Return the fields with which to save a node's test result in `consensus.json`; None if it need not survive a
+        restart."""
         return None
 
     def restore(self, entry: Any) -> Finding:
-        """Rebuild a finding from its entry in `consensus.json`."""
+        """Rebuild a node's test result from the entry that was saved for it in `consensus.json`."""
         raise NotImplementedError
 
 
@@ -134,8 +145,8 @@ class CheckedPool:
     is_probed: bool = False
     is_idle: bool = False
     idle_providers: Mapping[str, Node] = field(default_factory=dict)
-    """The pool's idle backup providers with their declared quotas, by id. In `nodes`, they have the reduced standby
-    quota."""
+    """The pool's backup providers that serve no clients now, by id, with their full quotas. Their records in `nodes`
+    have the smaller quota that applies during standby."""
 
     def has(self, node: Node) -> bool:
         """False if the node has left the pool or has a new address."""

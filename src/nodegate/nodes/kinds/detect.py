@@ -36,10 +36,12 @@ def candidates(
     tls_verify: bool = True,
     options: Options = lambda kind: {},
 ) -> tuple[Node, ...]:
-    """The nodes that `typed` may mean, the likeliest (the literal address) first. Without a scheme both are tried,
-    without a port also each kind's default port, and without a path also the kind's API paths. Of the `kinds` (None:
-    all installed ones), those that reject their options are skipped. Raises ValueError for an invalid address, or if no
-    kind is left."""
+    """Return the combinations of URL and kind to probe for the address `typed`, the likeliest first.
+
+    Missing parts of the address are guessed: both HTTP and HTTPS, each kind's default port, and each kind's API paths.
+    `kinds` defaults to all installed ones. A kind is skipped if it rejects the probe options that `options` returns for
+    it. Raises ValueError for an invalid address, or if no kind is left.
+    """
     if suggestion := suggest_url(typed.strip()):
         raise ValueError(
             f"{shown_url(typed)!r} is not a valid address; did you mean {shown_url(suggestion)!r}?"
@@ -86,7 +88,8 @@ def _endpoints(url: str, kind: str, *, is_complete: bool) -> list[str]:
 
 
 def typed_node(typed: str) -> Node:
-    """A node without id and kind at the typed address, with any API key split off the URL."""
+    """Build a node record, with an empty id and kind, for an address that a user has entered. An API key in the URL is
+    moved to the record's `key`."""
     fields = extract_key({"url": typed.strip()})
     key = fields.get("key")
     headers = fields.get("headers", {})
@@ -117,7 +120,8 @@ def as_failure(outcome: Reading | Failure) -> Failure:
 
 
 def detection_failure(outcomes: Iterable[tuple[str, Reading | Failure]]) -> Failure:
-    """Combine the outcomes by kind into one failure that explains why no node was detected."""
+    """Combine the results of probing an address as several kinds into one failure, which explains why no node was
+    detected. `outcomes` are (kind, result) pairs."""
     failures = [(kind, as_failure(outcome)) for kind, outcome in outcomes]
     for _, failure in failures:
         if failure.kind is FailureKind.REDIRECT:

@@ -30,13 +30,14 @@ ESSENTIAL = frozenset(
     {"transactions", "withdrawals", "logs", "status", "address", "topics", "data", "input", "from", "to"}
     | {"value", "blockHash", "blockNumber", "contractAddress", "gasUsed", "result", "error", *_RECORD_IDS}
 )
-"""The fields of records that no node software leaves out."""
+"""The fields that every node implementation includes in a block, transaction, receipt or log that has them."""
 
 
 class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The ways in which correct nodes' results may differ.
 
-    In `cosmetic` and `varying`, `LIST.NAME` means a field of the items of that list, and `NAME` a field at any depth.
+    A field is named either as `NAME`, which matches at any depth, or as `LIST.NAME`, which matches only in the items of
+    that list. The second form is allowed only for the `cosmetic` and `varying` fields.
     """
 
     cosmetic: frozenset[str] = frozenset()
@@ -44,28 +45,28 @@ class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     varying: frozenset[str] = frozenset()
     """Fields in which a difference matters to clients, but does not show that a node is wrong."""
     alternatives: frozenset[str] = frozenset()
-    """A record may have any one of these fields in place of another."""
+    """Names of equivalent fields: a block, transaction or receipt may have any one of them in place of another."""
     unordered: frozenset[str] = frozenset()
-    """Lists in no particular order."""
+    """The names of the lists in a result whose items may come in any order."""
     keyed: dict[str, str] = {}
     """Lists in which one correct node may have more items than another. Each list's name maps to the field that
     identifies its items."""
     never_pruned: frozenset[str] = frozenset()
-    """Lists that pruning never empties, so that an empty one can be trusted. Other lists may be empty because of
-    pruning."""
+    """The names of the lists in a result that pruning never empties. If any other list is empty, the node may have
+    pruned its items."""
     empty_if_zero: dict[str, str] = {}
     """Maps a list's name to another field of its record. If that field is zero, the list is really empty, not
     pruned."""
     placeholders: dict[str, str] = {}
     """Maps a field's name to a pattern for the strings that nodes return there in place of missing data."""
     verbatim: frozenset[str] = frozenset()
-    """Fields whose nested field names are chosen by a contract. A quorum read ignores none of the known differences
-    inside them."""
+    """Fields with contract-defined content, whose keys may coincide with fields that comparisons ignore. An exact
+    comparison, as in a quorum read, therefore ignores no known difference inside them."""
     pruned_state: str | None = None
     """A pattern for the results that a node may return, without an error, for state that it has pruned."""
     more_pages: str | None = None
-    """The field of a page of blocks that is true if more pages follow. On the last page, a pruned IOTA node may pair
-    blocks with other blocks' contents."""
+    """For a paginated list of blocks, the name of the boolean field that says whether more pages follow. It identifies
+    the last page, which a pruned IOTA node may fill with other blocks' contents."""
 
     def is_unordered(self, name: str) -> bool:
         return name in self.unordered or name in self.keyed
@@ -82,7 +83,7 @@ class _Entry(Differences, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 @lru_cache(maxsize=256)
 def differences_of(kind: str, chain: str = "", method: str = "") -> Differences:
-    """All entries for this chain and method, merged."""
+    """Return the known ways in which correct nodes of this kind may differ in their results, for a chain and method."""
     merged: dict[str, Any] = {}
     for entry in _entries().get(kind, ()):
         if (entry.chains and chain not in entry.chains) or (entry.methods and method not in entry.methods):
@@ -103,13 +104,17 @@ class Level(IntEnum):
     """The tolerance of a comparison. Each level ignores what the previous one does, and more."""
 
     EXACT = auto()
-    """Ignores formatting, null and cosmetic fields, and the order of unordered lists."""
+    """Ignores only JSON formatting, null fields, fields that do not matter to clients, and the order of unordered
+    lists."""
     EQUIVALENT = auto()
-    """Also ignores the case of hex digits, and an inessential field that only one copy of a record has."""
+    """Like EXACT, but also ignores the case of hex digits, and optional fields that only one node includes in a block,
+    transaction, receipt or log."""
     CONSISTENT = auto()
-    """Also ignores varying fields, any field that only one result has, and different notations of the same value."""
+    """Like EQUIVALENT, but also ignores fields known to vary between correct nodes, any field that only one result has,
+    and different notations of the same value."""
     PLAUSIBLE = auto()
-    """Also ignores what pruning may explain: empty lists, placeholders, null, and missing items of keyed lists."""
+    """Like CONSISTENT, but also ignores what pruning may explain: empty lists, placeholder strings, null, and missing
+    items in lists whose length may differ between nodes."""
 
 
 _EXACT, _EQUIVALENT, _CONSISTENT, _PLAUSIBLE = Level  # faster to look up than an enum's attributes
@@ -122,8 +127,8 @@ class CheckStatus(IntEnum):
     PARTLY_CONFIRMED = 1
     """The results agree, but the second lacks some of the compared fields."""
     UNVERIFIABLE = 2
-    """The second node neither confirms nor disproves the result, although it should be able to confirm an honest
-    one."""
+    """The second node's result neither confirms nor disproves the first. This is suspicious: the second node should be
+    able to confirm a correct result."""
     CONTRADICTED = 3
 
 
@@ -141,22 +146,22 @@ _EQUAL = Finding(CheckStatus.CONFIRMED)
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """Compares JSON values, and tolerates as many of the known `differences` between correct nodes as its `level`
-    permits.
+    """Compares nodes' JSON results, tolerating the known `differences` between correct nodes as far as `level` permits.
 
-    `compare` checks two results against each other. Votes group results by their `normal_form` instead, so in a vote a
-    field that only one node returns always counts as a difference. Both methods raise RecursionError for too deeply
-    nested values.
+    `compare` checks two results against each other. `normal_form` reduces one result, so that equal results can be
+    counted in a vote. That is stricter: a field that only one node returns always makes a difference. Both methods
+    raise RecursionError for too deeply nested values.
     """
 
     level: Level
     differences: Differences
     fields: Set[str] | None = None
-    """The only fields to compare; None means all. `normal_form` applies this filter at any depth, `compare` only to
-    records."""
+    """The only fields to compare; None means all. `normal_form` drops other fields at any depth. `compare` skips them
+    only in objects that have a hash or digest, such as blocks and receipts."""
 
     def normal_form(self, value: Any, name: str = "") -> Any:
-        """Return a copy of a value without what this level ignores. `name` is the field that holds the value."""
+        """Return a copy of a JSON value without the details that this comparison tolerates, such as null fields. `name`
+        is the field that holds the value."""
         if name in self.differences.verbatim and self.level is _EXACT:
             return Comparison(_EXACT, Differences()).normal_form(value)
         form: Any
@@ -188,12 +193,14 @@ class Comparison:
             return value
         if self.level is _EQUIVALENT:
             return value.lower() if value.startswith(("0x", "0X")) and "::" not in value else value
-        # At the level PLAUSIBLE, a value keeps its notation, because audits quote it.
+        # This is the most lenient level. It only drops placeholders, and leaves other values as the node wrote them,
+        # because audit reports quote them.
         placeholder = self.differences.placeholders.get(name)
         return None if placeholder and re.fullmatch(placeholder, value) else value
 
     def ignored(self, parent: str) -> Set[str]:
-        """The fields to ignore at this level in an object that is nested in the field `parent`."""
+        """Return the names of the fields that this comparison skips in a JSON object. `parent` is the field that holds
+        the object, or the list that it is in."""
         known = self.differences
         by_parent = _by_parent(known.cosmetic, known.varying if self.level >= _CONSISTENT else ())
         return by_parent.get(parent, by_parent[""])
@@ -211,8 +218,11 @@ class Comparison:
         return self.compare(first, second).status < CheckStatus.UNVERIFIABLE
 
     def compare(self, first: Any, second: Any, path: str = "result", name: str = "") -> Finding:
-        """Return the most serious difference between two values in the field `name`. At the level PLAUSIBLE, both must
-        be in their normal form."""
+        """Compare two JSON values recursively, and return the most serious difference.
+
+        `path` locates the values for messages, and `name` is the field that holds them. At the level PLAUSIBLE, pass
+        both values through `normal_form` first.
+        """
         if self.level is _PLAUSIBLE and (first is None or second is None):
             return _EQUAL if first is None else Finding(CheckStatus.PARTLY_CONFIRMED)
         parts: Iterable[tuple[int | str, Any, Any]]
@@ -260,11 +270,11 @@ class Comparison:
         return names - self.ignored(parent)
 
     def _counterparts(self, first: list[Any], second: list[Any], name: str) -> list[Any] | None:
-        """Return the items of the second list in the order of the first. Return None if the lists must have the same
-        length, but do not.
+        """Return the items of `second`, ordered so that each is at the position of its match in `first`. Return None if
+        the lists should have the same length, but do not.
 
-        If an item of an unordered list has no match, the result ends at that position, with an unmatched item of the
-        second list.
+        For unordered lists, matching stops at the first item without a match. An unmatched item of `second` is put at
+        that position, so that the caller finds a difference there.
         """
         if self.level is _PLAUSIBLE and (key := self.differences.keyed.get(name)):
             by_key = {key_of(each, key): each for each in second}
@@ -307,7 +317,8 @@ def _in_one_notation(value: Any) -> Any:
 
 @cache
 def _by_parent(*tables: Iterable[str]) -> dict[str, Set[str]]:
-    """Group entries such as `LIST.NAME` into field names by list. The key "" has the fields that apply anywhere."""
+    """Parse field names of the form `NAME` or `LIST.NAME`, and return the names that apply in each list. A bare `NAME`
+    applies in every list, and is also stored under the key ""."""
     entries = [entry.rpartition(".") for table in tables for entry in table]
     parents = {"", *(parent for parent, _, _ in entries)}
     return {each: {name for parent, _, name in entries if parent in {"", each}} for each in parents}

@@ -27,22 +27,23 @@ DEFAULT = "evm"
 
 
 def with_shipped_errors(base: Document, own: Document | None) -> Document:
-    """Add the shipped entries to the error table of a kind's JSON-RPC policy `base`. `own` is the operator's policy
-    file, if any."""
+    """Return a kind's default policy `base` with the built-in rules that classify nodes' JSON-RPC errors. A policy for
+    another protocol is returned unchanged. `own` is the operator's policy file, if any."""
     layers = [each.data for each in (base, own) if each is not None]
     entries = base.data.get(ERRORS, _table(DEFAULT))
     if not any(each.get("form") == "jsonrpc" for each in layers) or not isinstance(entries, list):
         return base
     lines = base.lines
-    # The operator's entries come first in the merged list, so the base's line numbers would point to the wrong entries.
+    # Drop the default policy's line numbers for its error rules. The operator's rules will be put before them, so
+    # messages would point to the wrong lines.
     if own is not None and ERRORS in own.data:
         lines = {key: line for key, line in lines.items() if key[:1] != (ERRORS,)}
     return replace(base, data={**base.data, ERRORS: [*entries, *_table(COMMON)]}, lines=lines)
 
 
 def merged_errors(base: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """The key `errors` of a merged policy; empty unless both documents have it. Unlike other lists, the operator's list
-    extends the shipped one instead of replacing it."""
+    """Return `{"errors": rules}` with the operator's error rules (`own`) followed by the default ones (`base`), or {}
+    if there are not two lists to combine. For any other list in a policy, the operator's replaces the default."""
     shipped = base.get(ERRORS)
     added = own.get(ERRORS)
     unset = own.get("unset")
@@ -54,8 +55,8 @@ def merged_errors(base: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, 
 
 
 def sample_faults(policy: Policy, own: Document) -> list[Fault]:
-    """Return an error for each of the operator's entries whose sample response is not classified as that entry says.
-    Raises GuardUnavailable."""
+    """Test the operator's error rules against the sample responses that they include. Return a fault for each sample
+    that matches no rule, or a rule of another class. Raises GuardUnavailable."""
     entries = policy.errors[: len(own.data.get(ERRORS, ()))]
     samples = [(index, entry, entry.sample) for index, entry in enumerate(entries) if entry.sample]
     if not samples:
@@ -74,8 +75,8 @@ def sample_faults(policy: Policy, own: Document) -> list[Fault]:
 
 @cache
 def coded_errors() -> tuple[CodedError, ...]:
-    """The entries of the common table that match by error code, each with whether it means that a provider is
-    throttling."""
+    """Return the built-in error rules that apply to all JSON-RPC kinds and match by error code. Each says whether the
+    error means that a provider is throttling."""
     entries = map(ErrorRule.model_validate, _table(COMMON))
     return tuple(
         CodedError(codes=entry.code, messages=entry.message, is_throttling=entry.class_ in ACCOUNT_LIMITS)

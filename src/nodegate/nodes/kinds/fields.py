@@ -16,7 +16,7 @@ from nodegate.common.model import Answer
 MAX_INTEGER = 2**63 - 1
 # Maximum characters of a string field; the longest legitimate one is a coordinator address of 81 trytes.
 MAX_STRING_LENGTH = 256
-# Maximum entries of a list; IRI has six features.
+# The most entries accepted in a list in a node's response. Real lists are short: an IRI node lists six features.
 MAX_ITEMS = 64
 QUOTE_LENGTH = 120
 
@@ -83,14 +83,15 @@ def text(fields: Mapping[str, Any], name: str) -> str:
 
 
 def optional_integer(fields: Mapping[str, Any], name: str) -> int | None:
-    """`integer`, or None when the field is absent or null."""
+    """Return the field as an integer from 0 to 2^63-1, or None if it is absent or null. Raises Malformed otherwise."""
     if fields.get(name) is None:
         return None
     return integer(fields, name)
 
 
 def optional_string(fields: Mapping[str, Any], name: str) -> str | None:
-    """`text`, or None when the field is absent or null."""
+    """Return the field as a printable, non-empty string, or None if it is absent or null. Raises Malformed
+    otherwise."""
     if fields.get(name) is None:
         return None
     return text(fields, name)
@@ -125,8 +126,11 @@ def quantity(value: Any, name: str) -> int:
 
 
 def optional_quantity(value: Any) -> int | None:
-    """`quantity`, or None if invalid. The specification requires hexadecimal strings without leading zeros. Nodes and
-    providers also send leading zeros, plain numbers and decimal strings; all are unambiguous."""
+    """Parse a number from 0 to 2^64-1 in an Ethereum node's response; None if it is invalid.
+
+    The specification requires hexadecimal strings without leading zeros. Leading zeros, plain numbers and decimal
+    strings are accepted too, because nodes and providers send them and they are unambiguous.
+    """
     number = _parse_integer(value)
     if number is not None and 0 <= number <= MAX_QUANTITY:
         return number

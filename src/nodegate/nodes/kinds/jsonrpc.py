@@ -93,8 +93,8 @@ def _request(call: Call, number: int) -> dict[str, Any]:
 
 
 def _http_request(body: Any) -> Question:
-    # A truncated response is enough: blocks of busy chains have megabytes of transactions. Single calls run in
-    # parallel: to a distant node each takes half a second with its handshake.
+    # `partial` accepts a truncated response, because blocks of busy chains have megabytes of transactions. `parallel`
+    # sends single calls concurrently, because each takes half a second to a distant node, with its handshake.
     data = json.dumps(body, separators=(",", ":")).encode()
     return Question(headers=HEADERS, body=data, partial=True, parallel=True)
 
@@ -124,7 +124,8 @@ def _id(element: Mapping[str, Any]) -> int | None:
 
 
 def _reply(call: Call, element: Mapping[str, Any]) -> Reply:
-    """The reply in one element. Raises Malformed when it has both or neither of a result and an error."""
+    """Parse one JSON-RPC response object as the reply to `call`. Raises Malformed unless it has either a result or an
+    error."""
     error = element.get("error")
     result = element.get("result")
     if error is None and "result" in element:

@@ -31,12 +31,14 @@ FALLBACK_POLICY = ("nodegate.nodes.kinds", "http.toml")
 _RELEASED = resources.files(__package__) / "data/released.toml"
 
 BUDGETS: Mapping[str, tuple[int, int]] = {"beacon": (6000, 24_000), "http": (2000, 6000)}
-"""Cost units per 10 s and per minute. Policies shipped them until 0.2; documents that set only one window rely on them."""
+"""Fallback rate limits by kind, in cost units per 10 s and per minute. If an operator's policy sets only one of the two
+limits, the other is taken from here."""
 DEFAULT_BUDGET = (6000, 18_000)
 
 
 def default_document(kind: str) -> Document:
-    """The shipped document of `kind`, else of `http`. Raises BadDocument, naming the package."""
+    """Return the default policy document of `kind`, or that of the kind `http` if it has none. Raises BadDocument,
+    naming the package that provides the kind."""
     if isinstance(adapter := adapters().get(kind), FileKind):
         return adapter.policy
     resource = conventions_of(kind).policy
@@ -56,7 +58,8 @@ def closed_policy(kind: str) -> LoadedPolicy:
 
 
 _parse_shipped = lru_cache(parse)
-"""Each policy of a kind is laid over the same long document."""
+"""Parses a built-in policy file. It is cached, because these files are long and are needed each time a policy is
+loaded."""
 
 
 def _shipped(kind: str, package: str, name: str) -> Document:
@@ -77,7 +80,8 @@ def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPol
 
 
 def released_policy(kind: str, operator: Document | None) -> Policy | None:
-    """The policy that release 0.8.0 makes of the operator's document; None if that is today's, or there is none."""
+    """Return the policy that release 0.8.0 would build from the operator's document, using that release's defaults.
+    Return None if the kind's defaults have not changed since, or if the document is invalid with the old ones."""
     reversal = _parse_shipped(_RELEASED.read_text(encoding="utf-8"), file=_RELEASED.name).data.get(kind)
     if reversal is None:
         return None
@@ -103,7 +107,8 @@ def _overlaid(kind: str, base: Document, own: Document | None) -> LoadedPolicy:
     base = replace(base, data=without_unwanted_subscriptions(base.data, own.data))
     base = replace(base, data=without_closed_receipts(base.data, own.data))
     document = _layered(kind, base, own)
-    policy = validate(Policy, document)  # first, so that an error is not repeated for methods that inherit it
+    # Validate before the default methods inherit the operator's values, so that an invalid value is reported only once.
+    policy = validate(Policy, document)
     if (adapted := adapt_shipped(base.data, own.data)) != base.data:
         document = _layered(kind, replace(base, data=adapted), own)
         policy = validate(Policy, document)
@@ -113,7 +118,8 @@ def _overlaid(kind: str, base: Document, own: Document | None) -> LoadedPolicy:
 
 
 def _with_default_chain(base: Document, own: Document | None) -> Document:
-    """A JSON-RPC policy without the table `chain` gets that of `evm`, which applied to all before the table existed."""
+    """Return the default policy `base`, with the `[chain]` table of the kind `evm` added if it is for JSON-RPC and
+    neither it nor the operator's policy `own` has one. Policies that predate that table rely on EVM's values."""
     layers = [each.data for each in (base, own) if each is not None]
     if any("chain" in each for each in layers) or not any(each.get("form") == "jsonrpc" for each in layers):
         return base
@@ -130,7 +136,8 @@ def _layered(kind: str, base: Document, own: Document) -> Layered:
 
 @cached_per_files
 def shipped_policy(kind: str, _: KindFiles) -> Policy:
-    """The policy of `kind` without an operator's. Raises BadDocument."""
+    """Return the default policy of `kind`, without any operator's changes. The second argument is only a cache key.
+    Raises BadDocument."""
     return load_policy(kind).policy
 
 
@@ -150,7 +157,8 @@ def _idempotent_methods(kind: str, files: KindFiles) -> frozenset[str]:
 
 
 def _with_both_windows(data: Mapping[str, Any], default_budget: tuple[int, int]) -> dict[str, Any]:
-    """Fill in the missing window wherever a client's or key's budget sets only one of the two."""
+    """Return the policy `data` with complete rate limits. Where a client's or API key's limit sets only one of
+    `per_10s` and `per_1m`, the other is filled in: for a key from the client limit, otherwise from `default_budget`."""
 
     def complete(table: Any, others: Mapping[str, Any]) -> Any:
         windows = {"per_10s": default_budget[0], "per_1m": default_budget[1], **others}

@@ -28,11 +28,12 @@ MIN_DEPTH: Final = 16
 limits a search's precision."""
 
 _EARLY_STEPS: Final = 16
-"""The number of samples with which a search looks for a non-empty block in the older part of the chain."""
+"""The number of attempts to find a block with data in the older part of the chain, where many are empty. Further
+attempts move quickly towards the head."""
 
 _GOLDEN_RATIO: Final = 0.618034
-"""The step between samples after a miss. Its multiples spread evenly over an interval, and do not align with any
-periodic pattern of empty blocks."""
+"""Determines where a binary search tries next if a block was empty: it moves on by this fraction of the range, and
+wraps around. The golden ratio spreads the attempts evenly, and matches no periodic pattern of empty blocks."""
 
 
 class Finding(Enum):
@@ -50,8 +51,12 @@ Sample = Callable[[int], Conversation[Finding]]
 
 @dataclass(slots=True)
 class _Progress:
-    """The state of one search, which started at the height `began_at`. `kept` is the greatest depth at which the node
-    had the data, and `lost` the least at which it lacked it; 0 means none yet."""
+    """The state of a search for how far back a node keeps data. Depths are in blocks below the head; 0 means unknown.
+
+    - `began_at`: the chain's height when the search started.
+    - `kept`: the greatest depth at which the node had the data.
+    - `lost`: the smallest depth at which it lacked the data.
+    """
 
     began_at: int
     kept: int = 0
@@ -144,11 +149,12 @@ class Search:
 
 
 def _oldest_depth(progress: _Progress, span: int) -> int:
-    """The depth of the next sample while the node has lacked nothing: at first that of the oldest of `span` blocks.
-    After each miss it moves towards the head, because a chain's first blocks are often empty.
+    """Return the depth below the head of the next block to test, as long as the node has not been found to lack any
+    data.
 
-    The early steps grow, up to a quarter or half of the chain. They hardly depend on the head, so that all nodes are
-    asked for the same blocks. Each later step halves the depth.
+    The first test is near the oldest of the `span` blocks. A chain's first blocks are often empty, so each inconclusive
+    test moves towards the head. The first `_EARLY_STEPS` moves grow, and cover a quarter to half of the chain. They
+    hardly depend on the head, so that all nodes are asked for the same blocks. Each later move halves the depth.
     """
     early = min(progress.misses, _EARLY_STEPS)
     quarter = (1 << span.bit_length()) // 4

@@ -21,15 +21,17 @@ _STATUS = re.compile(r"\bstatus ([0-9]{3})\b")
 
 
 def likely_mistake(failures: Sequence[tuple[Node, Failure]]) -> str | None:
-    """One explanation for the failures of all candidates; None if they have no common cause."""
-    # The gRPC probe fails like this at every port without HTTP/2, whatever the mistake is.
+    """Explain why no node was detected at an address, given the failure for each URL and kind that was tried. Return
+    None if the failures have no common cause."""
+    # Ignore "not HTTP/2" failures, which say nothing about the mistake: the gRPC probe gets one from any HTTP/1 port.
     failures = [each for each in failures if "not HTTP/2" not in each[1].text] or failures
     if responded := [
         each for each in failures if each[1].kind in {FailureKind.STATUS, FailureKind.MALFORMED}
     ]:
         return _common_status(responded)
     if len({urlsplit(node.url)[:2] for node, _ in failures}) > 1:
-        return None  # several schemes or ports were tried already
+        # Several schemes or ports have failed, so there is no other to suggest.
+        return None
     node, failure = failures[0]
     url = urlsplit(node.url)
     if any(each.text.endswith(PLAIN_HTTP_HINT) for _, each in failures):

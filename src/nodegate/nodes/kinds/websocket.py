@@ -50,8 +50,8 @@ OPTIONS: Mapping[str, OptionValidator] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WebSocketCheck:
-    """The test of a WebSocket endpoint: it belongs to the node if its reply to `call` satisfies `accepts`. The ports
-    are the kind's defaults."""
+    """How to find and verify a node's WebSocket endpoint. An endpoint is valid if `accepts` returns True for its reply
+    to `call`. `http_port` and `websocket_port` are the default ports of the node's kind."""
 
     call: Call
     accepts: Callable[[Reply], bool]
@@ -60,7 +60,8 @@ class WebSocketCheck:
 
 
 def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str, Scalar]]:
-    """Learn the endpoint unless it is known. A configured URL that fails is tried again in the next probe."""
+    """Find a node's WebSocket endpoint, unless it is already known, and return it as node options. A configured
+    WebSocket URL that fails is tried again in the next probe."""
     if ENDPOINT in node.options:
         return {}
     if WEBSOCKET_URL in node.options:
@@ -72,8 +73,8 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
             return {}
         return {ENDPOINT: found}
     host, port = url_host_port(node.url)
-    # Guess a port only for an own node without a key. Other operators have offered only the port in their URL, and a
-    # key must not be sent elsewhere.
+    # Try the kind's default WebSocket port only on the operator's own node, and only if it has no API key. Somebody
+    # else's node was offered only on the port in its URL, and a key must not be sent to a guessed port.
     is_own = node.effective_ownership is Ownership.OWN
     if (
         port != check.http_port
@@ -94,8 +95,8 @@ def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str,
 
 
 def _separate_endpoint(own: str, usual: str, check: WebSocketCheck) -> Conversation[str]:
-    """The `IP:PORT` of the WebSocket endpoint at the `usual` URL. Empty if there is none, or if the node's `own` URL
-    accepts WebSockets too."""
+    """Return the `IP:PORT` of a node's separate WebSocket endpoint, trying the URL `usual`, which has the kind's
+    default WebSocket port. Return "" if that fails, or if the node's regular URL `own` accepts WebSockets itself."""
     if (yield from _endpoint(own, check)):
         return ""
     return (yield from _endpoint(usual, check))

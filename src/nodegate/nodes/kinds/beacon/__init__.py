@@ -1,12 +1,15 @@
 """Kind `beacon`: the consensus client beside each Ethereum node (ethereum/beacon-APIs).
 
-`/eth/v1/node/syncing` reports how many slots the node is behind the clock; heights are slots here. All other endpoints
-may be blocked. A node whose execution client is offline, or has not verified the head, is useless to validators and
-counts as unhealthy.
+Heights are slots here. The probe requires only `/eth/v1/node/syncing`, which reports how many slots the node is behind
+the clock. A node whose execution client is offline, or has not verified the head, is useless to validators and counts
+as unhealthy.
 
-Options: `max_unfinalized` (default 10) is how many epochs finality may lag behind the head. A node on a minority fork
-keeps up with the clock like any other, but finalizes nothing. `first_block` declares the node's oldest block, and
-`first_blob` or `kept_blobs` its blob retention, so that `history.py` and `blobs.py` need not search for them.
+Options:
+
+- `max_unfinalized` (default 10): how many epochs finality may lag behind the head. This detects a node on a minority
+  fork, which keeps up with the clock but finalizes nothing.
+- `first_block`: the node's oldest block. Without it, probes search for that block.
+- `first_blob` or `kept_blobs`: how far back the node has blobs. Without them, probes search for its oldest blobs.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ amd64)`."""
 
 class Beacon(KindAdapter):
     kind = "beacon"
-    # Sticky sessions: a validator registers in advance what it will need from its node.
+    # Sessions are sticky, because a validator tells its node in advance what it will need, and must return there.
     traffic = Traffic(responses=responses_of("beacon"), affinity=True, beacon_errors=True)
     criteria = Criteria(unit="slot", max_lag=2, min_peers=1, max_latency=Seconds(2.0))
 
@@ -66,7 +69,8 @@ class Beacon(KindAdapter):
     blocks = staticmethod(checks.blocks)
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Request the sync status, then the optional endpoints, then the node's oldest blocks and blobs."""
+        """Probe a beacon node: request its sync status, then details such as its version, peers and finality. Finally,
+        continue the searches for its oldest blocks and blobs."""
         (response,) = yield (_request(SYNCING),)
         if response.status != 200:
             raise Malformed(f"{SYNCING}: status {response.status}")

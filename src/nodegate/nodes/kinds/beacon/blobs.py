@@ -52,8 +52,8 @@ def is_empty_list(body: bytes) -> bool:
 
 
 def probe_blobs(node: Node, head: int, first_block: int) -> Conversation[dict[str, Scalar]]:
-    """Continue the search for the oldest blobs of a node that has all blocks from `first_block` on. Return the learned
-    options."""
+    """Take the next steps of the search for a node's oldest blobs, between the slots `first_block` and `head`. Return
+    the search's progress as node options, for the next probe."""
     if not SEARCH.is_due(node.options, head):
         return {}
     first_slot = node.options.get(_FIRST_SLOT)
@@ -66,7 +66,8 @@ def probe_blobs(node: Node, head: int, first_block: int) -> Conversation[dict[st
 
 
 def _first_slot() -> Conversation[int | None]:
-    """The first slot that can have blobs, or 0 if the node does not name it. None if the request should be repeated."""
+    """Ask the node for the slot of the Deneb fork, which introduced blobs. Return 0 if the node does not report it, and
+    None after a temporary failure."""
     spec = yield from _get(_SPEC)
     if spec.status in TRANSIENT_STATUSES:
         return None

@@ -1,9 +1,11 @@
-"""History detection for beacon nodes: the slot from which a node has all blocks. After a checkpoint sync it lacks
-earlier ones.
+"""Finds the slot from which a beacon node has all blocks. A node that was synced from a checkpoint lacks earlier ones.
 
-No route reports this, and a missing block looks like an empty slot. So a binary search finds a candidate, which is the
-oldest block if the node lacks its parent; otherwise the search continues below it. Every probe checks the result again,
-because nodes backfill, prune, and resync. A search that does not fit into one probe continues in the next.
+No route reports this slot, and a missing block looks like an empty slot. So a binary search finds a block with none in
+the slot before it. If the node also lacks that block's parent, its history begins there. Otherwise the search continues
+below that block.
+
+Every probe checks the result again, because nodes backfill, prune, and resync. A search that does not fit into one
+probe continues in the next.
 """
 
 from __future__ import annotations
@@ -42,10 +44,11 @@ class _Interrupted(Exception):
 
 @dataclass(slots=True, kw_only=True)
 class _Search:
-    """The state of the search for a node's oldest block, stored between probes as learned options.
+    """The state of the binary search for a node's oldest block, which is kept between probes.
 
-    `oldest_slot` is the oldest slot for which the node has returned a block, and `missing_slot` a lower one for which
-    it has not; both start at 0. The node's history is known to be complete from `first_slot` on.
+    - `first_slot`: the slot from which the node is known to have all blocks.
+    - `oldest_slot`: the lowest slot for which the node has returned a block; initially 0.
+    - `missing_slot`: a slot below that for which it has returned none; initially 0.
     """
 
     first_slot: int
@@ -62,8 +65,11 @@ class _Search:
 
 
 def probe_history(node: Node, head: int) -> Conversation[tuple[int | None, Mapping[str, Scalar]]]:
-    """Returns the slot from which a node at slot `head` has all blocks, and the options that it has newly learned. The
-    slot is 0 for a complete history, too high while the search lasts, and None if the node serves no headers."""
+    """Find the slot from which a node has all blocks, given its `head`. Return that slot, and the search's changed
+    state as node options.
+
+    The slot is 0 for a complete history, too high while the search lasts, and None if the node serves no headers.
+    """
     if type(declared := node.options.get(FIRST_BLOCK)) is int:
         return declared, {}
     recent = head - RECENT_SLOTS
@@ -73,7 +79,8 @@ def probe_history(node: Node, head: int) -> Conversation[tuple[int | None, Mappi
     known = {name: value for name in names if type(value := node.options.get(name)) is int}
     search = _Search(**{"first_slot": head, **known})
     is_finished = search.oldest_slot - search.missing_slot == 1
-    if node.paid_plan is None or not is_finished:  # a provider charges for each check
+    # A finished search is not verified again on a paid provider, which charges for each request.
+    if node.paid_plan is None or not is_finished:
         with suppress(_Interrupted):
             if not (yield from _continue(search)):
                 return None, {}
@@ -91,7 +98,8 @@ def is_settled(options: Mapping[str, Scalar]) -> bool:
 
 
 def _continue(search: _Search) -> Conversation[bool]:
-    """Bring `search` up to date. Returns False if the node serves no headers. Raises _Interrupted."""
+    """Advance the search for a node's oldest block, or verify its earlier result, updating `search` in place. Returns
+    False if the node serves no headers. Raises _Interrupted if a request fails."""
     oldest = None
     if search.oldest_slot:
         oldest = yield from _header_at(search.oldest_slot)

@@ -1,6 +1,5 @@
-"""The requests with which the nodes of a pool are compared. Pure; see `nodegate.core.health.consensus`.
+"""The requests that fetch block hashes from a node, so that the nodes of a pool can be compared. Pure.
 
-Each check is a conversation with one node. The adapters use them to implement
-`nodegate.common.ports.BlockReader.blocks`. Data that a node does not return is left out of the result, because an error
-does not show that the node's data is wrong.
+The adapters' `blocks` methods use them, and `nodegate.core.health.consensus` compares the results. Data that a node
+does not return is left out, because an error does not show that the node's data is wrong.
 """

@@ -15,7 +15,8 @@ from nodegate.nodes.kinds.jsonrpc import HEADERS, Call, parse_single, single
 
 
 def final_blocks(found: Iterable[tuple[Any, Any]]) -> BlockReport:
-    """The report with the valid pairs of height and hash."""
+    """Build a node's block report from (height, hash) pairs, skipping invalid ones. The highest block is reported as
+    finalized."""
     pairs = ((optional_quantity(height), optional_hash(each)) for height, each in found)
     hashes = {height: each for height, each in pairs if height is not None and each is not None}
     if not hashes:
@@ -25,7 +26,8 @@ def final_blocks(found: Iterable[tuple[Any, Any]]) -> BlockReport:
 
 
 def checkpoints_report(found: Iterable[tuple[Any, Any]]) -> BlockReport:
-    """The report on checkpoints. They never fork, so one round of comparisons is conclusive."""
+    """Build a node's block report from (checkpoint number, digest) pairs. It is marked as conclusive: checkpoints never
+    fork, so a mismatch between nodes needs no second comparison."""
     return replace(final_blocks(found), is_conclusive=True)
 
 

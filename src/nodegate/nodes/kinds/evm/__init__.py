@@ -41,8 +41,8 @@ from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_
 _VERSION = re.compile(r"v?(\d+\.\d.*)")
 _PLATFORM = re.compile(r"linux|darwin|osx|macos|windows|bsd", re.IGNORECASE)
 
-# The first call shows whether a node responds at all. The block comes last: it may be large, and the results before it
-# can still be parsed from a truncated response.
+# The calls of a regular probe. `eth_chainId` comes first, and shows whether the node responds at all. The block comes
+# last because it may be large: if the response is truncated, the other results can still be parsed.
 _CHAIN_ID = Call(method="eth_chainId")
 _PEERS = Call(method="net_peerCount")
 _BLOCK = block_call("latest")
@@ -61,11 +61,12 @@ _REQUIRED_METHODS = frozenset({_CHAIN_ID.method, _BLOCK.method})
 _CACHED_METHODS = (_CHAIN_ID.method, "web3_clientVersion", _PEERS.method)
 
 CACHED_RESULTS = "known"
-"""Learned option that caches slow-changing results for nodes with metered calls. Not allowed in a node's record."""
+"""The name of the option in which probes cache a paid provider's chain id, version and peer count, to save calls.
+Operators cannot set it."""
 
 _BRIEF = "brief"
-"""The internal option that makes a probe send only the required calls (`Conventions.brief_probe`). Not allowed in a
-node's record."""
+"""The name of the internal option that makes a probe request only the chain id and the latest block. Operators cannot
+set it on a node."""
 
 WASP_API = "/v1/chain/evm"
 """The JSON-RPC path of IOTA's wasp, after any proxy prefix. wasp always returns false for `eth_syncing` and 0 for
@@ -87,8 +88,8 @@ class Evm(KindAdapter):
         native_paths=tuple(_CHAINS["paths"].items()),
         method_key="method",
     )
-    # Peers and block age have no default because chains differ too much (wasp and anvil have no peers, some chains
-    # produce blocks only when there are transactions).
+    # There is no default minimum of peers or maximum block age, because chains differ too much. IOTA's wasp and
+    # Foundry's anvil have no peers, and some chains produce blocks only when there are transactions.
     criteria = Criteria(
         unit="block",
         max_lag=8,
@@ -121,8 +122,12 @@ class Evm(KindAdapter):
     data_checks = "nodegate.nodes.kinds.evm.data_checks:EvmChecks"
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Send the calls, then the health check (wasp only), then the history calls unless their results are known.
-        Later probes use single calls if the batch failed, and request only the latest block if calls are metered."""
+        """Probe an EVM node: request its chain id, latest block and sync status, then `/health` if it is IOTA's wasp.
+        Finally, find out how much history it has, unless that is known.
+
+        If the node rejects the batch, later probes send single calls. On a paid provider, they request only the latest
+        block.
+        """
         if node.transactions_only:
             return ProbeResult((yield from _probe_transaction_endpoint()))
         options = node.options
@@ -132,7 +137,8 @@ class Evm(KindAdapter):
         block = replies[_BLOCK.method].value()
         if not isinstance(block, dict):
             raise Malformed(f"{_BLOCK.method}: the latest block is not an object")
-        # The height is that of the block the node can serve; a number without a block is only a claim.
+        # Take the height from the returned block, which the node can evidently serve. `eth_blockNumber` is only a
+        # claim.
         height = quantity(block.get("number"), f"{_BLOCK.method}: number")
         head_time = Instant(float(quantity(block.get("timestamp"), f"{_BLOCK.method}: timestamp")))
         syncing, tip = parse_syncing(replies["eth_syncing"].result, height)
@@ -143,10 +149,11 @@ class Evm(KindAdapter):
             (response,) = yield (_health_request(node),)
             problem = _health_problem(response)
         if not evm_history.is_known(options):
-            # Providers may not allow a batch larger than the regular probe's.
+            # A paid provider gets single calls, because it may not allow a batch larger than the regular probe's.
             learned |= yield from evm_history.probe_history(options, height, batches=batched and not metered)
         learned |= yield from websocket.probe_websocket(node, _websocket_check(chain))
-        if batched and _BRIEF not in options:  # a brief probe sends no calls that only learn options
+        # A minimal (brief) probe skips the test of whether the node serves headers.
+        if batched and _BRIEF not in options:
             learned |= yield from probe_headers(node, block)
         if _BRIEF not in options:
             informed = replace(node, options={**learned, **options}) if learned else node
@@ -191,8 +198,8 @@ def _probe_transaction_endpoint() -> Conversation[Reading]:
 
 
 def _regular_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool, dict[str, Scalar]]]:
-    """Send the calls of every probe. Return the replies by method, whether they came in one batch, and the learned
-    options."""
+    """Request what every probe needs, such as the chain id and the latest block. Return the replies by method, whether
+    they came in one batch, and node options that let later probes send fewer calls."""
     metered = node.paid_plan is not None
     learned = dict[str, Scalar]()
     if metered and CACHED_RESULTS in node.options:
@@ -214,8 +221,8 @@ def _regular_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool, dic
 
 
 def _send_with_header(node: Node) -> Conversation[dict[str, Reply]]:
-    """Send the regular calls, with a request for the latest header instead of the whole block. Return the replies by
-    method, or nothing if a required result is missing.
+    """Send a probe's batch, requesting the latest header instead of the whole block to save traffic. Return the replies
+    by method, or {} if a required result is missing.
 
     The block's transaction count is requested too, to show that the node has the block's body.
     """
@@ -230,13 +237,16 @@ def _send_with_header(node: Node) -> Conversation[dict[str, Reply]]:
 
 
 def _send_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool]]:
-    """The replies by method, and whether they came in one batch. If the batch fails or the option `batch` is off, send
-    single calls: one to see whether the node responds at all, then the others."""
+    """Send a probe's regular calls. Return the replies by method, and whether they came in one batch.
+
+    If the batch fails, or the option `batch` is off, the calls are sent singly. `eth_chainId` then goes first, to see
+    whether the node responds at all.
+    """
     calls = _calls(node)
     replies = dict(_NO_REPLIES)
     if _supports_batches(node):
         (response,) = yield (batch(calls),)
-        # A node may reject a batch entirely or in part. Either way, a required result is missing.
+        # Check for the required results, not for an error: a node may reject the whole batch or only some of its calls.
         batched = {reply.method: reply for reply in parse_batch(calls, response) or ()}
         if all(method in batched and batched[method].result is not None for method in _REQUIRED_METHODS):
             return replies | batched, True
@@ -300,7 +310,8 @@ def _parse_client_version(name: Any) -> tuple[str | None, str | None]:
 
 
 _PIPELINE = frozenset({"stages", "warpChunksAmount"})
-"""Fields that mark a sync status whose highestBlock may be just the node's own height."""
+"""Fields of an `eth_syncing` object that show a sync in stages, as reth does it. While such a node syncs, its
+`highestBlock` may be just its own height."""
 
 
 def parse_syncing(value: Any, height: int) -> tuple[bool | None, int | None]:
@@ -332,7 +343,8 @@ def _parse_embedded_json(text: str) -> Any:
 
 
 def _websocket_check(chain: int) -> websocket.WebSocketCheck:
-    """Build the test of an EVM node's WebSocket endpoint. The ports are the defaults of geth, Reth and Besu."""
+    """Build the test that accepts a WebSocket endpoint if it reports the chain id `chain`. The ports to try are the
+    defaults of geth, Reth and Besu."""
     return websocket.WebSocketCheck(
         call=_CHAIN_ID,
         accepts=lambda reply: optional_quantity(reply.result) == chain,

@@ -36,10 +36,10 @@ def balances(node: Node, *, account: str | None, recent: int) -> Conversation[Ba
 def logs(
     node: Node, *, target: LogWitness | int, head: int, trust_blooms: bool
 ) -> Conversation[LogWitness | LogAbsence]:
-    """Test whether a node returns old logs. `target` is a block that is known to have logs, or a height; then that
-    block and the next few are searched.
+    """Ask a node for old logs. Return a block for which it has returned some, or else why none were found.
 
-    With `trust_blooms`, a block with transactions and a non-zero bloom is assumed to have logs.
+    - `target`: a block that is known to have logs, or a height at which to search that block and the next few.
+    - `trust_blooms`: assume that a block has logs if it has transactions and a non-zero logs bloom.
     """
     witness = None
     if isinstance(target, LogWitness):
@@ -51,7 +51,8 @@ def logs(
         block, reply = yield from _send(node, block_call(hex(height)), _logs_call(height, height, None))
     if (found := _witness(reply.result, height)) is not None:
         return found
-    # A block that is known to have logs is fetched only now, because it is large and its logs are nearly always found.
+    # The node has not returned the expected logs, so fetch their block to see why. It was not fetched earlier because
+    # it is large and rarely needed.
     if witness is not None:
         (block,) = yield from _send(node, block_call(hex(height)))
     if not is_conclusive(block) or not is_conclusive(reply):
@@ -59,7 +60,8 @@ def logs(
     sample = sample_of(block.result)
     if reply.error is not None or reply.result:
         return LogAbsence.UNPROVEN
-    # Clients differ in the system logs of blocks without transactions.
+    # Only a block with transactions can prove that logs are missing. Other blocks have at most system logs, which not
+    # all node software returns.
     if sample is not None and sample.block.height == height and sample.transaction is not None:
         if (witness is not None and witness.block == sample.block) or (trust_blooms and sample.bloom):
             return LogAbsence.MISSING
@@ -83,16 +85,16 @@ def _logs_call(first: int, last: int, address: str | None) -> Call:
 
 
 def _send(node: Node, *calls: Call) -> Conversation[tuple[Reply, ...]]:
-    """Send the calls with `send`. If the node's provider does not offer one of the methods, send nothing and return a
-    "not offered" error for each call."""
+    """Send JSON-RPC calls to a node and return the replies. If the node's provider does not offer one of the methods,
+    send nothing and return a "not offered" error for each call."""
     if not all(is_offered(node, call) for call in calls):
         return tuple(Reply(method=call.method, error="error -32601 not offered") for call in calls)
     return (yield from send(node, calls))
 
 
 def _witness(result: Any, first: int) -> LogWitness | None:
-    """The block and address of the first log in an `eth_getLogs` result; None unless that log is valid and in the
-    window of blocks that starts at `first`."""
+    """Return the block and contract address of the first log in an `eth_getLogs` result. Return None if there is no
+    valid log, or if its block is not among the `LOG_WINDOW_BLOCKS` blocks from the height `first` on."""
     if not isinstance(result, list) or not result:
         return None
     log = result[0]

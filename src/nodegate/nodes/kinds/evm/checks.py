@@ -89,15 +89,17 @@ def sample_of(block: Any) -> BlockSample | None:
 
 
 def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Check, Evidence]]:
-    """Request the data of a spot check, except what the node is known not to have."""
-    # The round's head is not reused for a metered provider. Its calls may be sent one by one, so its head would often
-    # have moved, and reading the balances again costs quota.
+    """Request the logs, receipt and balance that `spot` names from one node, and summarise each for comparison. Data
+    that the node has pruned, according to its last probe result `reading`, is skipped."""
+    # A balance at the head counts only if the head has not moved, so the head must be read before it. Normally the head
+    # that was fetched with the block hashes serves. For a paid provider it does not: its calls may be sent one by one,
+    # so that head would often be outdated, and repeating the balance calls costs quota.
     head = spot.heads.get(node.id) if node.paid_plan is None else None
     state_calls = _state_calls(node, spot.state) if head else ()
     receipt_calls = _receipt_calls(node, reading, spot.activity)
     if spot.is_recheck and state_calls:
-        # Read the head again. On a fast chain the round's head is outdated by now, and having to repeat the balance
-        # calls would delay an ejection.
+        # This check may eject the node, so request its current head in the same batch. On a fast chain the head read
+        # earlier is outdated by now, and having to repeat the balance calls would delay the ejection.
         latest, *replies = yield from send(node, [header_call(node, "latest"), *state_calls, *receipt_calls])
         head = _block_in(latest)
     else:
@@ -112,8 +114,8 @@ def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Che
         for check in found.keys() & indexed.keys():
             found[check] = replace(found[check], indexed=indexed[check].items)
     if spot.is_recheck:
-        # A recheck can eject the node, so verify that no reorg has replaced the blocks, which the calls name only by
-        # height.
+        # This is a repeated check, which can eject the node. The calls name blocks only by height, so discard the
+        # responses if a reorg has replaced those blocks meanwhile.
         (reply,) = yield from send(node, [header_call(node, hex(spot.newest.height))])
         if _block_in(reply) != spot.newest:
             return {}
@@ -125,8 +127,8 @@ def balance_call(account: str, block: str) -> Call:
 
 
 def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
-    """The calls for the account's balance at the sample's block and at the head, followed by one for the head itself.
-    Empty if the node's provider does not offer them."""
+    """Build three calls: for the balance of `sample.account` at the sampled block, for its latest balance, and for the
+    latest header. Return none if the node's provider does not offer them all."""
     at_block = balance_call(sample.account, hex(sample.block.height))
     # The head's hash is needed too, because nodes can have different heads at the same height.
     head = header_call(node, "latest")
@@ -139,10 +141,11 @@ def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
 def _balances(
     node: Node, sample: BlockSample, head: BlockRef | None, replies: Sequence[Reply]
 ) -> Conversation[Evidence | None]:
-    """Return the evidence of a node's balances, given its `replies` to `_state_calls`.
+    """Summarise an account's balance on a node, at the sampled block and at the head, for comparison with other nodes.
 
-    A balance at the head counts only if the head was the same before and after it was read. `head` is the head from
-    earlier in the round. If the replies are missing or show a newer head, all calls are sent again.
+    `replies` are the two balances and the header that was read after them. `head` is the node's head from before. The
+    latest balance counts only if the head has not moved, so the calls are sent again if it has, or if `replies` is
+    empty.
     """
     if replies and _block_in(replies[-1]) in {head, None}:
         return _state(head, *replies)
@@ -167,8 +170,8 @@ def _has_receipts(reading: Reading, sample: BlockSample) -> bool:
 def _activity(
     node: Node, reading: Reading, sample: BlockSample, receipts: Sequence[Reply]
 ) -> Conversation[dict[Check, Evidence]]:
-    """Request a block's logs, and return the evidence of the logs and the receipt. `receipts` has the reply for the
-    sample's transaction, if that was requested."""
+    """Request the logs of the block `sample`, and summarise them and one of its receipts for comparison with other
+    nodes. `receipts` has the node's reply to the request for that receipt, or is empty if none was sent."""
     found = {}
     receipt = None
     if receipts and receipts[0].error is None:
@@ -199,8 +202,8 @@ def send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
     max_batch = None if node.provider is None else node.provider.max_batch
     if len(calls) > 1 and is_on(node, "batch", default=True) and len(calls) <= (max_batch or len(calls)):
         (response,) = yield (batch(calls),)
-        # The calls are repeated singly only if the response was truncated. For a node that rejects batches, the probes
-        # have turned off the option `batch` already.
+        # Fall back to single calls only if the batch's response was truncated. A rejected batch needs no fallback here,
+        # because the health probes disable batches for such a node.
         if not response.partial:
             return parse_batch(calls, response) or tuple(
                 Reply(method=each.method, error="failed") for each in calls
@@ -255,7 +258,8 @@ def _logs(result: Any, sample: BlockSample, receipt: Any, *, truncated: bool) ->
         own_bloom = bloom_of(entries_of(logs))
         in_bloom = bloom & own_bloom == own_bloom
     plausibility = Plausibility.CONSISTENT
-    if bloom and sample.transaction is not None and not logs:  # some chains set bits in empty blocks
+    # A non-zero bloom implies logs only if the block has transactions: some chains set bloom bits in empty blocks.
+    if bloom and sample.transaction is not None and not logs:
         plausibility = Plausibility.MISSING
     elif lacks_logs(bloom, logs) or not set(entries).issuperset(_entries(dig(receipt, "logs"))):
         plausibility = Plausibility.INCOMPLETE

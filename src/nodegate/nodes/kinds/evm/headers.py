@@ -30,7 +30,8 @@ def block_call(name: str) -> Call:
 
 
 def header_call(node: Node, name: str) -> Call:
-    """The cheapest call whose result has the fields of a header."""
+    """Build the cheapest call that returns the header fields of the block `name`, which is a hex number or a tag such
+    as "latest". It requests the whole block unless the node is known to serve headers."""
     return _header_call(name) if is_on(node, HAS_HEADERS, default=False) else block_call(name)
 
 

@@ -42,8 +42,8 @@ PROBE_DEPTHS: Final = (200, 1_000, 11_000, 110_000)
 
 _PRUNED_DEPTH = "lost_state"
 UNSETTLED = "unsettled"
-"""Learned options, never part of a node's record: the depth in blocks at which state is known to be pruned, and the
-number of blocks that are not finalized yet."""
+"""The names of two options that probes learn, and operators cannot set. `lost_state` is a depth in blocks at which the
+node has pruned its state. `unsettled` is the number of its blocks that are not finalized yet."""
 
 _FAILURES = "history_failures"
 """Learned option: the number of consecutive probes in which the calls for the node's oldest block have failed. Absent
@@ -60,19 +60,22 @@ high enough to outlast network congestion."""
 
 FIRST_INDEXED = "first_indexed"
 KEPT_INDEXED = "kept_indexed"
-"""The options for the oldest block in the node's transaction and log indexes, and for the number of newest blocks in
-them. If they are neither declared nor learned here, `transaction_index.py` finds them by sampling."""
+"""The names of two node options that say how far back the node's transaction and log indexes reach. `first_indexed` is
+the oldest indexed block, and `kept_indexed` the number of recent blocks that are indexed. If neither the operator nor
+`eth_capabilities` supplies them, `transaction_index.py` searches for the limit."""
 
 _RESOURCES: Final = {FIRST_BLOCK: ("blocks",), FIRST_RECEIPT: ("receipts",), FIRST_INDEXED: ("tx", "logs")}
-"""The resources in `eth_capabilities` from which each option is derived. `tx` and `logs` describe only indexes: geth
-keeps older receipts too, and searches those for logs."""
+"""Maps each option for a node's oldest data to the entries of the `eth_capabilities` result that determine it. The
+entries `tx` and `logs` describe only indexes, so they do not limit receipts: geth keeps older receipts, and searches
+those for logs."""
 
 _RETENTION_OPTIONS: Final = {
     FIRST_BLOCK: "kept_blocks",
     FIRST_RECEIPT: "kept_receipts",
     FIRST_INDEXED: KEPT_INDEXED,
 }
-"""Learned options for the retention window, in blocks, of a node that prunes continuously."""
+"""Maps each option for a node's oldest data to the option for the number of recent blocks that it keeps. Probes learn
+the latter for a node that prunes continuously."""
 
 _ZERO_ADDRESS = "0x" + "0" * 40
 _ZERO_HASH = "0x" + "0" * 64
@@ -93,7 +96,8 @@ _TRANSIENT_ERRORS: Final = ACCOUNT_LIMITS | {
 
 
 def is_known(options: Mapping[str, Scalar]) -> bool:
-    """Return True if these options, learned ones included, make history probing unnecessary."""
+    """Whether a probe can skip the calls that find out how much history a node has. That is so if the node's `options`
+    already say it, or if those calls have failed too often."""
     if timeouts := count(options, _TIMEOUTS):
         return timeouts >= MAX_TIMEOUTS
     if (failures := count(options, _FAILURES)) is not None:
@@ -129,15 +133,20 @@ def _probe(options: Mapping[str, Scalar], height: int, *, batches: bool) -> Conv
     if failed := _failed_starts(replies):
         replies |= yield from _send(failed, batches=False)
     false_zeros, has_timed_out = yield from noting_timeouts(_false_zeros(height, replies, batches=batches))
-    if has_timed_out:  # the zero balances could not be verified, so the node's state stays unknown
+    if has_timed_out:
+        # The zero balances in old blocks could not be verified. Drop the latest balance, so that no conclusion is drawn
+        # about the node's old state.
         del replies[_LATEST_STATE]
     failures = int(options.get(_FAILURES, 0)) + 1 if _failed_starts(replies) else 0
     return _learned(options, height, replies, false_zeros) | {_FAILURES: failures}
 
 
 def _failed_starts(replies: Mapping[Call, Reply]) -> list[Call]:
-    """The calls for the node's oldest block that have failed temporarily, and are worth a retry. Until they succeed, a
-    new node is assumed to have all blocks, so its "not found" for an old transaction would reach clients."""
+    """Return the calls for the node's oldest block that have failed temporarily, and should be retried.
+
+    The retry matters because a node is assumed to have all blocks until they succeed. If it is in fact pruned, clients
+    would get its "not found" for old transactions.
+    """
     sent = (call for call in (_CAPABILITIES, _EARLIEST) if call in replies)
     return [call for call in sent if not is_conclusive(replies[call]) or _is_internal_error(replies[call])]
 
@@ -221,7 +230,8 @@ def _parse_capabilities(reply: Reply | None, height: int) -> dict[str, Scalar]:
 
 
 def _first_of(parts: Mapping[str, Any], height: int, *names: str) -> int | None:
-    """The first block for which the node has all these resources; None if it does not report that."""
+    """Return the first block from which a node has all the types of data in `names`, such as "receipts". `parts` is its
+    `eth_capabilities` result. Return None if that does not say."""
     first = 0
     for name in names:
         part = parts.get(name)
@@ -237,7 +247,8 @@ def _first_of(parts: Mapping[str, Any], height: int, *names: str) -> int | None:
 
 
 def _window(part: Mapping[str, Any]) -> int | None:
-    """The retention window in blocks; None if the node does not prune, or not by block count."""
+    """Return how many recent blocks a node keeps, according to one entry of its `eth_capabilities` result; None if it
+    does not prune by block count."""
     strategy = part.get("deleteStrategy")
     if not isinstance(strategy, dict):
         return None
@@ -245,7 +256,8 @@ def _window(part: Mapping[str, Any]) -> int | None:
 
 
 def pruned(options: Mapping[str, Scalar], height: int) -> int | None:
-    """The height up to which state is certainly pruned; None if unknown."""
+    """Return the height up to which a node with these `options` has certainly pruned its state, when its head is at
+    `height`. It is 0 for an archive node, and None if unknown."""
     archive = options.get(ARCHIVE)
     lost = options.get(_PRUNED_DEPTH, PROBE_DEPTHS[0])
     if not isinstance(archive, bool) or not isinstance(lost, int):
@@ -256,7 +268,8 @@ def pruned(options: Mapping[str, Scalar], height: int) -> int | None:
 
 
 def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
-    """The enabled features; None while any is unknown."""
+    """Return which of `archive`, `debug` and `trace` a node supports, according to its options; None while any of the
+    three is unknown."""
     names = (ARCHIVE, DEBUG, TRACE)
     if options.keys() >= set(names):
         return tuple(name for name in names if options[name] is True)
@@ -264,8 +277,8 @@ def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
 
 
 def first(options: Mapping[str, Scalar], option: str, height: int) -> int | None:
-    """The node's oldest block for `option` (blocks, receipts or indexes) when its head is at `height`; None if
-    unknown."""
+    """Return the oldest block for which a node has one type of data, when its head is at `height`; None if unknown.
+    `option` selects the type: `first_block`, `first_receipt` or `first_indexed`."""
     oldest = count(options, option)
     kept = count(options, _RETENTION_OPTIONS[option])
     if oldest is None:
@@ -296,7 +309,8 @@ def _calls(options: Mapping[str, Scalar], height: int) -> tuple[Call, ...]:
 
 
 def _old_states(height: int) -> dict[int, Call]:
-    """State calls by block: block 1, and each probe depth that the chain has reached."""
+    """Build the balance calls that test whether a node has old state, by block number. They read block 1, and the
+    blocks `PROBE_DEPTHS` below the head `height`, where the chain is long enough."""
     blocks = (1, *(height - depth for depth in PROBE_DEPTHS if height - depth > 1))
     return {block: Call(method=_LATEST_STATE.method, params=(_ZERO_ADDRESS, hex(block))) for block in blocks}
 

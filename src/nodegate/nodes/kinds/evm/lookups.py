@@ -12,10 +12,10 @@ TRANSACTION_LOOKUPS: Final = (
     "eth_getTransactionReceipt",
     "eth_getRawTransactionByHash",
 )
-"""The methods that find a transaction by its hash. A pruned node returns their results whole or not at all.
+"""The methods that find a transaction by its hash. A pruned node returns either the complete result or none.
 
-They are not listed in the compiled policy, because a new key would change the policy's version, and gateways of release
-0.8.0 forward clients only between equal versions.
+The list is kept here, not in the compiled policy, because a new key there would change the policy's version. Gateways
+of release 0.8.0 forward clients only to gateways with the same policy version.
 """
 
 _MISS: Final = re.compile(rb'"result"\s*:\s*(?:null|"0x")')

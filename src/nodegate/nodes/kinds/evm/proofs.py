@@ -24,7 +24,7 @@ _HASH_BYTES: Final = 32
 def header_matches(block: Mapping[str, Any]) -> bool:
     """Whether the header's fields, and so its bloom and roots, hash to its `hash`."""
     try:
-        # Each fork has appended fields, so a header has the first few of them.
+        # Each hard fork has appended fields to the header. Count those that this header has, to hash only them.
         count = sum(block.get(name) is not None for name in _LATER_HEADER)
         encoded = _record(block, (*_HEADER, *_LATER_HEADER[:count]), _HEADER_ENCODERS)
         return _keccak(encoded) == _bytes(block["hash"])
@@ -106,7 +106,7 @@ def _big_endian(number: int) -> bytes:
     return number.to_bytes((number.bit_length() + 7) // 8)
 
 
-# JSON values
+# Decoders and encoders for the hex strings and lists in JSON-RPC results.
 
 
 def _bytes(text: str) -> bytes:
@@ -147,7 +147,7 @@ def _records(*names: str) -> _Encoder:
     return _list_of(lambda each: _record(each, names))
 
 
-# The fields of each record, in the order in which they are hashed
+# The field names of headers, withdrawals and transactions, in the order in which they are RLP-encoded for hashing.
 
 _HEADER: Final = (
     "parentHash", "sha3Uncles", "miner", "stateRoot", "transactionsRoot", "receiptsRoot", "logsBloom", "difficulty",
@@ -224,7 +224,8 @@ def _keccak(data: bytes) -> bytes:
 
 
 def _root(values: Sequence[bytes]) -> bytes:
-    """The root of the trie that maps each index to its value."""
+    """Return the root hash of the Merkle Patricia trie that maps each list index to its value, as in a block's
+    `transactionsRoot`."""
     if not values:
         return _keccak(_string(b""))
     entries = sorted((_string(_big_endian(index)).hex(), value) for index, value in enumerate(values))

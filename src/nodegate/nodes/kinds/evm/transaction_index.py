@@ -26,8 +26,8 @@ SEARCH: Final = Search(
 )
 
 FURTHER_BLOCKS: Final = 3
-"""The number of following blocks that a sample requests in one batch if its block is empty. Providers get no such
-batch."""
+"""The number of following blocks that are fetched, in one batch, if the block chosen for testing a node's transaction
+index has no transactions. Providers are not asked for them."""
 
 _LOOKUP: Final = Call(method="eth_getTransactionByHash")
 

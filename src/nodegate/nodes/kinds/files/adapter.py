@@ -1,4 +1,4 @@
-"""The adapter of a kind file."""
+"""The adapter that probes nodes of a kind that is defined in a TOML file (a kind file) instead of in Python."""
 
 from __future__ import annotations
 
@@ -31,8 +31,11 @@ _SOFTWARE = re.compile(r"/?(?P<app>.*?)[/: -]?v?(?P<version>\d+\.\d[\w.+-]*)")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InspectedValue:
-    """The result of one read of `[probe]` on a node: a `value`, or a `fault` that points to the key's line in the file.
-    `warning` is set if the value suggests a mistake in the file."""
+    """The result of trying one entry of a kind file's `[probe]` table on a node.
+
+    On success it has the `value`. On failure, `fault` has the error with the entry's line in the file. `warning` is set
+    if the value suggests a mistake in the file.
+    """
 
     key: str
     value: Any = None
@@ -65,8 +68,8 @@ class FileKind(KindAdapter):
         self._options = keeps.OPTIONS
         if is_jsonrpc:
             self._options = {**keeps.OPTIONS, **websocket.OPTIONS}
-            # Any reply proves the endpoint, even an error, because a separate WebSocket port may serve only
-            # subscriptions.
+            # Any JSON-RPC reply, even an error, shows that the WebSocket endpoint works. A separate WebSocket port may
+            # serve only subscriptions, and reject this call.
             self._websocket_check = websocket.WebSocketCheck(
                 call=Call(method=file.probe.height.call or "ping"),
                 accepts=lambda _: True,
@@ -89,8 +92,8 @@ class FileKind(KindAdapter):
         reader = Reader(self.probe)
         head = yield from reader.read([_HEIGHT, _HASH] if self.probe.hash else [_HEIGHT])
         self._require(head)
-        # Earlier responses can be reused: the version does not affect health, and a node whose head is unchanged is
-        # still on the same chain.
+        # Let the prober reuse recent responses instead of sending these two requests. The software version does not
+        # affect health, and the chain id cannot have changed while the head's hash is the same.
         reader.reuse_keys = {"version": "version", "chain": head.get(_HASH, Outcome()).value or ""}
         outcomes = yield from reader.read(
             [Wanted(key) for key in self.probe.reads if key not in _FORK_DETECTION_KEYS]
@@ -106,7 +109,7 @@ class FileKind(KindAdapter):
         return ProbeResult(keeps.with_keeps(reading, self.probe, options), options if learned else {})
 
     def _require(self, outcomes: Mapping[Wanted, Outcome]) -> None:
-        """Raise Malformed for the first required read that has failed."""
+        """Raise Malformed if a value could not be read from the node, unless the kind file marks it as optional."""
         for each, outcome in outcomes.items():
             if outcome.error and not self.probe.reads[each.key].optional:
                 raise self._error(each.key, outcome)
@@ -120,7 +123,8 @@ class FileKind(KindAdapter):
         return Malformed(str(replace(fault, file=PurePath(fault.file).name)))
 
     def inspect(self) -> Conversation[tuple[InspectedValue, ...]]:
-        """Perform every read of the file, including those of fork detection."""
+        """Try every entry of the kind file's `[probe]` table on a node, and return each value or error. This includes
+        the entries for fork detection, which regular probes skip."""
         reader = Reader(self.probe)
         found = yield from reader.read([Wanted(key) for key in self.probe.reads if key != "hash_at"])
         outcomes = {each.key: outcome for each, outcome in found.items()}
@@ -139,11 +143,15 @@ class FileKind(KindAdapter):
 
 
 class BlockReadingFileKind(FileKind):
-    """The adapter of a kind file with `hash_at`: a `nodegate.common.ports.BlockReader`."""
+    """The adapter for a kind file that says how to get a block's hash by height (`probe.hash_at`). That lets the daemon
+    compare nodes' blocks to detect forks."""
 
     def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
-        """Request the node's head and finalized height, then the hashes at those and at `heights`. Raises Malformed if
-        a wrong path in the file prevents reading the finalized height, or all hashes."""
+        """Request a node's block hashes at `heights`, at its head, and at its finalized height.
+
+        Raises Malformed if the kind file has a wrong response path, so that the finalized height or every hash is
+        unreadable.
+        """
         reader = Reader(self.probe)
         found = yield from reader.read(
             [Wanted(key) for key in ("height", "finalized") if key in self.probe.reads]
@@ -176,8 +184,9 @@ def file_kind(kind: str, document: Document) -> FileKind:
 
 
 def _inspect_hash_at(reader: Reader, height: int, head_hash: Outcome) -> Conversation[Outcome]:
-    """Try the read `hash_at` at the head's `height`, and check it against `head_hash` if that is known. If it fails
-    there, try the previous height."""
+    """Test the kind file's request for a block hash by height (`probe.hash_at`) at the node's head, `height`. The
+    result must equal `head_hash`, if that is known. If the request fails, the previous height's result is returned with
+    a warning."""
     at_head = Wanted("hash_at", height)
     below = Wanted("hash_at", max(0, height - 1))
     outcomes = yield from reader.read([at_head, below])
@@ -193,8 +202,8 @@ def _inspect_hash_at(reader: Reader, height: int, head_hash: Outcome) -> Convers
 
 
 def _reading(values: Mapping[str, Any]) -> Reading:
-    """Build a reading from the `values` of the reads, by key of `[probe]`. A failed optional read has the value
-    None."""
+    """Build a node's reported state from the `values` that a probe has read. They are keyed as in the kind file's
+    `[probe]` table, and are None where an optional request has failed."""
     app = None
     version = values.get("version")
     if software := _SOFTWARE.match(version or ""):

@@ -24,7 +24,8 @@ SEARCHES: Final[Mapping[str, Search]] = {
         first_option="first_indexed", kept_option="kept_indexed", precision=64, max_misses=40
     ),
 }
-"""The search for each key of `[probe.keeps]`."""
+"""The settings of the searches for a node's oldest blocks, state and transactions, by key of a kind file's table
+`[probe.keeps]`."""
 
 OPTIONS: Final[Mapping[str, OptionValidator]] = {
     name: validator for search in SEARCHES.values() for name, validator in search.options.items()
@@ -32,10 +33,12 @@ OPTIONS: Final[Mapping[str, OptionValidator]] = {
 
 
 def probe_keeps(probe: ProbeTable, node: Node, reading: Reading) -> Conversation[dict[str, Scalar]]:
-    """Continue the searches for the node's oldest blocks, state and transactions. Return the learned options."""
+    """Take the next steps of the searches for a node's oldest blocks, state and transactions. Return their progress as
+    node options, for the next probe."""
     learned: dict[str, Scalar] = {}
     for key, read in probe.keeps.reads.items():
-        # A node may have a block's state without the block, but not its transactions.
+        # Search for transactions only in the blocks that the node has. State is not limited like this, because a node
+        # may have a block's state without the block.
         oldest = reading.first_block if key == "transactions" else None
         sample = partial(_sample, read, probe.jsonrpc)
         learned |= yield from SEARCHES[key].advance(
@@ -45,7 +48,8 @@ def probe_keeps(probe: ProbeTable, node: Node, reading: Reading) -> Conversation
 
 
 def with_keeps(reading: Reading, probe: ProbeTable, options: Mapping[str, Scalar]) -> Reading:
-    """Return `reading` with how far back the node has data, as the searches have found or its options declare."""
+    """Return a node's probe result `reading`, extended with how far back the node has blocks, state and transactions.
+    The limits come from its `options`, where the operator or earlier searches have put them."""
     head = reading.height or 0
     reaches = {
         key: search.reach(options, head) or Reach(is_final=False)
@@ -53,7 +57,8 @@ def with_keeps(reading: Reading, probe: ProbeTable, options: Mapping[str, Scalar
         if key in probe.keeps.reads or options.keys() & search.options.keys()
     }
     if (blocks := reaches.get("blocks")) and blocks.is_known:
-        # Calls for blocks before `first_block` are rejected, so use the oldest block that the node may have.
+        # The search has only bracketed the node's oldest block. Use the lower bound, because calls for blocks before
+        # `first_block` are rejected.
         first = 1 if blocks.lost is None else max(1, head - blocks.lost + 1)
         reading = replace(reading, first_block=first, pruned=first - 1)
     return replace(reading, state=reaches.get("state"), transactions=reaches.get("transactions"))

@@ -19,7 +19,8 @@ _CREDENTIALS_HINT = "the node needs valid credentials, as in http://USER:PASSWOR
 
 
 class Wanted(NamedTuple):
-    """A read by its key in `[probe]`, and the height for its placeholders."""
+    """A value to read from a node. `key` names its entry in the kind file's `[probe]` table, and `height` fills the
+    height placeholders in that entry's request."""
 
     key: str
     height: int = 0
@@ -27,8 +28,8 @@ class Wanted(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The `value` of a read, or None and the `error`. `is_path_error` means that the node returned a result, but it has
-    no valid value at the read's path."""
+    """The result of reading one value from a node: the `value`, or None and an `error`. `is_path_error` means that the
+    node returned a result, but without a valid value at the path that the kind file names."""
 
     value: Any = None
     error: str = ""
@@ -37,8 +38,11 @@ class Outcome:
 
 
 class Reader:
-    """Performs the reads of one conversation. `reuse_keys` maps keys of `[probe]` to the `Question.reuse_key` of their
-    requests."""
+    """Reads values from a node during one probe, as a kind file's `[probe]` table describes.
+
+    `reuse_keys` maps an entry of that table to a cache key. While the key stays the same, a recent response may stand
+    in for a new request.
+    """
 
     def __init__(self, probe: ProbeTable) -> None:
         self._version = probe.jsonrpc
@@ -47,7 +51,8 @@ class Reader:
         self._results: dict[tuple[str, bytes], Outcome] = {}
 
     def read(self, wanted: Sequence[Wanted]) -> Conversation[dict[Wanted, Outcome]]:
-        """Send the requests of all first steps together, then those of the second steps."""
+        """Read the `wanted` values from the node. Their requests are sent together. The follow-up requests (`then`),
+        which need a first result, are sent together afterwards."""
         outcomes = yield from self._take({each: self._reads[each.key] for each in wanted}, {})
         second_steps = {
             each: step for each in wanted if (step := self._reads[each.key].then) and not outcomes[each].error
@@ -91,7 +96,8 @@ class Reader:
 
 
 def request_of(step: Step, version: str, height: int, previous: Any) -> Question:
-    """A step's request with its placeholders filled in. `version` is that of JSON-RPC."""
+    """Build the HTTP request that a kind file describes in `step`. `height` and `previous`, the preceding request's
+    value, fill its placeholders. `version` is the JSON-RPC version."""
     if step.get is None:
         params = fill(step.params, height, previous)
         return single(Call(method=step.name, params=params, version=version))

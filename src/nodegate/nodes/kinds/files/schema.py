@@ -44,7 +44,8 @@ Label = Annotated[str, Field(min_length=1, max_length=60, pattern=r"^[^\x00-\x1f
 
 
 class Step(Section):
-    """One request, and the path of a value in its response."""
+    """A request that a kind file describes: either a JSON-RPC `call` or an HTTP `get`. `path` locates the wanted value
+    in the response."""
 
     call: MethodName | None = None
     params: list[JsonValue] | dict[str, JsonValue] = Field(default_factory=list)
@@ -72,15 +73,19 @@ class Step(Section):
 
 
 class Read(Step):
-    """How one value is read: with this step, or with `then`, whose request contains this step's value."""
+    """A kind file's instructions for reading one value from a node. If `then` is set, this request's value is inserted
+    into that second request, which yields the final value."""
 
     then: Step | None = None
     optional: bool = False
 
 
 class KeepsRead(Step):
-    """A read that tests whether a node has one block's data. It has the data if the last step returns a value, which
-    must be `equals` if that is set. It lacks the data if a response contains one of the strings in `pruned`."""
+    """A kind file's instructions for testing whether a node still has one block's data.
+
+    The node has the data if the request, or its follow-up `then`, returns a value. If `equals` is set, the value must
+    equal it. The node lacks the data if a response contains one of the strings in `pruned`.
+    """
 
     then: Step | None = None
     equals: str | int | None = None
@@ -94,7 +99,7 @@ class KeepsTable(Section):
 
     @property
     def reads(self) -> dict[str, KeepsRead]:
-        """The reads that the file has, by key."""
+        """The entries that are set in the kind file's table `[probe.keeps]`, by key, such as `state`."""
         return {key: value for key, value in self if value is not None}
 
 
@@ -128,7 +133,7 @@ class ProbeTable(Section):
 
     @property
     def reads(self) -> dict[str, Read]:
-        """The reads that the file has, by key."""
+        """The entries of the kind file's `[probe]` table that describe a request, by key, such as `height`."""
         return {key: value for key, value in self if isinstance(value, Read)}
 
 
@@ -160,7 +165,8 @@ class KindFile(Section):
 
 
 def parse_kind_file(kind: str, document: Document) -> KindFile:
-    """The tables that are not part of the policy. Raises BadDocument with all their errors."""
+    """Parse and validate a kind file's tables `[node]`, `[probe]`, `[health]` and `[responses]`. The rest of the file
+    is its policy, and is not checked here. Raises BadDocument with all errors."""
     if not _KIND_NAME.fullmatch(kind):
         message = (
             "the file's name is the kind: use up to 32 lower-case letters, digits, _ and -, a letter first"
@@ -197,7 +203,8 @@ def _placeholder_faults(probe: ProbeTable) -> Iterator[tuple[KeyPath, str]]:
 
 
 def _dependency_faults(file: KindFile) -> Iterator[tuple[KeyPath, str]]:
-    """Keys that contradict each other, or that have no effect without another one."""
+    """Yield a key path and an error message for each key of a kind file that contradicts another key, or has no effect
+    without one."""
     probe = file.probe
     for key in ("height", "hash_at"):
         if key in probe.reads and probe.reads[key].optional:
@@ -218,7 +225,8 @@ def _dependency_faults(file: KindFile) -> Iterator[tuple[KeyPath, str]]:
 
 
 def policy_of(kind: str, probe: ProbeTable, document: Document) -> Document:
-    """The kind's default policy: the rest of the file, plus the keys that follow from the probe."""
+    """Extract the default policy from a kind file. Settings that its `[probe]` table implies, such as how to request
+    the head, are added unless the file sets them."""
     data = {key: value for key, value in document.data.items() if key not in KindFile.model_fields}
     data = {"form": "jsonrpc", **data, "kind": kind}
     tables = {}
@@ -243,8 +251,8 @@ def _chain_rules(probe: ProbeTable) -> dict[str, Any]:
 
 
 def _monotonic_rules(probe: ProbeTable) -> dict[str, Any]:
-    """Derive the policy's `[monotonic]` table from the probe. It is empty unless one call without arguments returns the
-    height, because HAProxy can send no other."""
+    """Derive the policy's `[monotonic]` table, which tells HAProxy how to ask a node for its height. It is empty unless
+    the probe reads the height with one call without arguments, because HAProxy can send only such a call."""
     read = probe.height
     if read.call is None or read.params or read.then is not None:
         return {}
@@ -255,6 +263,6 @@ def _monotonic_rules(probe: ProbeTable) -> dict[str, Any]:
 
 
 def _scanned_fields(path: str) -> str:
-    """Convert a path to the guard's form, without list indexes: the guard scans a response for each field name in
-    turn."""
+    """Remove the list indexes from a response path: `blocks.0.hash` becomes `blocks.hash`. The guard needs this form,
+    because it scans a response for each field name in turn."""
     return ".".join(name for name in path.split(".") if not name.isdecimal()) or "result"

@@ -75,7 +75,8 @@ _NUMBER = ValueType("a number", _number)
 _HASH = ValueType("a hash of 8 to 128 letters and digits", optional_hash)
 
 ARGUMENT = ValueType(TEXT.expected, lambda value: None if _text(value) is None else value)
-"""The type of a first step's value, which keeps its JSON type when it is inserted into the second request."""
+"""The type of a value that one request of a kind file passes to its follow-up request (`then`). It must be a string or
+a number, and keeps its JSON type."""
 
 VALUE_TYPES: Mapping[str, ValueType] = {
     "height": _NUMBER,

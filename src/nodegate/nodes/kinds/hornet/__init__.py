@@ -44,16 +44,17 @@ from nodegate.nodes.kinds.iri import REMOTE_POW
 from nodegate.nodes.kinds.responses import responses_of
 
 INFO: Final[Mapping[int, str]] = {2: "/api/core/v2/info", 1: "/api/v1/info"}
-"""The info path of each generation."""
+"""The path of the node info endpoint, by HORNET's major version."""
 
 PEERS: Final[Mapping[int, str]] = {2: "/api/core/v2/peers", 1: "/api/v1/peers"}
-"""Paths that must not be public: a client that can read the peers there can also change them."""
+"""The path of the peer list, by HORNET's major version. It must not be public: a client that can read the peers can
+also change them."""
 
 ROUTES: Final = "/api/routes"
 """Lists HORNET 2's APIs: `core/v2`, and the routes of its INX plug-ins."""
 
 ABSENT_STATUSES: Final = frozenset({401, 403, 404})
-"""The statuses with which a node responds to a request for the other generation's API."""
+"""The statuses with which a HORNET node refuses a request for the API of the other major version."""
 
 POW: Final = "pow"
 """HORNET's name for remote proof of work in `features`; the case varies."""
@@ -61,10 +62,11 @@ POW: Final = "pow"
 
 class Hornet(KindAdapter):
     kind = "hornet"
-    # Methods are plain HTTP methods here. Sticky sessions: a submitted block reaches other nodes a moment later.
+    # Sessions are sticky, because a block that a client has submitted reaches other nodes only a moment later. The API
+    # is REST, so no body field names a method.
     traffic = Traffic(responses=responses_of("hornet"), affinity=True)
-    # max_lag: HORNET serves tips and accepts blocks up to two milestones behind. No min_peers: only its operator may
-    # list the peers, and without any it reports itself unhealthy.
+    # A lag of two milestones is allowed, because HORNET still serves tips and accepts blocks then. There is no minimum
+    # of peers: only a node's operator may list them, and a node without any reports itself unhealthy.
     criteria = Criteria(unit="milestone", max_lag=2, max_latency=Seconds(2.0))
 
     conventions = Conventions(
@@ -104,7 +106,8 @@ class Hornet(KindAdapter):
         return final_blocks((*zip(heights, previous, strict=True), latest))
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Request the info of either generation, then the optional endpoints."""
+        """Probe a HORNET node: request its info, falling back to the API of the other major version. Then request its
+        routes and, if the options ask for it, test whether its peer list is public."""
         generation = first = 1 if node.options.get("generation") == 1 else 2
         (response,) = yield (_request(INFO[first]),)
         first_response = response
@@ -112,7 +115,7 @@ class Hornet(KindAdapter):
             generation = 3 - first
             (response,) = yield (_request(INFO[generation]),)
         if response.status != 200:
-            # If both fail, the first attempt was most likely the right generation.
+            # Report the error for the API version that was tried first, which is most likely the node's own.
             raise Malformed(f"{INFO[first]}: {fields.explain(first_response)}")
         info = fields.parse_object(response.body)
         if generation == 1:
@@ -142,7 +145,8 @@ def _request(path: str) -> Question:
 
 
 def _with_routes(features: tuple[str, ...] | None, response: Answer) -> tuple[str, ...] | None:
-    """The features plus the routes; None if the routes are hidden, because the node may then have any plug-in."""
+    """Return `features` plus the API routes listed in the node's `response` to `/api/routes`. Return None (unknown) if
+    the node hides its routes, because it may then have any plug-in."""
     if features is None or response.status != 200:
         return None
     try:
@@ -166,14 +170,15 @@ def _reading(info: Mapping[str, Any], generation: int) -> Reading:
         status = info
         height = fields.integer(info, "confirmedMilestoneIndex")
         latest = fields.integer(info, "latestMilestoneIndex")
-        # Only the latest known milestone has a timestamp here; it is confirmed a moment later.
+        # HORNET 1 has no timestamp for the confirmed milestone. Use the latest milestone's, which is confirmed a moment
+        # later.
         time = fields.optional_integer(info, "latestMilestoneTimestamp")
         chain = fields.optional_string(info, "networkId")
     features = fields.optional_strings(info, "features")
     healthy = status.get("isHealthy")
     return Reading(
         height=height,
-        # After a restart a node has confirmed what its database holds, but has not seen a latest milestone yet.
+        # After a restart, the node's latest milestone can be below its confirmed one, until it hears from the network.
         claimed_tip=max(height, latest),
         chain=chain,
         app=fields.optional_string(info, "name"),

@@ -48,7 +48,8 @@ def _validate_statuses(value: Scalar) -> str | None:
 
 class Http(KindAdapter):
     kind = "http"
-    # Methods are plain HTTP methods here; the data plane already knows which are idempotent.
+    # No methods are declared as safe to retry: a plain service has only HTTP methods, and HAProxy knows which of those
+    # are idempotent.
     traffic = Traffic(responses=None)
     # A service reports nothing comparable about itself, so there are no default criteria.
     criteria = Criteria()
@@ -63,7 +64,8 @@ class Http(KindAdapter):
     }
 
     def faults(self, node: Node) -> tuple[str, ...]:
-        """See `nodegate.common.ports.Adapter.faults`."""
+        """Return an error message for each invalid option of the node, including an `expect_body` with the method
+        HEAD."""
         found = super().faults(node)
         if node.options.get("method") == "HEAD" and "expect_body" in node.options:
             found += ("expect_body: a response to HEAD has no body; use method GET",)

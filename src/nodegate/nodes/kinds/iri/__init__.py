@@ -46,8 +46,9 @@ from nodegate.nodes.kinds.responses import responses_of
 
 ATTACH = "attachToTangle"
 INTERRUPT = "interruptAttachingToTangle"
-# The commands that IRI blocks for remote clients by default, except INTERRUPT. Probes send them without parameters, so
-# that they fail after the access check but before they have any effect.
+# The commands that IRI blocks for remote clients by default. Probes send them without parameters, so that they fail
+# after the access check but before they have any effect. interruptAttachingToTangle is blocked too, but is left out
+# because it would take effect.
 RESTRICTED_COMMANDS = ("getNeighbors", "addNeighbors", "removeNeighbors", ATTACH)
 REMOTE_POW = "RemotePOW"
 BLOCKED_STATUSES = frozenset({401, 403})
@@ -55,9 +56,8 @@ BLOCKED_STATUSES = frozenset({401, 403})
 INCONCLUSIVE_STATUSES = frozenset({0, 429, 502, 503, 504})
 
 
-# The note for a node whose solid milestone is still that of its snapshot. IRI then considers itself unsynchronised,
-# although getNodeInfo looks fine: getTransactionsToApprove, getInclusionStates and getBalances fail with "The subtangle
-# has not been updated yet".
+# The message for a node that has processed no milestone since its snapshot. Its getNodeInfo looks fine, but
+# getTransactionsToApprove, getInclusionStates and getBalances fail with "The subtangle has not been updated yet".
 _AT_SNAPSHOT = "has processed no milestone since its snapshot: it refuses getTransactionsToApprove and all that needs one"
 
 
@@ -67,16 +67,17 @@ def _is_header(value: Scalar) -> bool:
 
 class Iri(KindAdapter):
     kind = "iri"
-    # getNeighbors is declared idempotent here, because the policy denies it and so does not mark it.
+    # Commands that are safe to retry normally come from the default policy. That policy denies getNeighbors, so it is
+    # listed here.
     traffic = Traffic(
         responses=responses_of("iri"),
         affinity=True,
         method_key="command",
         idempotent=frozenset({"getNeighbors"}),
     )
-    # max_lag: IRI counts as synchronised up to one milestone behind, as in the script node_check.sh. min_peers: a node
-    # without a neighbour receives nothing new. max_latency: between node_check.sh's limits of 1 s and 3 s for
-    # getNodeInfo.
+    # The limits follow the diagnostic script node_check.sh. It counts a node as synchronised up to one milestone
+    # behind, and has latency limits of 1 s and 3 s for getNodeInfo. One neighbour is required, because a node without
+    # any receives nothing new.
     criteria = Criteria(unit="milestone", max_lag=1, min_peers=1, max_latency=Seconds(2.0))
 
     conventions = Conventions(
@@ -84,7 +85,8 @@ class Iri(KindAdapter):
         headers={"X-IOTA-API-Version": "1"},
         policy=("nodegate.nodes.kinds", "iri.toml"),
         guarded=True,
-        # Exposed commands are checked only on request, as at registration, because that takes several more requests.
+        # Only a thorough check, as when a node is registered, tests whether restricted commands are open to the public.
+        # Regular probes skip that, because it takes several more requests.
         examination={"check_exposed": True},
         proof_of_work={"pow": True},
         label="IOTA (IRI)",
@@ -106,7 +108,8 @@ class Iri(KindAdapter):
         return final_blocks([latest])
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Send getNodeInfo, then the commands that may be blocked. Those are optional, and some take seconds."""
+        """Probe an IRI node with getNodeInfo. If its options ask for it, also test which restricted commands it
+        accepts. Those tests can take seconds, and their failure does not fail the probe."""
         (response,) = yield (_node_info(_api_version(node)),)
         info = _info(response)
         height = fields.integer(info, "latestSolidSubtangleMilestoneIndex")
@@ -124,7 +127,8 @@ class Iri(KindAdapter):
         responses = yield tuple(replace(command(node, name), optional=True) for name in names)
         limits = {name: _is_open(response) for name, response in zip(names, responses, strict=True)}
         if names == RESTRICTED_COMMANDS and limits[ATTACH] is False:
-            # This cancels running proof of work, so it is sent only where clients cannot attach.
+            # This command cancels running proof of work. So test it only if attachToTangle is blocked, when no client's
+            # work can be running.
             (response,) = yield (replace(command(node, INTERRUPT), optional=True),)
             limits[INTERRUPT] = _is_open(response)
         intended = {ATTACH} if offers_pow else set()
@@ -157,7 +161,8 @@ def _question(api_version: str, document: Mapping[str, Any]) -> Question:
     return Question(headers=headers, body=json.dumps(document).encode())
 
 
-@lru_cache(maxsize=16)  # every probe needs it twice
+# Cached, because every probe builds this request twice.
+@lru_cache(maxsize=16)
 def _node_info(api_version: str) -> Question:
     return _question(api_version, {"command": "getNodeInfo"})
 

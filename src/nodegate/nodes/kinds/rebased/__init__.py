@@ -46,7 +46,8 @@ _KNOWN_CHAIN = "known_chain"
 _KNOWN_VERSION = "known_version"
 _VERSION_AT = "version_at"
 _KNOWN_METHOD = "known_method"
-"""Learned options; never part of a node's record."""
+"""The names of the options in which probes remember a node's chain id, its version and when that was requested, and its
+name for `iota_getCheckpoints`. Operators cannot set them."""
 
 METRICS_PORT: Final = 9184
 """The default port of a node's Prometheus metrics."""
@@ -96,9 +97,11 @@ class Rebased(KindAdapter):
     data_checks = "nodegate.nodes.kinds.rebased.data_checks:RebasedChecks"
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
-        """Request the latest checkpoint, under another method name if necessary, then the rest. Of the rest, only a
-        chain identifier that is not yet known is required. Stable values are learned, so most probes are one
-        request."""
+        """Probe an IOTA Rebased node: request its latest checkpoint, then its chain id, history, epoch and version when
+        they are due. Only the checkpoint and a chain id that is not yet known are required.
+
+        Values that rarely change are remembered, so most probes are one request.
+        """
         options = node.options
         newest = replace(_NEWEST, method=str(options.get(_KNOWN_METHOD, _NEWEST.method)))
         (response,) = yield (single(newest),)
@@ -129,7 +132,7 @@ class Rebased(KindAdapter):
             options, height, int(time), interval=interval, history=is_on(node, "history", default=True)
         )
         epoch = optional_quantity(checkpoint.get("epoch"))
-        # The first probe skips this, so that a new node serves sooner.
+        # Find out when the epoch ends. A node's first probe skips this, so that the node starts serving sooner.
         if epoch is not None and _KNOWN_CHAIN in options:
             learned |= yield from epochs.probe(options, epoch, int(time), interval=interval)
         version = _version(results.get(_DISCOVER, document))

@@ -1,4 +1,5 @@
-"""The optional calls with which probes find out which data and features an IOTA Rebased node has."""
+"""Calls with which probes find out which data and features an IOTA Rebased node has. Their failure does not fail the
+probe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The reads that the checks of IOTA Rebased's state and owner index share."""
+"""Requests and parsers that two checks of IOTA Rebased nodes share: that of object state, and that of the index of
+objects by owner."""
 
 from __future__ import annotations
 
@@ -59,8 +60,8 @@ class Listing:
 
 
 class Age(NamedTuple):
-    """When a transaction was executed, according to one node: its `checkpoint`, or `is_gone` if the node no longer has
-    it. Neither is set if the response was inconclusive."""
+    """One node's response to the question of when a transaction was executed. `checkpoint` is set if the node has the
+    transaction, and `is_gone` if it no longer does. Neither is set if the response was inconclusive."""
 
     checkpoint: int | None = None
     is_gone: bool = False
@@ -125,20 +126,22 @@ def listing_of(page: Any) -> Listing | None:
 
 
 def owned_objects(owner: str) -> Call:
-    """The call for an owner's objects. Without options, the versions come from the index itself."""
+    """Build the call that lists the first page of an owner's objects. It requests no details, so that the node takes
+    the versions from its owner index, which is what the checks test."""
     return call("iotax_getOwnedObjects", owner, None, None, MAX_PAGE)
 
 
 def effects_until(height: int) -> Conversation[list[tuple[int, Any]]]:
-    """The checkpoint and effects of some transactions in the window that ends at `height`, newest first."""
+    """Fetch some transactions from the `WINDOW_CHECKPOINTS` checkpoints up to `height`. Return a (checkpoint number,
+    effects) pair for each, newest first."""
     (page,) = yield from results(call("iota_getCheckpoints", str(height + 1), WINDOW_CHECKPOINTS, True))
     listed = [items(each, "transactions") for each in items(page, "data")]
-    # Each checkpoint's first transaction updates the clock. It is skipped in all but the newest checkpoint.
+    # Each checkpoint's first transaction only updates the chain's clock. Keep the newest of those, and skip the rest.
     chosen = (optional_hash(each) for index, digests in enumerate(listed) for each in digests[bool(index) :])
     if not (wanted := list(dict.fromkeys(filter(None, chosen)))[:MAX_PAGE]):
         return []
     (found,) = yield from results(call("iota_multiGetTransactionBlocks", wanted, {"showEffects": True}))
-    # An indexer may return them in another order.
+    # Match the transactions by digest, because an indexer may not return them in the requested order.
     by_digest = {optional_hash(dig(each, "digest")): each for each in items(found)}
     return [
         (checkpoint, dig(each, "effects"))

@@ -20,7 +20,8 @@ _ASKED_EPOCH = "known_asked_epoch"
 _ASKED_AT = "known_asked_at"
 _DUE = "known_epoch_due"
 LEARNED: Final = (_ASKED_EPOCH, _ASKED_AT, _DUE)
-"""Learned options; never part of a node's record. `_DUE` is 0 until the node has reported it."""
+"""The options in which probes remember the epoch that they last asked about, when they asked, and its end time (0 while
+unknown). Operators cannot set them."""
 
 _MAX_SECONDS: Final = 2**40
 """The cap on an epoch's end time. A later time is not a real date, and would overflow the guard's clock."""
@@ -29,8 +30,8 @@ _MAX_SECONDS: Final = 2**40
 def probe(
     known: Mapping[str, Scalar], epoch: int, time: int, *, interval: int
 ) -> Conversation[dict[str, Scalar]]:
-    """Request the epoch's end time unless it is known, and return the learned options. `epoch` and `time` are those of
-    the node's newest checkpoint. A failed request is repeated after `interval` seconds."""
+    """Ask a node when the current epoch ends, unless `known` already says so, and return the result as node options.
+    `epoch` and `time` come from the node's newest checkpoint. A failed request is repeated after `interval` seconds."""
     if known.get(_ASKED_EPOCH) == epoch and (known[_DUE] or 0 <= time - int(known[_ASKED_AT]) < interval):
         return {name: known[name] for name in LEARNED}
     state = yield from system_state()

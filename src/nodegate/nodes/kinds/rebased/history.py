@@ -61,7 +61,8 @@ LEARNED: Final = (
     *_OBJECTS,
     *state_index.LEARNED,
 )
-"""Learned options; never part of a node's record."""
+"""The options in which probes remember what they have found out about a node's history and indexes. Operators cannot
+set them."""
 
 _FIRST_TRANSACTION: Final = Call(method="iotax_queryTransactionBlocks", params=({}, None, 1, False))
 _EPOCHS: Final = Call(method="iotax_getEpochs", params=(None, 1, True))
@@ -109,8 +110,13 @@ class Bounds(NamedTuple):
 def probe(
     known: Mapping[str, Scalar], head: int, time: int, *, interval: int, history: bool
 ) -> Conversation[Options]:
-    """Run the history tasks that are due, and return the learned options. `head` and `time` are those of the node's
-    newest checkpoint. Without `history`, only its features and its indexes of current state are probed."""
+    """Continue finding out how much history a node has, and return the results and progress as node options.
+
+    - `known`: the node's options, with the results of earlier probes.
+    - `head`, `time`: the number and timestamp of the node's newest checkpoint.
+    - `interval`: the seconds after which the results are checked again.
+    - `history`: if False, skip the searches for old data, and test only the node's features and state indexes.
+    """
     found: Options = {name: known[name] for name in LEARNED if name in known}
     is_due = not 0 <= time - int(found.get(_CHECKED_AT, -interval)) < interval
     if is_due:
@@ -136,7 +142,8 @@ def probe(
 
 
 def _tasks(known: Options, *, is_due: bool) -> list[_Task]:
-    """The tasks of this probe: the postponed ones, those of a check that `is_due`, and unfinished searches."""
+    """Return the history checks that this probe should run: those that an earlier probe had no time for, all of them if
+    the periodic recheck `is_due`, and any unfinished binary searches."""
     tasks = [_Task(name) for name in str(known.get(_POSTPONED, "")).split()]
     if is_due:
         tasks += _Task
@@ -166,15 +173,15 @@ def _perform(
 
 
 def with_history(reading: Reading, known: Mapping[str, Scalar]) -> Reading:
-    """Return `reading` with the history and features from the learned options `known`. While a search is unfinished,
-    the node may have more history than this reports."""
+    """Return a node's probe result `reading`, extended with the history limits and features that are stored in its
+    options `known`. While a search is unfinished, the node may have more history than this reports."""
     checkpoints = _bounds(known, _CHECKPOINTS)
     objects = _bounds(known, _OBJECTS)
     has_timed_out = bool(known.get(_TIMEOUTS))
     offers = {
         HISTORY_FEATURE: None if checkpoints is None else not checkpoints.first,
-        # After a timeout, assume that the node has indexes. If it has none, clients get an error from it, whereas
-        # another node might silently return an incomplete list.
+        # If the test has timed out, assume that the node has indexes. A wrong guess only gives clients an error,
+        # whereas sending them to another node might silently give them an incomplete list.
         INDEXES_FEATURE: known.get(_HAS_INDEXES, has_timed_out or None),
         INDEXER_FEATURE: known.get(_IS_INDEXER),
     }
@@ -211,8 +218,12 @@ def _is_searching(known: Mapping[str, Scalar], names: tuple[str, str]) -> bool:
 def _search(
     has: Test, names: tuple[str, str], options: Options, head: int, growth: int
 ) -> Conversation[Options]:
-    """Advance one bisection, whose bounds are stored in the two options `names`, and return those options. The bounds
-    stay the same if the node's responses are inconclusive."""
+    """Take the next steps of a binary search for the oldest checkpoint whose data a node has. `has` tests one
+    checkpoint.
+
+    The search's bounds are read from the two `options` called `names`, and the new bounds are returned under those
+    names. An inconclusive response leaves them unchanged.
+    """
     bounds = known = _bounds(options, names)
     if not _is_searching(options, names) and head > 0:
         bounds = (yield from _checked(has, known or Bounds(), head, growth)) or known
@@ -227,8 +238,8 @@ def _search(
 
 
 def _checked(has: Test, bounds: Bounds, head: int, growth: int) -> Conversation[Bounds | None]:
-    """Verify earlier bounds and return current ones; None if the response is inconclusive. The node may have pruned
-    more since, or have been given more history."""
+    """Check whether a node's data still begins where `bounds` say, since it may have pruned more or gained older data.
+    Return the bounds within which it begins now, or None if the node's response is inconclusive."""
     present = min(bounds.present, head)
     if (is_present := (yield from has(present))) is None:
         return None
@@ -243,8 +254,11 @@ def _checked(has: Test, bounds: Bounds, head: int, growth: int) -> Conversation[
 
 
 def _after_pruning(has: Test, bounds: Bounds, growth: int) -> Conversation[Bounds]:
-    """Narrow the bounds after the node has pruned more, with at most two guesses: that it has pruned as many
-    checkpoints as the chain has grown by since the last check (`growth`), or only a few."""
+    """Narrow the search `bounds` for the oldest checkpoint of a node that has pruned more, with at most two requests.
+
+    The first guess is a fixed retention window: the node has pruned about `growth` checkpoints, as many as the chain
+    has gained since the last check. The second guess is that it has pruned only a few.
+    """
     expected = bounds.lacking + growth
     guesses = (expected + _WINDOW_TOLERANCE, expected - _WINDOW_TOLERANCE, bounds.lacking + _USUAL_PROGRESS)
     for _ in range(2):

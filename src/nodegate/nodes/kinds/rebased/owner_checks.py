@@ -20,7 +20,8 @@ from nodegate.nodes.kinds.rebased.check_reads import Age, call, items, listing_o
 MAX_OWNERS: Final = 3
 OBJECTS_PER_OWNER: Final = 8
 MAX_DATED: Final = 12
-"""The most transactions whose checkpoints one test looks up."""
+"""The most transactions whose age is looked up in one test of a node's owner index, to find objects that are old
+enough."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,20 +36,27 @@ class OldObject:
 
 
 def old_owners(reading: Reading, first: str, skipped: int) -> Conversation[list[str]]:
-    """Ask a witness for addresses that were in use before the transaction `first`, or failing that, early in its own
-    history. `reading` is the witness's. The search skips `skipped` windows of checkpoints, in which earlier tests have
-    found nothing."""
+    """Ask a reference node for accounts that are likely to own old objects, with which to test another node's index.
+
+    - `reading`: the reference node's last probe result.
+    - `first`: the oldest transaction that the tested node has indexed. The accounts were active before it or, if the
+      reference node does not reach back that far, in the older half of its history.
+    - `skipped`: the number of checkpoint ranges to skip, because earlier tests have found nothing in them.
+    """
     (start,) = yield from reads.ages(first)
     lowest = reading.first_block or 0
     offset = skipped * reads.WINDOW_CHECKPOINTS
     if start.checkpoint is not None and start.checkpoint > lowest:
         latest = start.checkpoint - 1 - offset % (start.checkpoint - lowest)
-    else:  # stay well above the checkpoints that the witness may have pruned since its last probe
+    else:
+        # Start in the middle of the reference node's history, because it may have pruned its oldest checkpoints by now.
         latest = max(lowest, (lowest + (reading.height or 0)) // 2 - offset)
     owners = yield from _owners_until(max(lowest, latest - reads.INDEX_MARGIN))
     if not owners:
         owners = yield from _owners_until(latest)
-    if not owners:  # no users' transactions in these windows; the event index can reach further back
+    if not owners:
+        # The searched checkpoints have no user transactions. Try the senders of events, whose index can reach further
+        # back.
         cursor = {"txDigest": first, "eventSeq": "0"}
         (page,) = yield from results(call("iotax_queryEvents", {"All": []}, cursor, reads.MAX_PAGE, True))
         owners = [sender for each in items(page, "data") if (sender := reads.address_of(dig(each, "sender")))]
@@ -56,16 +64,20 @@ def old_owners(reading: Reading, first: str, skipped: int) -> Conversation[list[
 
 
 def _owners_until(height: int) -> Conversation[list[str]]:
-    """The owners of the objects that were written in the window of checkpoints that ends at `height`. Owners of new
-    objects come first, because they are more likely to have left them unchanged."""
+    """Return the owners of objects that were written in the `WINDOW_CHECKPOINTS` checkpoints up to `height`. Owners of
+    newly created objects come first, because they are more likely to have left them unchanged."""
     effects = [each for _, each in (yield from reads.effects_until(height))]
     entries = (entry for part in ("created", "mutated") for each in effects for entry in items(each, part))
     return [each.owner for each in map(object_of, entries) if each is not None and each.owner]
 
 
 def old_objects(reading: Reading, first: str, owners: Sequence[str]) -> Conversation[set[OldObject]]:
-    """Ask a witness for objects of the `owners` and of the zero address. Objects that have changed since the
-    transaction `first` are left out. `reading` is the witness's."""
+    """Ask a reference node for old objects of the `owners` and of the zero address, which the tested node should list
+    too.
+
+    `first` is the oldest transaction that the tested node has indexed; objects that have changed since are left out.
+    `reading` is the reference node's last probe result.
+    """
     owners = [*owners, reads.ZERO_ADDRESS]
     # Requesting the storage rebate makes the witness read the objects themselves, not just its index, which may be
     # outdated.
@@ -89,8 +101,8 @@ def old_objects(reading: Reading, first: str, owners: Sequence[str]) -> Conversa
         written_by = (reading.first_block or 0) if age.is_gone else age.checkpoint
         if written_by is None or (age.checkpoint and age.checkpoint >= (start.checkpoint or 0)):
             continue
-        # A node initialises an empty index with the genesis objects, so even one that was restored from a snapshot
-        # lists them.
+        # Listing an object proves that the index is complete only if the object is clearly older than the index.
+        # Genesis objects prove nothing: every new index starts with them, even on a node restored from a snapshot.
         is_proof = age.checkpoint != 0 and written_by + reads.INDEX_MARGIN < (start.checkpoint or 0)
         objects.add(OldObject(id=found.id, version=found.version, owner=owner, is_proof=is_proof))
     return objects
@@ -111,7 +123,8 @@ def listed(objects: Collection[OldObject]) -> Conversation[dict[OldObject, bool]
             missing.append(each)
         elif entry is not None and entry.version == each.version:
             found[each] = True
-    # The node may be ahead of the witness, and know that an object has just left its owner.
+    # Look up the missing objects before counting them against the node. It may be ahead of the reference node, and know
+    # that they have just changed owners.
     missing = missing[:OBJECTS_PER_OWNER]
     current = yield from results(*(call("iota_getObject", each.id) for each in missing))
     return found | {

@@ -27,8 +27,8 @@ class Write:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StateSample:
-    """The reference for a spot check: recent writes, up to the checkpoint `height`, of the chain's `clock` object and
-    of a `coin` that has paid for gas."""
+    """The objects on which a pool's nodes are compared, with the versions that they had by the checkpoint `height`.
+    `clock` is the chain's clock object, and `coin` is a coin that has recently paid for gas."""
 
     height: int
     clock: Write | None = None
@@ -41,11 +41,12 @@ class StateSample:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StateReport:
-    """One node's responses to a spot check.
+    """One node's responses to a comparison of object state, which samples the chain's clock and one coin.
 
-    `objects` has its current versions of the sampled objects, by id. `coins`, `owned` and `balance` are what it reports
-    for the owner of the sampled coin; `balance` is None if the coins changed during the reads. `indexed_by` is a
-    checkpoint at or before which the node's indexes begin. It is read only if they lack the sampled coin.
+    - `objects`: the node's current versions of the sampled objects, by id.
+    - `coins`, `owned`, `balance`: the coins, objects and balance that it reports for the coin's owner. `balance` is
+      None if the coins changed while they were read.
+    - `indexed_by`: a checkpoint at or before which its indexes begin. Set only if they lack the sampled coin.
     """
 
     objects: Mapping[str, reads.ObjectVersion] = field(default_factory=dict)
@@ -63,7 +64,8 @@ class StateReport:
 
 
 def sample(height: int) -> Conversation[StateSample | None]:
-    """The sample for the checkpoint `height`, which is the same on all correct nodes."""
+    """Ask a node for objects to compare nodes on: the clock and a gas coin, as written shortly before or in the
+    checkpoint `height`. All correct nodes yield the same choice. Return None if neither is found."""
     clocks = []
     coins = []
     for checkpoint, effects in (yield from reads.effects_until(height)):
@@ -79,7 +81,8 @@ def sample(height: int) -> Conversation[StateSample | None]:
 
 
 def report(reading: Reading, wanted: StateSample) -> Conversation[StateReport]:
-    """Read the sample's objects from a node with this `reading`, and what its indexes have for the coin's owner."""
+    """Ask a node for its current versions of the `wanted` objects. If its last probe result `reading` shows that it has
+    indexes, also ask for the coins, objects and balance of the sampled coin's owner."""
     ids = [each.object.id for each in wanted.writes]
     get_objects = call("iota_multiGetObjects", ids, {"showOwner": True, "showContent": True})
     coin = wanted.coin.object if wanted.coin else None

@@ -20,23 +20,25 @@ from nodegate.nodes.kinds.jsonrpc import Call
 from nodegate.nodes.kinds.rebased.calls import ask, system_state
 
 RELEARN_SECONDS: Final = 3600
-"""Seconds, by checkpoint timestamps, after which the test's dynamic field is chosen again for a node that fails the
-test. The node may have moved to another network. Choosing needs the system state, which is too large to request for
-each test."""
+"""Seconds after which a node that fails the index test gets a newly chosen object to look up, since it may have moved
+to another network. Choosing one needs the system state, which is too large to request for each test. Time is measured
+by checkpoint timestamps."""
 
 IS_COMPLETE: Final = "known_state_index"
 _TABLE = "known_rates_table"
 _EPOCH = "known_rates_epoch"
 _CHOSEN_AT = "known_rates_at"
 LEARNED: Final = (IS_COMPLETE, _TABLE, _EPOCH, _CHOSEN_AT)
-"""Learned options; never part of a node's record."""
+"""The options in which probes remember whether a node's indexes are complete, and which exchange rate they look up to
+test that. Operators cannot set them."""
 
 _OBJECT_ID: Final = re.compile(r"0x[0-9a-f]{64}")
 
 
 def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scalar]]:
-    """Run the test and return the learned options, which stay unchanged if a call fails. `time` is that of the node's
-    newest checkpoint."""
+    """Test whether a node's indexes of current state are complete, by looking up an old object in them. Return the
+    result as node options; if a call fails, the earlier result in `known` is kept. `time` is the timestamp of the
+    node's newest checkpoint."""
     found = {name: known[name] for name in LEARNED if name in known}
     is_recent = 0 <= time - int(found.get(_CHOSEN_AT, 0)) < RELEARN_SECONDS
     is_chosen = _TABLE in found and (is_recent or found.get(IS_COMPLETE))
@@ -55,8 +57,8 @@ def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scal
 
 
 def _oldest_rate(state: Any) -> tuple[int, str] | None:
-    """The epoch and the table of the oldest exchange rate after genesis. None during epoch 0, when there is none
-    yet."""
+    """Find the oldest staking exchange rate after genesis in the chain's system `state`. Return its epoch and the id of
+    the table that holds it; None during epoch 0, when there is none yet."""
     validators = dig(state, "activeValidators")
     if not isinstance(validators, list) or not optional_quantity(dig(state, "epoch")):
         return None

@@ -18,7 +18,7 @@ from nodegate.nodes.kinds.rebased_grpc.checkpoints import read_checkpoints
 from nodegate.nodes.kinds.rebased_grpc.requests import EXECUTE, LEDGER, SERVICE_INFO
 from nodegate.nodes.kinds.responses import responses_of
 
-# Field numbers in the response, and their names in the read mask.
+# The protobuf field numbers in a `GetServiceInfo` response. `_MASK` has the names by which the request selects them.
 _CHAIN = 1
 _EPOCH = 3
 _HEIGHT = 4
@@ -105,7 +105,7 @@ def _message(response: Answer) -> bytes:
 
 
 def _first(message: int | bytes | None) -> int | bytes | None:
-    """The first field of a message in a field."""
+    """Return field 1 of a nested protobuf message; None if it is absent, or if `message` is not a message."""
     if not isinstance(message, bytes):
         return None
     return protobuf.fields(message).get(1)
@@ -120,7 +120,8 @@ def _number(value: int | bytes | None, name: str) -> int:
 
 
 def _identifier(digest: int | bytes | None) -> str | None:
-    """The network as the JSON-RPC names it: by the first bytes of the first checkpoint's digest."""
+    """Return the chain id in the form that the JSON-RPC API uses: the first four bytes of the genesis checkpoint's
+    `digest`, in hex."""
     if isinstance(digest, bytes) and len(digest) >= 4:
         return digest[:4].hex()
     return None

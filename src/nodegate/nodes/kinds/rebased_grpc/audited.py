@@ -1,6 +1,8 @@
-"""Translates between gRPC's messages and the JSON that audits compare. Pure.
+"""Converts gRPC messages to JSON, so that audits can compare two nodes' responses, and builds the audits' gRPC
+requests. Pure.
 
-The rules in `data/audits.toml` name the fields of `_transaction`. Long values become their hashes."""
+The rules in `data/audits.toml` refer to the JSON field names defined here. Long values are replaced by their hashes.
+"""
 
 from __future__ import annotations
 
@@ -37,10 +39,11 @@ _MASK_WITHOUT_OBJECTS = _MASK[:-2]
 _MAX_MESSAGE_BYTES = 2**24
 _MIN_INFLATED_BYTES = 2**17
 _MAX_INFLATION = 20
-"""With the line above, limits the work for a small compressed request. Transactions consist mostly of ids and signatures."""
+"""A compressed request may expand to this many times its size, plus `_MIN_INFLATED_BYTES`. That limits the work that a
+small request can cause. Real transactions compress poorly, since they consist mostly of ids and signatures."""
 _GZIP = 16 + zlib.MAX_WBITS
 
-# The fields of an `ExecutedTransaction`.
+# The protobuf field numbers of the gRPC message `ExecutedTransaction`.
 _TRANSACTION = 1
 _EFFECTS = 3
 _EVENTS = 4
@@ -64,7 +67,8 @@ def executed_digests(path: str, request: bytes) -> list[str]:
 
 
 def executions(response: bytes, digests: list[str]) -> list[dict[str, Any] | None]:
-    """What a response says about each of these transactions; None where it reports an error. Raises Malformed."""
+    """Convert a gRPC response to one JSON object for each transaction in `digests`, or None where the node reports an
+    error for it. Raises Malformed."""
     results = children(_message(response), 1)
     if len(results) != len(digests):
         raise Malformed("the response has another number of results")
@@ -72,7 +76,7 @@ def executions(response: bytes, digests: list[str]) -> list[dict[str, Any] | Non
 
 
 def request_of(method: str, params: list[Any]) -> tuple[str, bytes]:
-    """The path and body of an audit's call, which looks up a transaction or a checkpoint."""
+    """Build the gRPC path and body with which an audit looks up a transaction or a checkpoint on a second node."""
     if method != LOOKUP:
         request = digest_request(int(params[0]))
         return request.path, request.body
@@ -83,21 +87,22 @@ def request_of(method: str, params: list[Any]) -> tuple[str, bytes]:
 
 
 def result_of(method: str, params: list[Any], response: bytes) -> dict[str, Any] | None:
-    """The result of a call from `request_of`; None after any error."""
+    """Convert the gRPC response to an audit's lookup of a transaction or a checkpoint to JSON; None after any error."""
     try:
         if method != LOOKUP:
             return _present(digest=digest_in(_message(response))) or None
         (result,) = executions(response, params[:1])
     except Malformed:
         return None
-    # The digest of no events proves nothing, because pruned ones look the same.
+    # Do not compare the events' digest if the node has returned no events, because it may have pruned them.
     if result is not None and "events" not in result:
         result.pop("eventsDigest", None)
     return result
 
 
 def _message(body: bytes, max_bytes: int = _MAX_MESSAGE_BYTES) -> bytes:
-    """The first message, which is the only one that a node or a client reads. Raises Malformed."""
+    """Return the first gRPC message in an HTTP body, decompressed. Nodes and clients ignore any further ones. Raises
+    Malformed."""
     length = int.from_bytes(body[1:GRPC_PREFIX_BYTES])
     message = body[GRPC_PREFIX_BYTES : GRPC_PREFIX_BYTES + length]
     if len(body) < GRPC_PREFIX_BYTES + length:
@@ -115,7 +120,10 @@ def _message(body: bytes, max_bytes: int = _MAX_MESSAGE_BYTES) -> bytes:
 
 
 def _transaction(result: bytes, digest: str) -> dict[str, Any] | None:
-    """A result without any field still says that the transaction with this `digest` was executed."""
+    """Convert one transaction's result from protobuf to the JSON that audits compare; None if it is an error.
+
+    A result that omits its digest gets `digest`, because even an empty result claims that the transaction was executed.
+    """
     if not children(result, 1):
         return None
     executed = child(result, 1)
@@ -139,7 +147,8 @@ def _event(event: bytes) -> dict[str, Any]:
 
 
 def _objects(objects: bytes) -> list[dict[str, Any]]:
-    """Those that have an id, by which they are paired with the other node's."""
+    """Convert a transaction's input or output objects from protobuf to JSON. Objects without an id are dropped, because
+    an audit needs the id to pair them with the other node's objects."""
     found = (
         _present(
             id=_hex(wrapped(each, 1, 1)),

@@ -17,11 +17,12 @@ PATH = f"{LEDGER}/StreamCheckpoints"
 HEIGHT_HEADER = b"x-iota-checkpoint-height"
 """The response header with the node's newest checkpoint when the call began."""
 
-# The request's fields.
+# The protobuf field numbers of the first and last checkpoint in a `StreamCheckpoints` request.
 _START = 1
 _END = 2
 
-# The fields of a response, which has one of them. Those with a checkpoint's number have it in their own first field.
+# The protobuf field numbers of a `StreamCheckpoints` response, which has exactly one of these five fields. Headers,
+# progress reports and end markers have the checkpoint's number in their field `_NUMBER`.
 _HEADER = 1
 _TRANSACTIONS = 2
 _EVENTS = 3
@@ -36,7 +37,7 @@ def parse_height(text: bytes) -> int | None:
 
 
 class Place(Enum):
-    """Where a stream is after a message."""
+    """The position of a checkpoint stream after a message: at the start of a checkpoint, within one, or between two."""
 
     BEGUN = auto()
     """The message has begun a checkpoint."""
@@ -46,9 +47,11 @@ class Place(Enum):
 
 
 class Cursor:
-    """The first checkpoint that a stream's client has yet to get. Messages are passed with gRPC's prefix.
+    """Tracks which checkpoint the client of a `StreamCheckpoints` call needs next, so that another node can continue
+    the stream.
 
-    Raises Malformed for a request that cannot be read."""
+    All messages are passed in with gRPC's five-byte prefix. Raises Malformed if the `request` cannot be parsed.
+    """
 
     def __init__(self, request: bytes) -> None:
         message = _uncompressed(request)
@@ -58,17 +61,20 @@ class Cursor:
         start = _integer(known, _START)
         # A request with only an end asks for that one checkpoint.
         self.next = self._last if start is None else start
-        """None while a stream that starts at the newest checkpoint has not shown which that is."""
+        """The first checkpoint that the client has not fully received. None if the request starts at the newest
+        checkpoint, and the node has not yet said which that is."""
         self._is_within = False
 
     def begin(self, height: int | None) -> None:
-        """Note that a node whose newest checkpoint is `height` has accepted the call."""
+        """Record that a node has accepted the call. If the client has asked to start at the newest checkpoint, that is
+        now known to be `height`."""
         self._is_within = False
         if self.next is None:
             self.next = height
 
     def read(self, message: bytes | None) -> Place:
-        """Follow a message; None stands for a piece of a large one. Raises Malformed."""
+        """Update the position with the next message from the node, and return where the stream now is. Pass None for a
+        fragment of a large message. Raises Malformed."""
         kind, content = (_TRANSACTIONS, b"") if message is None else _payload(message)
         if kind == _HEADER:
             self.next = _number_in(content)
@@ -82,20 +88,24 @@ class Cursor:
         return Place.WITHIN if self._is_within else Place.BETWEEN
 
     def is_complete(self, height: int | None) -> bool:
-        """Whether a node that has ended the call without an error has sent all of it. `height` is as in `begin`.
+        """Whether a stream that the node has ended without an error has delivered every requested checkpoint. `height`
+        is the node's newest checkpoint when it accepted the call.
 
-        A node that shuts down ends its streams in the same way, but only while they wait for a new checkpoint."""
+        The status does not show this: a node that shuts down also ends streams without an error, if they are waiting
+        for a new checkpoint.
+        """
         if self._last is None:
             return False
         return height is None or height >= self._last or (self.next or 0) > self._last
 
     @property
     def has_rest(self) -> bool:
-        """False once the last requested checkpoint has been passed."""
+        """Whether the client is still waiting for any of the checkpoints that it has requested."""
         return self._last is None or self.next is None or self.next <= self._last
 
     def request(self) -> bytes:
-        """The request for the rest, with the original's mask and filters."""
+        """Build the request with which another node continues the stream. It starts at the client's next checkpoint,
+        and keeps the original request's other fields."""
         return framed((b"" if self.next is None else number(_START, self.next)) + self._other_fields)
 
 

@@ -13,20 +13,23 @@ SERVICE_INFO = f"{LEDGER}/GetServiceInfo"
 EXECUTE = "/iota.grpc.v1.transaction_execution_service.TransactionExecutionService/ExecuteTransactions"
 
 _CHECKPOINT_FIELDS = {"GetCheckpoint": 2, "StreamCheckpoints": 1}
-"""The request's field for the number of its first checkpoint."""
+"""For each gRPC method that reads checkpoints, the number of the request field that names the first one."""
 
 _ID_FIELDS = {"GetTransactions": (1,), "GetObjects": (1, 1)}
-"""The path to the id in each item of a lookup."""
+"""For each gRPC method that looks up several items, the protobuf field numbers that lead to the id within one requested
+item."""
 
 _VERSION_FIELD = 2
-"""In a reference to an object. Without it, the call reads the current version, which every node has."""
+"""The protobuf field number of the version in a reference to an object. A request without a version reads the current
+one, which every node has."""
 
 _BCS_FIELD = 2
 _SUBMISSION = cast(Submission, audits_of("rebased").submission)
 
 
 def may_read_before(path: str, message: bytes, checkpoint: int) -> bool:
-    """True unless the request shows that it needs nothing from before this checkpoint."""
+    """Whether a gRPC request may need data from before `checkpoint`. True whenever the request does not rule that
+    out."""
     method = path.rpartition("/")[2]
     try:
         if method in _CHECKPOINT_FIELDS:
@@ -58,5 +61,6 @@ def subjects_of(path: str, message: bytes, at_most: int | None = None) -> list[b
 
 
 def _requests(message: bytes) -> list[bytes]:
-    """The items of a lookup. A message of its own wraps their list."""
+    """Return the individual items of a `GetTransactions` or `GetObjects` request, whose list is nested in a wrapper
+    message."""
     return children(child(message, 1), 1)

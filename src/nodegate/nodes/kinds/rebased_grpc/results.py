@@ -21,7 +21,8 @@ def lacks(message: bytes) -> list[bool]:
 
 
 def merged(first: bytes, second: bytes) -> bytes | None:
-    """The `first` response, in which the items that only the `second` has are filled in. None if their items differ in number."""
+    """Combine two nodes' responses to the same lookup: return `first`, with the items that it lacks taken from
+    `second`. Return None if they have different numbers of items, or cannot be parsed."""
     try:
         pairs = zip(children(first, _RESULTS), children(second, _RESULTS), strict=True)
         items = [other if _is_lacking(own) else own for own, other in pairs]
@@ -31,7 +32,8 @@ def merged(first: bytes, second: bytes) -> bytes | None:
 
 
 def _is_lacking(item: bytes) -> bool:
-    """An empty item counts too: a node returns that for an unknown transaction if the call asks only for its checkpoint and time."""
+    """Whether one item of a lookup's response says that the node lacks the data. An empty item does too: a node returns
+    that for an unknown transaction if the call asks only for its checkpoint and time."""
     parts = fields(item)
     status = parts.get(_ERROR)
     return parts == {1: b""} or (isinstance(status, bytes) and fields(status).get(1) in MISSING)

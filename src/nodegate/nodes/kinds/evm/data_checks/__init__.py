@@ -1,6 +1,9 @@
-"""The data checks of EVM nodes. A round's spot check compares logs, a receipt and a balance (`samples`, `spot_checks`).
-Between rounds, `capabilities` probes how far back each node has logs (`log_retention`), and whether it honours the
-block parameter (`block_parameter`)."""
+"""Checks that the EVM nodes of a pool return correct data.
+
+A spot check compares one block's logs, a receipt and a balance between nodes: the module `samples` chooses the blocks,
+and `spot_checks` judges the responses. Separately, `capabilities` tests each node for how far back it has logs
+(`log_retention`), and for whether it honours the block parameter of state reads (`block_parameter`).
+"""
 
 from __future__ import annotations
 
@@ -23,24 +26,26 @@ block time."""
 
 
 class EvmChecks(CapabilityProbes):
-    """All data checks of an EVM pool: the spot check in each round, and the inherited capability probes."""
+    """All checks of an EVM pool's data. This class compares logs, a receipt and a balance between nodes. Its base class
+    tests each node's log retention and use of the block parameter."""
 
     spot: SpotCheck | None = None
     """The blocks that the latest spot check has used."""
     _spot_at = -inf
     _indexed: tuple[samples.IndexedBlock, ...] = ()
-    """The latest blocks for which a spot check found the same logs or receipt on all nodes, newest first. A node that
-    later lacks this data has lost it, and is not merely slow to index."""
+    """The most recent blocks whose logs or receipt were the same on all nodes in a spot check, newest first. They are
+    queried again later: a node that then lacks this data has lost it, and is not merely slow to index."""
     _votes: Mapping[str, Mapping[Check, Evidence]] = {}
-    """The responses of this round's voting nodes, by node id. Empty if they are too few for `learn` to rely on."""
+    """The responses to the latest spot check, by node id, from the nodes that may vote. Empty if too few nodes
+    responded to draw conclusions about the chain."""
 
     def is_spot_check_due(self, pool: CheckedPool, now: Instant) -> bool:
         interval = min(pool.view.step or 0.0, MAX_SPOT_INTERVAL)
         return _rechecks_data(pool.state) or now - self._spot_at >= interval
 
     def heights(self, pool: CheckedPool, low: int) -> set[int]:
-        """Return the heights of earlier spot checks' blocks that may be reused. The round queries them to confirm that
-        no reorg has replaced them."""
+        """Return the heights of the blocks that earlier spot checks have used and the next one may reuse. Their hashes
+        are fetched again, to confirm that no reorg has replaced them."""
         if self.spot is None:
             return set()
         earlier = []
@@ -102,11 +107,12 @@ class EvmChecks(CapabilityProbes):
             self.has_stray_blooms = True
 
     def _choose(self, state: PoolState, planned: Round, reports: Reports) -> SpotCheck | None:
-        """Choose the blocks for a round's spot check. Return None if the nodes agree on no recent block."""
+        """Choose the blocks whose logs, receipt and balance the nodes will be compared on. Return None if the nodes
+        agree on no recent block."""
         agreed = agreed_hashes(reports, state.electorate(planned, planned.members))
         canonical = samples.canonical_samples(reports, agreed, planned.low, planned.view.trust)
-        # Balances are normally compared at the height that all nodes have reached. If the nodes agree on no block
-        # there, as during a reorg, a slightly older one is used. Without one, the spot check is skipped.
+        # Skip the spot check unless the nodes agree on a recent block. Balances are compared at that block, and pruned
+        # nodes have no older state.
         if not canonical or planned.low - canonical[0].block.height > samples.MAX_STATE_DEPTH:
             return None
         heads = {name: report.head for name, report in reports.items() if report.head is not None}
@@ -118,7 +124,8 @@ class EvmChecks(CapabilityProbes):
     def _recheck(
         self, state: PoolState, last: SpotCheck, new: SpotCheck, agreed: Mapping[int, str]
     ) -> SpotCheck:
-        """Return the planned spot check `new`, changed to reuse the blocks on whose data the nodes differed in `last`.
+        """Return the planned spot check `new`, with its blocks replaced by those on which the nodes differed in the
+        previous check, `last`.
 
         Asking for the same block again reveals whether a node was merely slow to index it. A block on which the nodes
         agreed is not reused: it may be empty, and then cannot reveal missing data.
@@ -142,8 +149,9 @@ class EvmChecks(CapabilityProbes):
         return replace(new, indexed=next(ancestors, None), is_recheck=True)
 
     def _indexed_to_recheck(self, state: PoolState) -> list[BlockSample]:
-        """The blocks of earlier, passed spot checks to query again while nodes differ on logs or receipts; otherwise
-        empty. A node that now lacks even their data has lost its index, and is not merely slow to index new blocks."""
+        """Return blocks whose logs and receipts all nodes have returned before, to be queried again; empty unless nodes
+        currently differ on logs or receipts. A node that now lacks this older data has lost its index, and is not
+        merely slow to index new blocks."""
         return (
             [each.sample for each in self._indexed]
             if state.pending_checks & {Check.LOGS, Check.RECEIPT}

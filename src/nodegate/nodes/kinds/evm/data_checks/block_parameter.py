@@ -47,7 +47,8 @@ class ParameterProbe:
         nothing."""
         if balances is None:
             return self
-        # An empty account proves nothing, because its balance at the first block is usually zero too.
+        # A latest balance of zero says nothing about the node, because the balance at the first block is usually zero
+        # too. Keep the earlier result, if any.
         if balances.latest <= {0}:
             return ParameterProbe(result=self.result or BlockParameter.HONOURED)
         if balances.first not in balances.latest:

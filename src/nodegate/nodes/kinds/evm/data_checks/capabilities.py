@@ -100,7 +100,8 @@ class Limitation(StoredEntry):
 
 
 class CapabilityProbes(DataChecks[NodeCapabilities]):
-    """The part of EVM's checks that runs between rounds."""
+    """Tests each EVM node of a pool for how far back it has logs, and for whether it honours the block parameter of
+    state reads."""
 
     stored = ("limitations", Limitation)
     has_stray_blooms = False
@@ -108,7 +109,8 @@ class CapabilityProbes(DataChecks[NodeCapabilities]):
     _idle_providers: Mapping[str, Node] = {}
 
     def report(self, pool: CheckedPool, consensus: Consensus) -> Consensus:
-        # A backup node that has begun to serve clients is probed at once, unless that counts against a quota.
+        # When an idle backup provider starts serving clients, make its tests due at once, unless they count against a
+        # quota.
         for name, node in self._idle_providers.items():
             if name not in pool.idle_providers and name in self.findings and metered_interval(node) is None:
                 self.findings = {**self.findings, name: replace(self.findings[name], due_at=-inf)}
@@ -122,7 +124,8 @@ class CapabilityProbes(DataChecks[NodeCapabilities]):
         )
 
     def reset(self) -> None:
-        """Restart all nodes' probes. The old results apply until new ones exist."""
+        """Discard the progress of every node's tests of log retention and of the block parameter, and make them due at
+        once. Their last results apply until there are new ones."""
         self.findings = {name: NodeCapabilities.of(*each.conclusion) for name, each in self.findings.items()}
 
     def save(self, finding: NodeCapabilities) -> Mapping[str, object] | None:
@@ -158,8 +161,9 @@ class CapabilityProbes(DataChecks[NodeCapabilities]):
         parameter = old.parameter.after(await pool.link.ask(node.id, read_balances, can_wait=True))
         logs = self._resume_search(pool, member)
         steps = 0
-        # Use the provider's declared quota, not its standby quota, so that the search finishes before a failover needs
-        # its result. A longer pause afterwards makes up for the calls.
+        # The number of search steps depends on the provider's full quota, not on the smaller one that applies while it
+        # is an idle backup. The search then finishes before a failover needs its result. A longer pause afterwards
+        # makes up for the calls.
         is_metered = metered_interval(pool.idle_providers.get(node.id, node)) is not None
         while (
             steps < (MAX_METERED_STEPS if is_metered else MAX_STEPS) and (target := logs.target) is not None
@@ -187,8 +191,8 @@ class CapabilityProbes(DataChecks[NodeCapabilities]):
             return search
         if search.missing is not None:
             return search.watching(search.missing, search.witness, floor, member.height)
-        # A node with complete logs must have the oldest logs that any node has returned. Only trusted nodes' logs
-        # count, because a third party could invent some.
+        # Find the oldest logs that this node or a trusted one has returned: a node that has pruned nothing must have
+        # them. Other third parties' logs are not used, because they could be invented.
         ejected = pool.state.disputes.ejected
         trusted = [node for node, *_ in pool.candidates if not node.is_third_party and node.id not in ejected]
         searches = [search, *(self._of(node.id).logs for node in trusted)]

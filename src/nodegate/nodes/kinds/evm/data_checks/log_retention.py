@@ -56,15 +56,15 @@ class LogSearch:
     missing: int | None = None
     """The height of the newest block whose logs the node provably omits."""
     checks: tuple[LogWitness | int, ...] = ()
-    """The blocks still to query in order to verify a known retention limit without a full search. For an `int` height
-    the node should return no logs; a `LogWitness` is a block known to have logs, which the node should return."""
+    """The blocks still to query in order to verify, without a full search, that the node's logs begin where they did
+    before. A plain height should yield no logs. A `LogWitness` is a block whose logs the node should return."""
     low: int = 0
     """The first height of the range that remains to be searched."""
     high: int = 0
     """The exclusive end of the range of heights that remains to be searched."""
     stride: int = 0
-    """The most blocks that the next query may lie above the start of the remaining range. A small value, doubled after
-    each query without logs, finds a nearby retention limit faster than bisection does."""
+    """The maximum distance, in blocks, of the next query from the low end of the range being searched. If the node's
+    oldest logs are expected near that end, it starts small and doubles, which is faster than bisection."""
     floor: int = 1
     """The height of the oldest block that the node claims to have."""
     head: int = 0
@@ -133,8 +133,8 @@ class LogSearch:
                 stride=1 if has_moved else self.head,
                 has_moved=has_moved,
             )
-        # This node was asked for old logs that another node has, and its response shows neither that it has them nor
-        # that it has pruned them. So the next query falls back to the oldest logs that it has returned itself.
+        # The node's response about another node's old logs was inconclusive. So ask next for the oldest logs that this
+        # node has returned itself.
         if self.witness is not None and self.witness != witness:
             return replace(self, checks=(self.witness,))
         # If an earlier full search found no logs at all on this node, its result is kept instead of searching again.

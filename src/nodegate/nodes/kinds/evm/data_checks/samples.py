@@ -17,10 +17,10 @@ MAX_STATE_DEPTH = 16
 """The maximum depth in blocks below the head at which balances are compared. Even pruned nodes have that state."""
 
 MAX_INDEXED_AGE = 32
-"""The age, in blocks, at which the newest reference block for detecting lost logs counts as outdated.
+"""The age, in blocks, at which a reference block is replaced even by a worse one, such as a block without logs.
 
-The daemon remembers blocks that have passed a spot check, so that it can later notice if a node has lost their data. It
-normally passes over poor references, such as blocks without logs, but accepts them once its newest one is this old.
+A reference block is one that has passed a spot check. The daemon asks for its logs and receipts again later, to notice
+if a node has lost them.
 """
 
 MAX_INDEXED_BLOCKS = 3
@@ -57,12 +57,13 @@ class IndexedBlock:
 def with_indexed(
     blocks: Sequence[IndexedBlock], new: IndexedBlock, *, is_partial: bool = False
 ) -> tuple[IndexedBlock, ...]:
-    """Add a block that has passed a spot check to those remembered for detecting lost logs and receipts, newest first.
+    """Return the reference `blocks` with `new` added in front. These blocks have passed a spot check, and are queried
+    again later to detect that a node has lost logs or receipts.
 
-    The new block is not added if it is a worse reference than a recent remembered one: if it has no logs, or if a node
-    that returned logs for the remembered block has returned none for the new one.
+    While the newest reference is recent, `new` is not added if it is worse. It is worse if it has no logs, or if a node
+    that returned logs for the newest reference has returned none for it.
 
-    - `is_partial`: whether the round covered only part of a large pool, so that absent nodes are expected.
+    - `is_partial`: only some nodes of a large pool were checked, so an absent node does not make `new` worse.
     """
     height = new.sample.block.height
     if blocks:
@@ -75,10 +76,10 @@ def with_indexed(
 
 
 def with_forged_heights(reports: Mapping[str, BlockReport], trust: Trust) -> Mapping[str, BlockReport]:
-    """Return the nodes' reports, with the heights at which a third party has provably altered the header.
+    """Return the nodes' block reports, with each third party's provably altered headers listed in `forged`.
 
-    The proof is another node's copy of the header that matches the block hash and has a different logs bloom. A header
-    that merely fails to match its hash proves nothing, because some node software omits fields.
+    A header is provably altered if its logs bloom differs from that of another node's copy that matches the block hash.
+    A header that merely fails to match its hash proves nothing, because some node software omits fields.
     """
     if not trust.owners:
         return reports
@@ -118,8 +119,8 @@ def _confirmed(copies: Mapping[str, BlockSample], trust: Trust) -> BlockSample:
     A node can be ejected if its logs do not fit the block's logs bloom, so a forged bloom must not be used. The bloom
     is taken from a header that matches the block's hash, or else chosen by a vote of the nodes.
     """
-    # The nodes vote on which of the block's transactions gets its receipt checked. If trusted nodes disagree, none is
-    # checked: only some node implementations list system transactions, or have receipts for them.
+    # Each node's copy of the block suggests a transaction whose receipt to check, and the majority decides. If trusted
+    # nodes suggest different ones, no receipt is checked: one may be a system transaction that some nodes lack.
     transactions = {name: each.transaction for name, each in copies.items()}
     is_disputed = len({each for name, each in transactions.items() if trust.is_trusted(name)}) > 1
     transaction = None if is_disputed else trust.elect(transactions)

@@ -22,16 +22,16 @@ def compare(
     """Compare the nodes' responses to a spot check, and yield each conclusive result for a node and check.
 
     Responses are ranked by how well they fit the block's header, such as its logs bloom. The majority among the
-    best-fitting ones counts as correct. A third party's response is ignored if it fits better than the trusted nodes'
-    do, or than other owners confirm, because logs can be forged to fit a bloom.
+    best-fitting ones counts as correct. Logs can be forged to fit a bloom, so a third party cannot raise the bar alone:
+    its response is ignored if no trusted node's fits as well or, without trusted nodes, too few other owners' do.
 
     - `lost`: the (node id, check) pairs for which a node lacks data that it has returned before.
     """
     for check in Check:
         evidence = {name: each[check] for name, each in responses.items() if check in each}
         large = {name: each for name, each in evidence.items() if each.digest is None}
-        # If a trusted node or enough owners have sent a response that is too large to read, contents cannot be
-        # compared. All non-empty responses then count as equal, and only empty ones fail.
+        # A response that was too large to read cannot be compared. If it comes from a trusted node or from several
+        # independent owners, all non-empty responses count as equal to it, and only empty ones fail.
         if trust.confirms(large):
             unread = next(iter(large.values()))
             evidence |= {name: unread for name, each in evidence.items() if each.items}
@@ -44,8 +44,8 @@ def compare(
             winner: str | None = values[finalists[0]]
         else:
             winner = Electorate(finalists, ejected, trust).elect({name: values[name] for name in finalists})
-        # If no response has won a majority, a difference casts suspicion on both sides. So nodes that may not vote are
-        # left out, to keep them from making other nodes look wrong.
+        # Without a majority, any two nodes that differ both become suspect. Leave out the nodes that may not vote, so
+        # that they cannot cast suspicion on others.
         if winner is None:
             evidence = {name: each for name, each in evidence.items() if trust.has_vote(name)}
         comparison = _Comparison(
@@ -154,12 +154,13 @@ class _Comparison:
 
 
 def _is_refuted(own: Evidence, rival: Evidence, is_majority: bool) -> bool:
-    """Whether another node's response `rival` proves the response `own` wrong, if both fit the block header equally
-    well.
+    """Whether the logs in another node's response `rival` prove the response `own` wrong. Both must fit the block
+    header equally well.
 
-    Conflicting logs are a fault. Extra logs in `own` are not, because only some node implementations return system
-    logs. Missing logs are a fault if `rival` is the majority's response, unless the block's logs bloom does not cover
-    them either.
+    - If `own` has additional logs, it is not wrong: only some node software returns system logs.
+    - If `own` lacks logs, it is wrong if `rival` is the majority's response, unless those logs are not in the block's
+      bloom.
+    - If each has logs that the other lacks, `own` is wrong.
     """
     if own.items is None or rival.items is None:
         # A response that was too large to read cannot be compared.

@@ -1,5 +1,5 @@
-"""The data checks of IOTA Rebased nodes: a spot check in each round (`object_state`), and tests between rounds
-(`owner_indexes`)."""
+"""Checks that the IOTA Rebased nodes of a pool return correct data. The module `object_state` compares recently written
+objects between nodes. `owner_indexes` tests whether each node can list an account's old objects."""
 
 from __future__ import annotations
 
@@ -19,17 +19,18 @@ from nodegate.nodes.kinds.rebased.data_checks.owner_indexes import OwnerIndexTes
 from nodegate.nodes.kinds.rebased.state_checks import StateSample
 
 MIN_DEPTH = 50
-"""Objects for comparing nodes are taken from a checkpoint at least this far below every node's head, or `max_lag` below
-if that is more. The margin is needed because a node's URL may lead to several servers, some of which lag."""
+"""The minimum distance, in checkpoints, between the lowest node's head and the checkpoint whose objects are compared.
+The pool's `max_lag` is used if it is larger. The margin is needed because a node's URL may lead to several servers,
+some of which lag."""
 
 MAX_SAMPLE_AGE = Seconds(2 * INDEX_GRACE)
-"""The most seconds for which the objects of one checkpoint are reused to recheck a node that got them wrong. Newer
-objects are sampled afterwards, because old ones cannot reveal that another node's state has stopped updating."""
+"""The maximum time for which a node that has returned wrong objects is checked again on the same ones. Newer objects
+are chosen afterwards, because old ones cannot reveal that another node's state has stopped updating."""
 
 
 class RebasedChecks(OwnerIndexTests):
-    """All data checks of an IOTA Rebased pool: the spot check in each round, and the inherited tests of owner
-    indexes."""
+    """All checks of an IOTA Rebased pool's data. This class compares recently written objects between nodes. Its base
+    class tests whether each node lists an account's old objects."""
 
     _sample: StateSample | None = None
     """The recently written objects against which the nodes are checked."""
@@ -65,12 +66,14 @@ class RebasedChecks(OwnerIndexTests):
     async def _take_sample(
         self, pool: CheckedPool, planned: Round, members: Sequence[Candidate], height: int
     ) -> None:
-        """Adopt the sample that most of the asked nodes return. Without a majority, keep the current one."""
+        """Choose the recently written objects on which the nodes will be compared. A few of the `members` are asked for
+        the writes up to the checkpoint `height`. If no majority of them agrees, the current objects are kept."""
         trust = planned.view.trust
         ejected = pool.state.disputes.ejected
         oldest = max(0, height - check_reads.WINDOW_CHECKPOINTS)
         able = [each for each in members if (each.reading.first_block or 0) <= oldest]
-        # The nodes take turns, which spreads the load and gets past those that return no sample.
+        # Rotate which nodes are asked. That spreads the load, and keeps a node that returns nothing from blocking every
+        # attempt.
         turn = height % max(1, len(able))
         chosen = witnesses(sorted(able[turn:] + able[:turn], key=lambda each: each.node.id in ejected), trust)
         samples = await pool.link.ask_all(chosen, lambda *_: state_checks.sample(height))

@@ -89,8 +89,8 @@ def _findings(sample: StateSample, report: StateReport, amounts: Mapping[tuple[s
         if (agreed := amounts.get((coin.id, coin.version))) is not None:
             found["amounts"] = found.get("amounts") or _amount_fault(coin, agreed)
     owner = short_hash(sample.coin.object.owner or "")
-    # A node must list the sampled coin under its owner only if its indexes began before the coin was written. A node
-    # restored from a snapshot omits earlier writes, or lists their genesis versions instead.
+    # Require the node to list the sampled coin only if its indexes began before the coin was written. A node that was
+    # restored from a snapshot has not indexed earlier writes: it omits those objects, or lists their genesis versions.
     is_indexed = report.indexed_by is not None and report.indexed_by + INDEX_MARGIN < sample.coin.checkpoint
     for read, listing in (("coins", report.coins), ("objects", report.owned)):
         if listing is not None and (is_indexed or listing.has(sample.coin.object)):

@@ -31,8 +31,8 @@ MAX_TESTS = 4
 from the same few nodes, which must not be overloaded."""
 
 ROUNDS_PER_TEST = 2
-"""The approximate cost to a provider's quota of one test of listing objects by owner, as a multiple of the cost of one
-routine comparison of the nodes' blocks."""
+"""Estimates how much of a provider's quota one test of its owner index uses: as much as this many routine comparisons
+of block hashes."""
 
 MAX_METERED_INTERVAL = Seconds(3600.0)
 """A provider with a small quota takes no part in the tests of listing objects by owner. A quota counts as small if it
@@ -51,8 +51,8 @@ class OwnerIndex:
     repeats: int = 0
     """The number of tests since the result last changed. Each doubles the delay until the next test."""
     misses: int = 0
-    """The number of this node's tests that were inconclusive. Other nodes supply the objects that a test expects, and
-    this count rotates their choice, so that one unresponsive node cannot block all tests."""
+    """The number of this node's tests that were inconclusive. After each one, a different node is asked first for the
+    objects to test with, so that one unresponsive node cannot block all tests."""
     due_at: float = -inf
 
     def holds_for(self, reading: Reading) -> bool:
@@ -76,7 +76,7 @@ class PartialIndex(StoredEntry):
 
 
 class OwnerIndexTests(DataChecks[OwnerIndex]):
-    """The part of IOTA Rebased's checks that runs between rounds."""
+    """Tests whether each IOTA Rebased node of a pool includes old objects when it lists an account's objects."""
 
     stored = ("partial_indexes", PartialIndex)
 
@@ -116,7 +116,8 @@ class OwnerIndexTests(DataChecks[OwnerIndex]):
             chosen = chosen or _witnesses_for(member, able, misses, trust)
             if not chosen:
                 continue
-            # Neither the tested node nor those that it is compared with may exceed a provider's quota.
+            # Space the tests out so that they fit the provider quotas of the tested node and of the nodes that supply
+            # the expected objects. The latter are shared by all tested nodes.
             shared = len(tested) * max(metered_interval(each.node) or 0.0 for each in chosen)
             min_delay = ROUNDS_PER_TEST * max(shared, metered_interval(member.node) or 0.0)
             yield member.node, partial(self._test, pool, member, chosen, min_delay)
@@ -133,9 +134,9 @@ class OwnerIndexTests(DataChecks[OwnerIndex]):
         has_gap = not all(listed.values())
         is_conclusive = has_proof != has_gap
         passes = has_proof if is_conclusive else old.passes
-        # The delay between a node's tests normally doubles while the result is unchanged. It stays short if there is no
-        # result yet and probes are still finding out how much history the reference nodes have: older objects from them
-        # may soon make the test conclusive.
+        # The delay between a node's tests normally doubles while the result is unchanged. Keep it short if there is no
+        # result yet and the nodes that supply the expected objects may turn out to have older ones, which could decide
+        # the test.
         is_early = passes is None and any(each.reading.may_have_more for each in chosen)
         repeats = old.repeats + 1 if passes == old.passes and old.due_at > -inf and not is_early else 0
         new = OwnerIndex(
