@@ -45,7 +45,8 @@ DESCRIPTION = (
 def api_router() -> APIRouter:
     """All routes. Applications share them, because FastAPI takes most of a second to prepare them."""
     router = APIRouter()
-    # `bearer` and `unauthorized` only feed the OpenAPI schema: `AdminMiddleware` checks the token before a route runs.
+    # The next two values only document authentication in the OpenAPI schema. `AdminMiddleware` does the actual token
+    # check, before any route runs.
     bearer = [Security(HTTPBearer(auto_error=False, description="the file `token` of the state directory"))]
     unauthorized: dict[int | str, dict[str, Any]] = {
         401: {"model": errors.ErrorDocument, "description": "no token, or a wrong one"},
@@ -71,7 +72,8 @@ def api_router() -> APIRouter:
 
 
 def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None = None) -> FastAPI:
-    """Build the application for `context`, with the `mounts` next to it (see `AdminMiddleware`)."""
+    """Build the admin API's application for a gateway. `mounts` are other applications to serve on the same address,
+    such as the dashboard, by the first segment of their paths."""
     app = FastAPI(
         title="nodegate admin API",
         version=__version__,

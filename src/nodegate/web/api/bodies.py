@@ -39,7 +39,8 @@ class NodeChanges(NodeDocument):
     @field_validator("key")
     @classmethod
     def _is_used(cls, key: str | None, info: ValidationInfo) -> str | None:
-        """Disable the inherited check that the key is used: it needs the complete node, not a partial update."""
+        """Accept any `key`. This overrides the inherited validator, which checks that the node's other fields refer to
+        the key, and so cannot work on a partial update."""
         return key
 
     def given(self) -> dict[str, Any]:

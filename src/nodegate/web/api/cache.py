@@ -78,7 +78,8 @@ async def purge_cache(
 
 
 async def read_summary(context: GatewayContext) -> CacheSummary:
-    """Cheap enough for polling. The head cache is left out while HAProxy is unreachable."""
+    """Return summary statistics of the head cache and the persistent cache, cheaply enough for polling. The head cache
+    is left out while HAProxy is unreachable."""
     return summary(await _head(context), await _persistent(context), context.snapshot())
 
 

@@ -16,8 +16,8 @@ SHARED_PATHS = tuple(f"/api/v1/{name}" for name in ("nodes", "policies", "bans",
 
 
 async def warn_of_unconfirmed(response: Response, context: GatewayContext, subject: str) -> None:
-    """Add a warning header that names the gateways that have not confirmed the change to `subject`. Every route that
-    can restrict access calls this."""
+    """Add a warning header to `response` if any gateways of the cluster have not confirmed a change, and name them.
+    `subject` is what was changed, such as `key/NAME`. Every route that can restrict access calls this."""
     add_warning(response, await context.unconfirmed(subject))
 
 
@@ -28,7 +28,8 @@ def add_warning(response: Response, warning: str | None) -> None:
 
 
 class ChangeWarning:
-    """Middleware that adds the result of `warning`, if any, to responses to successful changes of shared state."""
+    """Middleware that adds a warning header to the response to a successful change of nodes, policies, bans, keys or
+    plans. The callback `warning` returns the cluster's current warning, or None if there is none."""
 
     def __init__(self, app: ASGIApp, *, warning: Callable[[], str | None]) -> None:
         self._app = app

@@ -101,7 +101,8 @@ async def read_open(context: GatewayContext) -> Open | None:
 
 
 def notable_clients(open_: Open | None, recent: Recent, top: int) -> set[str]:
-    """The `top` clients by open streams, and by their latest requests and refusals."""
+    """Return the clients that are among the `top` in any of three rankings: open streams, recent requests, and recent
+    refusals."""
     counts = open_ or {}
     accounts = (
         *nlargest(top, counts, key=lambda account: counts[account].total),
@@ -156,7 +157,8 @@ def clients_document(
 
 
 def _with_kinds(clients: tuple[ClientCount, ...], open_: Open, recent: Recent) -> tuple[ClientCount, ...]:
-    """Assign a kind to each API key whose counters span all kinds: the kind that it uses most."""
+    """Return the `clients` with a node kind to display for each API key that is counted across all kinds. It is the
+    kind that the key has recently used most."""
     by_use = [*open_, *sorted(recent, key=lambda account: recent[account].requests)]
     kinds = {client: kind for kind, client in by_use if kind}
 
@@ -169,8 +171,8 @@ def _with_kinds(clients: tuple[ClientCount, ...], open_: Open, recent: Recent) -
 
 
 def _untracked(kind: str, client: str) -> ClientCount:
-    """Zero counters for a client that HAProxy does not track, because it is exempt or has only received notifications
-    for a long time."""
+    """Return zero counters for a client that HAProxy does not track. That happens if it is exempt from limits, or has
+    only received notifications for a long time."""
     return ClientCount(
         kind=kind,
         client=client,

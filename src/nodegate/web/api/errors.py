@@ -58,7 +58,8 @@ class ErrorDocument(BaseModel):
 
 
 def documented(descriptions: Mapping[int, str]) -> Callable[..., dict[int | str, dict[str, Any]]]:
-    """Return a function that builds a route's `responses` from statuses, using these descriptions."""
+    """Return a function that documents a route's errors for OpenAPI. It takes HTTP statuses, and returns FastAPI's
+    `responses` argument with the description of each."""
     return lambda *statuses: {
         status: {"model": ErrorDocument, "description": descriptions[status]} for status in statuses
     }
@@ -76,7 +77,8 @@ def error_response(
 
 
 def install(app: FastAPI) -> None:
-    """Map every exception that a route can raise, the unexpected ones included."""
+    """Register the handlers that turn every exception from a route, even an unexpected one, into a JSON error
+    response."""
     app.add_exception_handler(NodegateError, _handle_nodegate_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_exception)

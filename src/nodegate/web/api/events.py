@@ -96,7 +96,8 @@ async def list_events(
     responses=_responses(404, 503),
 )
 async def report_neighbour(context: Context, report: NeighbourReport) -> None:
-    """Record it as an event of the node, for alerts. Only a watcher on the node can observe this."""
+    """Records an event that a node's neighbour is dead or active again, which can raise an alert. The gateway cannot
+    observe this itself, so a watcher on the node reports it."""
     node = require_node(context.snapshot().nodes, report.node)
     silence = ""
     if report.dead and report.quiet is not None:
@@ -131,7 +132,8 @@ async def test_channels(context: Context, new: NewTest) -> TestsDocument:
     "/alerts/silences", summary="Silence alerts for a while", status_code=201, responses=_responses(503)
 )
 async def add_silence(context: Context, new: NewSilence) -> SilenceRow:
-    """Alerts whose rule and subject match the patterns are not sent until then. They stay listed."""
+    """Stops sending the alerts whose rule and subject match the given patterns, for the given duration. They stay
+    listed."""
     row = await context.alerting.silence(new.rule, new.subject, new.seconds, new.reason)
     text = f"alerts {row.rule} of {row.subject} are silenced until {row.until}"
     reason = new.reason or None
@@ -144,7 +146,7 @@ async def add_silence(context: Context, new: NewSilence) -> SilenceRow:
     "/alerts/silences/{id}", summary="End a silence", status_code=204, responses=_responses(404, 503)
 )
 async def end_silence(context: Context, id: int) -> None:
-    """Alerts are sent again."""
+    """Ends a silence early, so that the alerts that it covered are sent again."""
     row = await context.alerting.unsilence(id)
     text = f"silence {id} was ended"
     log_intent(text)

@@ -59,17 +59,19 @@ async def change(
     *,
     by: str = COMMAND,
 ) -> Node:
-    """Change fields of a node; with `version`, only if the record still has that version. `by` is as in `declare`.
+    """Change fields of a node in the registry. If `version` is given, the record must still have that version. `by`
+    names the actor in the log.
 
-    Raises NotFound, BadDocument, Refused for what nodegate.toml declares, Unavailable; Conflict if the version
-    differs or all attempts conflict."""
+    Raises NotFound, BadDocument or Unavailable. Raises Refused for a change that is reserved to nodegate.toml, and
+    Conflict if the version differs or concurrent writers win every attempt.
+    """
 
     async def write(node: Node, inventory: Inventory) -> Node:
         revised = revise(node, changes)
         if revised == node:
-            if (
-                context.require_current is not None
-            ):  # otherwise a stale read could acknowledge a change that was not made
+            # Nothing seems to need changing. Make sure that the record is current, or a stale read could report success
+            # for a change that was never made.
+            if context.require_current is not None:
                 await context.require_current(node_id)
             return node
         _must_not_remove_declared(revised)
@@ -87,7 +89,8 @@ async def change(
 
 
 async def forget(context: GatewayContext, node_id: str, version: int | None) -> None:
-    """Delete a node's record at once. Raises as `change`."""
+    """Delete a node's record at once, without draining the node. Raises NotFound or Unavailable; Refused if
+    nodegate.toml declares the node; and Conflict if the record does not have the given `version`."""
 
     async def write(node: Node, inventory: Inventory) -> None:
         _must_not_remove_declared(replace(node, intent=Intent.REMOVE))
@@ -137,7 +140,7 @@ async def wait_for_inventory(
 
 
 async def wait_until_applied(context: GatewayContext, node: Node, *, within: float) -> None:
-    """Wait until the daemon's inventory is at least as new as the node's record."""
+    """Wait at most `within` seconds until the daemon has read this version of the node's record from the registry."""
     await wait_for_inventory(context, lambda inventory: inventory.index >= node.version, within=within)
 
 

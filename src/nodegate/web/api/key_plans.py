@@ -42,19 +42,19 @@ router = APIRouter(prefix="/api/v1/plans", tags=["API keys"], route_class=Strict
 
 @router.get("", summary="All plans of API keys", responses=_responses(503))
 async def list_plans(keys: Keys) -> KeyPlansDocument:
-    """Their limits, and the number of keys that each has."""
+    """Lists each plan with its limits and the number of API keys that use it."""
     return KeyPlansDocument(plans=tuple(await keys.plans.rows()))
 
 
 @router.post("", summary="Add a plan", status_code=201, responses=_responses(403, 409, 422, 503))
 async def add_plan(keys: Keys, new: NewPlan) -> KeyPlanRow:
-    """Keys get it with their setting `plan`."""
+    """Adds a named set of limits. To give it to an API key, put its name in the key's setting `plan`."""
     return await keys.plans.add(new.name, PlanSettings(**new.model_dump(exclude={"name"})))
 
 
 @router.get("/{name}", summary="One plan", responses=_responses(404, 503))
 async def show_plan(keys: Keys, name: str) -> KeyPlanRow:
-    """Its limits, and the number of its keys."""
+    """Returns a plan's limits, and the number of API keys that use it."""
     return await keys.plans.row(name)
 
 
@@ -62,7 +62,8 @@ async def show_plan(keys: Keys, name: str) -> KeyPlanRow:
 async def change_plan(
     context: Context, response: Response, keys: Keys, name: str, changes: PlanChanges
 ) -> KeyPlanRow:
-    """The change applies at once to all its keys, except for the limits that a key overrides."""
+    """Changes a plan's limits. The change applies at once to all API keys that use the plan, except where a key
+    overrides a limit."""
     row = await keys.plans.update(name, changes.model_dump(exclude_unset=True))
     await warn_of_unconfirmed(response, context, f"plan/{name}")
     return row
@@ -70,5 +71,5 @@ async def change_plan(
 
 @router.delete("/{name}", summary="Delete a plan", responses=_responses(404, 409, 503))
 async def delete_plan(keys: Keys, name: str) -> KeyPlanRow:
-    """Fails while a key that is not revoked has the plan."""
+    """Deletes a plan. This fails while an API key that is not revoked uses it."""
     return await keys.plans.delete(name)

@@ -1,4 +1,7 @@
-"""Rotates an API key, for the admin API and the dashboard. A joined pool gets the new secret of its key."""
+"""Replaces an API key's secret, for the admin API and the dashboard.
+
+If the key was issued to another gateway's pool with `nodegate join`, the new secret is sent to that pool.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,12 @@ from nodegate.core.views.api_keys import IssuedKey
 
 
 async def rotate(keys: ApiKeys, name: str, grace: float) -> tuple[IssuedKey, str]:
-    """Rotate the key, and return the new secret with a warning if a joined pool failed to accept it.
+    """Replace a key's secret, keeping the old one valid for at least `grace` seconds. Return the new secret, and a
+    warning or "".
 
-    Raises Conflict, before any change, if the pool is known to be unable to accept a new secret.
+    If the key was issued to another gateway's pool with `nodegate join`, the secret is sent to that pool, and the
+    warning reports a failure to do so. Raises Conflict, before any change, if the pool is known to be unable to accept
+    it.
     """
     membership = next((each for each in keys.memberships() if each.key == name), None)
     if membership is None:

@@ -43,7 +43,7 @@ class KeyChanges(KeySettings):
 
 
 class KeyUpdate(KeyChanges):
-    """The settings to change, and the overrides to end."""
+    """The settings of an API key to change. `inherit` lists the limits that should come from the key's plan again."""
 
     inherit: tuple[LimitName, ...] = Field((), description="the limits to take from the plan again")
 
@@ -80,7 +80,7 @@ Keys = Annotated[ApiKeys, Depends(keys_of)]
 
 @router.get("/keys", summary="All API keys", responses=_responses(503))
 async def list_keys(keys: Keys) -> KeysDocument:
-    """The stored keys and those of policies, with their calls today and in this month."""
+    """Lists all API keys, including those that policies declare, with their number of calls today and in this month."""
     return KeysDocument(keys=tuple(await keys.rows()))
 
 
@@ -92,7 +92,7 @@ async def add_key(keys: Keys, new: NewKey) -> IssuedKey:
 
 @router.get("/keys/{name}", summary="One API key", responses=_responses(404, 503))
 async def show_key(keys: Keys, name: str) -> KeyRow:
-    """Its settings, and its calls today and in this month."""
+    """Returns an API key's settings, and its number of calls today and in this month."""
     return await keys.row(name)
 
 
@@ -114,8 +114,9 @@ async def change_key(
 async def rotate_key(
     context: Context, response: Response, keys: Keys, name: str, rotation: Rotation | None = None
 ) -> IssuedKey:
-    """Settings and usage stay. A revoked key becomes active again, with only the new secret. A pool that this gateway has
-    joined gets the new secret of its key, and the old one then works for a minute by default."""
+    """Gives an API key a new secret, and keeps its settings and usage. A revoked key becomes active again, with only
+    the new secret. If `nodegate join` issued the key to a pool, that pool is sent the new secret, and the old one works
+    for another minute by default."""
     rotation = rotation or Rotation()
     if rotation.force:
         issued = await keys.rotate(name, rotation.grace_seconds)
@@ -128,13 +129,15 @@ async def rotate_key(
 
 @router.get("/pool-keys", summary="The keys of joined pools", responses=_responses(503))
 async def list_pool_keys(keys: Keys) -> PoolKeys:
-    """For `nodegate join` and `leave`, which prove with them that an earlier registration is this gateway's."""
+    """Lists the API keys that `nodegate join` has issued to other gateways' pools. `nodegate join` and `nodegate leave`
+    use them to prove that an earlier registration at such a pool belongs to this gateway."""
     return keys.pool_keys()
 
 
 @router.delete("/keys/{name}", summary="Revoke an API key", responses=_responses(403, 404, 409, 503))
 async def revoke_key(context: Context, response: Response, keys: Keys, name: str) -> KeyRow:
-    """Its requests are refused and its WebSockets closed. It stays listed, with its usage."""
+    """Refuses all further requests with this API key, and closes its WebSockets. The key stays listed, with its
+    usage."""
     row = await keys.revoke(name)
     await warn_of_unconfirmed(response, context, f"key/{name}")
     return row

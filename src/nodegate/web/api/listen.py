@@ -29,7 +29,8 @@ async def serve(app: ASGIApp, listener: socket.socket, **options: Any) -> None:
     )
     server = _Server(config)
     try:
-        # A copy: uvicorn closes what it is given, and the job may be started again.
+        # Pass a duplicate of the socket, because uvicorn closes it, and the listener is needed again if the server
+        # restarts.
         await server.serve(sockets=[listener.dup()])
     finally:
         for each in getattr(server, "servers", ()):  # uvicorn leaves these open when it is cancelled

@@ -32,10 +32,15 @@ PUBLIC_PATHS = frozenset({"/healthz", "/readyz", "/api/docs", "/api/openapi.json
 
 
 class AdminMiddleware:
-    """Refuses requests with 421, 401, 403, 415 or 413, and adds the security headers to every response.
+    """Guards the admin API, and adds the security headers to every response.
 
-    `mounts` are applications with their own login, such as the dashboard, by first path segment. Only the Host is
-    checked for them, and only they accept WebSockets. `proxies` may forward the client's address, for the audit log."""
+    It refuses a wrong Host (421), a missing or wrong token (401), a token without the needed right (403), a body that
+    is not JSON (415), and one that is too large (413).
+
+    - `mounts`: applications with their own login, such as the dashboard, by first path segment. Only the Host is
+      checked for them, and only they accept WebSockets.
+    - `proxies`: the networks of the proxies that are trusted to forward the client's address, for the audit log.
+    """
 
     def __init__(
         self,

@@ -71,7 +71,7 @@ def list_nodes(
     ] = None,
 ) -> Response:
     """All nodes of the inventory that match the filters, sorted by id."""
-    # Not a coroutine: the framework runs it in a thread, so that 10,000 rows do not hold up the probes.
+    # This route is not `async`, so that FastAPI runs it in a thread and building 10,000 rows does not delay the probes.
     rows = node_rows(
         context.snapshot(), pool=pool, kind=kind, status=status, labels=parse_labels(label or ())
     )
@@ -148,7 +148,7 @@ async def remove_node(
 
 
 async def _once_seen(context: GatewayContext, node: Node, wait: float) -> NodeDetail:
-    """The node as the daemon sees it, once the inventory is at least as new as the record."""
+    """Wait at most `wait` seconds until the daemon has read the node's new record, then return the node's details."""
     await intents.wait_until_applied(context, node, within=wait)
     return detail_of(node, context.snapshot())
 
@@ -240,9 +240,10 @@ def _row(step: ImportStep) -> ImportRow:
     "/registry/restore", summary="Write back the nodes that the registry has lost", responses=_responses(503)
 )
 async def restore(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> LossSettled:
-    """Writes the nodes in the status's `registry.lost` back unchanged. With Consul and Kubernetes the gateways have
-    done so already, for all records, and this ends the alert. Services that other programs registered are
-    not written: they stay lost until they are registered again, or their removal is confirmed."""
+    """Writes the nodes that the registry has lost (`registry.lost` in the status) back to it, unchanged. With Consul
+    and Kubernetes, the gateways have already written all lost records back, so this only ends the alert. Services that
+    other programs registered are not written: they stay lost until they are registered again, or their removal is
+    confirmed."""
     return await resolve_loss(context, restore=True, wait=wait)
 
 
@@ -260,8 +261,9 @@ async def confirm(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> LossSe
     responses=_responses(404, 503),
 )
 async def rollback(context: Context, wait: Wait = DEFAULT_WAIT_SECONDS) -> RolledBack:
-    """Undoes the changes of nodes, policies and bans that the gateways wrote back after Consul or Kubernetes lost data.
-    API keys, and records that were changed since, stay as they are."""
+    """After Consul or Kubernetes has lost data, the gateways write the lost changes of nodes, policies and bans back.
+    This undoes those writes, and so accepts the registry's older state. API keys, and records that were changed since,
+    stay as they are."""
     if context.roll_back is None:
         raise NotFound("only a registry in Consul or Kubernetes can be rolled back")
     reverted = await context.roll_back()

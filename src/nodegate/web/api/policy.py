@@ -149,7 +149,8 @@ async def _put_and_warn(
 
 
 async def put_policy(context: GatewayContext, kind: str, document: Document | None) -> PolicyApplied:
-    """Apply a document, or with None the shipped policy. Raises like `Policies.put`."""
+    """Apply an operator's policy `document` for a kind of node; None restores the default policy. Errors of
+    `Policies.put`, such as BadDocument for an invalid document, are passed on."""
     policies = context.policies
     if document is not None:
         _require_kind(document, kind)

@@ -74,7 +74,7 @@ async def list_registrations(
 
 @router.post("/{id}/approve", summary="Approve a waiting node", responses=_responses(403, 404, 409, 503))
 async def approve(portal: Portal, id: str) -> RegistrationRow:
-    """The node is declared; its owner gets a mail."""
+    """Adds the node of a waiting registration to its pool, and notifies its owner by mail."""
     row = await portal.approve(id)
     log_intent(f"registration {row.id} of {row.url} was approved", registration=row.id)
     return row
@@ -82,7 +82,8 @@ async def approve(portal: Portal, id: str) -> RegistrationRow:
 
 @router.post("/{id}/reject", summary="Reject a node", responses=_responses(403, 404, 409, 503))
 async def reject(portal: Portal, id: str, rejection: Rejection) -> RegistrationRow:
-    """A waiting node does not join, an active one is removed; its owner gets a mail."""
+    """Ends a registration, and notifies its owner by mail. A node that is waiting for approval does not join, and an
+    active one is removed."""
     row = await portal.reject(id, rejection.reason)
     log_intent(f"registration {row.id} of {row.url} was rejected", registration=row.id)
     return row
@@ -96,7 +97,8 @@ async def list_bans(portal: Portal) -> RegistrationBansDocument:
 
 @router.post("/bans", summary="Ban from registering", status_code=201, responses=_responses(403, 422, 503))
 async def ban(portal: Portal, new: NewRegistrationBan) -> RegistrationsEnded:
-    """End the subject's registrations. Their owners get a mail; later submissions are ignored."""
+    """Bans an owner, a mail domain or a network from registering. The registrations that the ban covers are ended, and
+    their owners get a mail. Later submissions are ignored."""
     ended = await portal.ban(new.subject, new.reason)
     log_intent(f"{ended.ban.subject} may not register any more", subject=ended.ban.subject)
     return ended
@@ -104,7 +106,8 @@ async def ban(portal: Portal, new: NewRegistrationBan) -> RegistrationsEnded:
 
 @router.delete("/bans/{subject:path}", summary="Lift a ban", responses=_responses(403, 404, 422, 503))
 async def unban(portal: Portal, subject: str) -> RegistrationBanRow:
-    """The subject may register again; ended registrations are not restored."""
+    """Lets a banned owner, mail domain or network register again. Registrations that the ban has ended are not
+    restored."""
     row = await portal.unban(subject)
     log_intent(f"{row.subject} may register again", subject=row.subject)
     return row

@@ -71,7 +71,11 @@ async def latest_requests(
     since: Instant = Instant(0.0),  # noqa: B008 -- a number
     until: Instant = Instant(inf),  # noqa: B008 -- a number
 ) -> RequestsDocument:
-    """The newest requests of a client, key, node, method or rule (None: all) from `since` to `until`. Raises Unavailable."""
+    """Return the newest `limit` requests in the access log between `since` and `until`. Raises Unavailable.
+
+    - `of`: only requests of this client, key, node, method or rule; None for all.
+    - `unwell`: only unsuccessful requests.
+    """
 
     def read() -> RequestsDocument:
         text, is_its = request_filter(of) if of else ('"time"', bool)
@@ -116,7 +120,8 @@ async def _outages_since(since: Instant, context: GatewayContext) -> list[Outage
 
 
 async def _find_lines(context: GatewayContext, wanted: str) -> tuple[AccessLine, ...]:
-    """Like `find_lines`, but also in the records of API keys, which outlast the log."""
+    """Return the access log's lines for the request id or trace id `wanted`. If the log no longer has them, search the
+    recent requests that are kept in memory for each API key. Raises NotFound."""
     try:
         return await asyncio.to_thread(find_lines, context.directory, wanted)
     except NotFound:
@@ -143,7 +148,8 @@ async def _stored_key_of(line: AccessLine, context: GatewayContext) -> KeyRow | 
 
 
 async def _ban_of(line: AccessLine, firewall: Firewall) -> BanRow | None:
-    """The ban that refused the request, of its key or its address; None if it has expired or HAProxy is unavailable."""
+    """Return the ban that caused the refusal in an access log `line`: that of its API key or its address. Return None
+    if there is none any more, or if HAProxy is unavailable."""
     if line.rule != "banned":
         return None
     try:
@@ -152,7 +158,8 @@ async def _ban_of(line: AccessLine, firewall: Firewall) -> BanRow | None:
     except (Malformed, Unavailable):
         return None
     account = account_of(line)
-    # The address comes last: a ban of the address applies to a request with a key only if an operator made it.
+    # Look for a ban of the API key before one of the address. An address ban affects a request with a key only if an
+    # operator made it, so it is the less likely cause.
     clients = (account, f"{account}/{address}", address)
     return next((ban for client in clients for ban in bans if ban.client == client), None)
 
@@ -172,8 +179,12 @@ def explanation(
     ban: BanRow | None = None,
     key: KeyRow | None = None,
 ) -> Explanation:
-    """Explain the line, with the limit that the policy `found` (None: unknown) or its stored `key` sets for the refusing
-    rule. `others` are the other lines of its batch or trace, `ban` is the client's."""
+    """Explain the request in an access log `line`. For a refused one, add the limit that it hit and a remedy.
+
+    - `found`: the policy that applies to the request; None if unknown.
+    - `others`: the other log lines of its batch or trace.
+    - `ban`, `key`: the client's ban and stored API key, if any.
+    """
     text, remedy = _limit_and_remedy(line, found, ban, key)
     return explain(line, limit=text, remedy=remedy, others=others)
 

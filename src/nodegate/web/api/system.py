@@ -1,4 +1,5 @@
-"""Routes for the plan, status, health, metrics, history and service routes."""
+"""API routes about the gateway as a whole: HAProxy's pending changes, status, health checks, metrics, time series, and
+the Fabio-style routing table."""
 
 from __future__ import annotations
 
@@ -74,7 +75,8 @@ async def status(context: Context) -> StatusDocument:
 async def metrics(context: Context, accept: Annotated[str, Header()] = "") -> Response:
     """Prometheus text format, or OpenMetrics if the scraper requests it."""
     context.telemetry.state.figures = await figures_of(context)
-    with suppress(Unavailable):  # the daemon reports it as a fault
+    # Serve the other metrics if the key store is unreachable. The daemon reports that failure itself.
+    with suppress(Unavailable):
         context.telemetry.api_keys.rows = await context.api_keys.rows() if context.api_keys else ()
     text, content_type = context.telemetry.exposition(accept)
     return Response(text, media_type=content_type)
@@ -131,8 +133,8 @@ async def gateways(context: Context) -> GatewaysDocument:
 
 @router.get("/api/v1/scaling", tags=["gateway"], summary="Pools that nodegate scales")
 async def scaling(context: Context) -> ScalingDocument:
-    """Each pool that has a `scaling` table: current and desired size, its managed nodes, the last and the next action,
-    and the exact command that would run. Runs nothing."""
+    """Describes each pool that has autoscaling (a `scaling` table): its current and desired size, its managed nodes,
+    the last and the next action, and the exact command that would run. This request runs nothing."""
     return context.scaling()
 
 
@@ -227,8 +229,9 @@ def _series(name: str, node: str | None, points: Iterable[Point]) -> SeriesRow:
     response_model=list[RouteRow] | None,
 )
 def list_routes(context: Context, request: Request) -> Response:
-    """One object per target of each route, in Fabio's order; null if there are none. `?raw` returns text instead, one
-    route command per line. Targets that are not serving are omitted, unless `?all` is given."""
+    """Returns the routing table as the Fabio load balancer's API does: one object for each target of each route, in the
+    same order, or null if there are none. `?raw` returns text instead, one route command per line. Targets that are not
+    serving are omitted, unless `?all` is given."""
     snapshot = context.snapshot()
     inventory = snapshot.inventory
     routes = (inventory.routes if inventory is not None else None) or ()
