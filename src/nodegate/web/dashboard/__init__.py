@@ -1,4 +1,6 @@
 """The dashboard on the admin address: live pages for operators and viewers.
 
-Requests go through `auth` (login, session, headers) to the `pages`, which show what the `hub` reads from the daemon
-and call the same functions as the admin API. NiceGUI is loaded on first use."""
+Every request first passes the module `auth`, which handles login, sessions and security headers. The modules in `pages`
+display the state that `hub` reads from the daemon. They make changes through the admin API's own functions. NiceGUI is
+loaded on first use.
+"""

@@ -45,8 +45,12 @@ _INTENT_MESSAGES = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActionResult:
-    """A sentence about what was done, and the action that undoes it; None if there is nothing to undo. `warning` names
-    the gateways that have not confirmed it."""
+    """The outcome of an operator's action in the dashboard.
+
+    - `text`: a sentence that says what was done.
+    - `undo`: the function that reverts the action; None if there is nothing to undo.
+    - `warning`: names the cluster's gateways that have not confirmed the change.
+    """
 
     text: str
     undo: Callable[[GatewayContext], Awaitable[ActionResult]] | None = None
@@ -60,14 +64,16 @@ async def perform(
     *args: P.args,
     **named: P.kwargs,
 ) -> T:
-    """Run an action for a session. Raises Refused if the session has ended or is a viewer's, and the action's errors."""
+    """Run a dashboard action on behalf of a session. Raises Refused if the session has ended or is read-only. The
+    action's own errors are passed on."""
     address = require_operator(hub, session).address
     with acting(Actor(ActorType.OPERATOR, via="dashboard", address=address)):
         return await action(hub.context, *args, **named)
 
 
 def require_operator(hub: Hub, session: str) -> Session:
-    """The session. Raises Refused when it has ended or belongs to a viewer."""
+    """Return the session with this id if it may make changes, and restart its idle timeout. Raises Refused if it has
+    ended or is read-only."""
     known = hub.sessions.get(session, hub.now())
     if known is None:
         raise Refused("your session has ended; log in again")
@@ -78,7 +84,8 @@ def require_operator(hub: Hub, session: str) -> Session:
 
 
 async def change_node(context: GatewayContext, node_id: str, changes: Mapping[str, object]) -> ActionResult:
-    """Change a node's fields. Raises as `intents.change`; the undo raises Conflict after another change."""
+    """Change a node's fields in the registry, passing on any error of `intents.change`. The result's undo function
+    raises Conflict if somebody has changed the node again since."""
     before = intents.require_node((await context.registry.read()).nodes, node_id)
     after = await intents.change(context, node_id, changes, None, by=ACTOR)
     await intents.wait_until_applied(context, after, within=APPLY_TIMEOUT)
@@ -156,8 +163,12 @@ async def approve(context: GatewayContext, registration: str) -> ActionResult:
 async def reject(
     context: GatewayContext, registration: str, reason: str, *, waits: bool = False
 ) -> ActionResult:
-    """End a registration; its owner gets a mail. Raises like `approve`. With `waits`, raises Conflict unless it is still
-    pending, so that a node that was approved in the meantime is not removed."""
+    """Reject a registration, and notify its owner by mail. Raises Refused without a portal, NotFound, Conflict or
+    Unavailable.
+
+    With `waits`, raises Conflict unless the registration is still pending. That protects a node that somebody has
+    approved in the meantime.
+    """
     portal = await registrations.portal_of(context)
     if waits and all(row.id != registration for row in (await portal.listed(WAITING)).registrations):
         raise Conflict("this registration is no longer pending: somebody has already decided")

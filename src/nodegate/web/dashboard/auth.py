@@ -47,8 +47,8 @@ NONCE = "nodegate.nonce"
 PARALLEL_CHECKS = 2
 """Concurrent password checks; each takes 64 MiB and a tenth of a second."""
 AUTOMATIC_MESSAGES = ("2", "3", "40", '42["ack"', '42["handshake"', '42["log"', '42["javascript_response"')
-"""Prefixes of messages that a browser sends without the user: pings, the handshake, acknowledgements. Only other messages
-count as activity: an open page without clicks, such as a wall display, times out."""
+"""The prefixes of the Socket.IO messages that a browser sends by itself, such as pings and acknowledgements. They do
+not count as user activity, so a page that nobody clicks on, such as a wall display, is logged out."""
 
 UNCACHED = {"Cache-Control": "no-store"}
 COMMON = BROWSER_HEADERS | {
@@ -62,9 +62,12 @@ _PLAIN = Environment(
 
 @dataclass(eq=False)
 class DashboardAuth:
-    """The ASGI application for `/ui`: handles login and logout, and forwards requests with a session to the pages. `load`
-    starts loading the pages on its first call. `max_age` is the cookie's lifetime in seconds, `proxies` are the
-    networks of trusted proxies."""
+    """The ASGI application for `/ui`. It handles login and logout, and forwards logged-in users' requests to the pages.
+
+    - `load`: returns the application with the pages, and starts loading it on the first call.
+    - `max_age`: the session cookie's lifetime, in seconds.
+    - `proxies`: the networks of trusted proxies.
+    """
 
     load: Callable[[], asyncio.Future[ASGIApp]]
     sessions: Sessions
@@ -94,7 +97,8 @@ class DashboardAuth:
             await response(scope, receive, with_headers(send, UNCACHED, headers))
 
     async def _own_response(self, request: Request, nonce: str) -> Response | None:
-        """The response if the request ends here, None if a page handles it."""
+        """Handle login, logout, redirects and refusals, and return the response. Return None for a logged-in user's
+        request that should be passed on to the dashboard's pages."""
         path = request.scope["path"]
         method = request.method
         forms = {LOGIN: self._log_in, f"{PREFIX}/logout": self._log_out}
@@ -122,13 +126,14 @@ class DashboardAuth:
         return None
 
     async def _page(self, scope: Scope, receive: Receive, send: Send) -> None:
-        # NiceGUI would copy this header's text into the page.
+        # Remove X-Forwarded-Prefix, because NiceGUI would copy its untrusted text into the page.
         scope["headers"] = [pair for pair in scope["headers"] if pair[0] != b"x-forwarded-prefix"]
         await (await self.load())(scope, receive, send)
 
     def _not_logged_in(self, request: Request, nonce: str) -> Response:
         if request.headers.get("sec-fetch-site") == "cross-site" and _is_page_request(request):
-            # A browser that follows a link from a mail does not send the cookie (SameSite=Strict); it does when it reloads.
+            # A browser that follows a link from another site, such as webmail, withholds the cookie (SameSite=Strict).
+            # So respond with a page that reloads itself: the reload does send the cookie.
             return HTMLResponse(plain_page("reload", nonce=nonce))
         if not _is_page_request(request):
             return _text_response("log in first", 401)
@@ -165,7 +170,8 @@ class DashboardAuth:
         )
 
     def _role_by_password(self, typed: str) -> Role | None:
-        """The role for a password, with or without surrounding whitespace. Raises like `Passwords.role_of`."""
+        """Return the role whose password is `typed`, ignoring surrounding whitespace if necessary; None if there is
+        none. Raises Unavailable if the passwords file is unusable."""
         variants = dict.fromkeys((typed, typed.strip()))
         return next(filter(None, map(self.passwords.role_of, variants)), None)
 
@@ -238,7 +244,8 @@ class DashboardAuth:
         return self.sessions.get(connection.cookies.get(_cookie_name(connection), ""), self.now())
 
     async def _websocket(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """A page's WebSocket. It ends with its session, and clicks keep the session alive."""
+        """Serve a page's WebSocket if it has a valid session. Each user action restarts the session's idle timeout, or
+        closes the WebSocket if the session has ended."""
         connection = HTTPConnection(scope)
         session = self._session(connection)
         ours = scope["path"].startswith(SOCKET) and same_origin(connection.headers)
@@ -265,7 +272,8 @@ class DashboardAuth:
 
 
 def local_path(text: str) -> str:
-    """The page to open after the login: `text` if it is a page of the dashboard, else the first page."""
+    """Return the path to redirect to after a login: `text` if it is a path within the dashboard, else the dashboard's
+    home page."""
     plain = text.isascii() and text.isprintable() and "\\" not in text and "//" not in text
     wanted = text.startswith(HOME) and not text.startswith(LOGIN)
     if plain and wanted and len(text) <= 512:
@@ -306,8 +314,9 @@ _FAILED = "44" + json.dumps({"message": "Implicit handshake failed"})
 async def refuse_stale_session(receive: Receive, send: Send) -> None:
     """Make an open page reload after its session has ended, as after a restart of nodegate.
 
-    If its WebSocket were just refused, the page would retry forever and show stale data. So it gets NiceGUI's own
-    response to an unknown page, in Engine.IO 4 and Socket.IO 5 frames."""
+    If its WebSocket were just refused, the page would retry forever and show stale data. So this accepts the WebSocket
+    and imitates NiceGUI's "handshake failed" message (Engine.IO 4, Socket.IO 5), which triggers a reload.
+    """
     with suppress(TimeoutError):
         async with asyncio.timeout(HANDSHAKE_TIMEOUT):
             await receive()  # websocket.connect

@@ -21,7 +21,7 @@ from nodegate.web.dashboard.hub import LiveData
 POINTS = 180
 """Points per line in a chart of one hour. Each covers 20 seconds, or about three pixels."""
 UPDATES_PER_REDRAW = 5
-"""Page updates between two redraws of a chart: 10 seconds, or half the interval between two points."""
+"""A chart is redrawn once in this many page updates. That is every 10 seconds, or twice for each new point."""
 COLOURS = ("#3b82d6", "#8b6fd6", "#1f9d9d", "#c9679f", "#a3862e", "#5f7486", "#6f9c3d", "#c27a4e")
 """Line colours that are readable on light and dark backgrounds. Red, amber and green are reserved for states, in
 `FIXED_COLOURS`."""
@@ -63,8 +63,10 @@ def points_between(since: Instant, until: Instant, limit: int = POINTS) -> int:
 def chart(
     frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: bool = False
 ) -> Callable[[LiveData], None]:
-    """Draw a chart of the last hour; values are multiplied by `unit`. A node's chart need not start at zero. Returns a
-    function that redraws it at once."""
+    """Add a line chart of the last hour that updates itself, and return a function that redraws it at once.
+
+    Values are multiplied by `unit`. `of_node` marks a chart of a single node, whose y-axis need not start at zero.
+    """
     plot = Plot(f"{title}, last hour")
 
     def show(data: LiveData) -> None:
@@ -81,7 +83,8 @@ def chart(
 
 
 def step_chart(frame: Frame, title: str) -> Callable[[Mapping[str, Sequence[Point]], Instant, Instant], None]:
-    """Add a chart whose points are so few that each is marked. Returns the function that draws it, for a time range."""
+    """Add a line chart for sparse data, with a dot on each point. Return a function that draws given lines in it,
+    between two times."""
     plot = Plot(title)
 
     def draw(lines: Mapping[str, Sequence[Point]], since: Instant, until: Instant) -> None:
@@ -124,7 +127,7 @@ def daily_chart(label: str) -> Callable[[date, date, Mapping[date, int]], None]:
 
 
 def sparkline(frame: Frame, name: str, label: str) -> None:
-    """A small line without axes beside a figure: the series `name` in the last hour."""
+    """Add a small line chart without axes, which shows the time series `name` over the last hour."""
     svg = ui.element("svg").classes("trend")
     svg.props(f'viewBox="0 0 80 20" preserveAspectRatio="none" role="img" aria-label="{label}, last hour"')
     with svg:
@@ -134,7 +137,7 @@ def sparkline(frame: Frame, name: str, label: str) -> None:
     def show(data: LiveData) -> None:
         since = window(data.snapshot.started_at, data.at)
         points = frame.context.history.series(name, since=since, points=points_between(since, data.at, 60))
-        # From the first point to the last, so that all sparklines have the same width.
+        # Scale the line to the time that its points cover, so that it always fills the sparkline's width.
         path = spark(points, points[0].at, points[-1].at, from_zero=True) if points else ""
         line.props["d"] = path
         area.props["d"] = path and f"{path}V{HEIGHT}H0Z"
@@ -159,7 +162,8 @@ def _options() -> dict[str, Any]:
     line = {"lineStyle": {"color": "rgba(128,140,155,.18)"}}
     return {
         "animation": False,
-        "useUTC": True,  # see Zone.chart_millis
+        # The timestamps are already shifted to the viewer's time zone.
+        "useUTC": True,
         "textStyle": text_style,
         "grid": {"left": 2, "right": 26, "top": 10, "bottom": 4, "containLabel": True},
         "tooltip": {"trigger": "axis", "confine": True, "renderMode": "richText"},

@@ -59,7 +59,8 @@ def ownership_select(stated: Ownership | None = None) -> ui.select:
 async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
     if not may_open_dialog(frame):
         return
-    if row["source"] is Source.COMPANION:  # a companion has no record: change its primary node
+    if row["source"] is Source.COMPANION:
+        # This row is the gRPC endpoint of another node, and has no record of its own. Change that node instead.
         rows = node_rows(frame.context.snapshot())
         row = next((each for each in rows if companion_name(each["id"]) == row["id"]), row)
     declared = row["source"] is not Source.REGISTRY
@@ -211,7 +212,8 @@ def dialog_buttons(dialog: ui.dialog, text: str, *, careful: bool = False) -> ui
 def _changes(
     row: Mapping[str, Any], intent: Any, weight: Any, tier: Any, ownership: Any
 ) -> dict[str, object]:
-    """The fields that differ from the row; number inputs yield floats or None."""
+    """Return the values entered in the dialog that differ from the node's current `row`, by field name. Weight and tier
+    arrive as floats, or as None if empty, and are converted to integers."""
     wanted = {"weight": weight, "tier": tier}
     changes: dict[str, object] = {
         name: int(value) for name, value in wanted.items() if value not in {None, row[name]}
@@ -231,7 +233,8 @@ def _out_of_range(name: str, value: object, allowed: range) -> str:
 
 
 def _effect(frame: Frame, row: Mapping[str, Any], changes: Mapping[str, object]) -> str:
-    """A description of what the change will do now; the node may have changed since `row` was read."""
+    """Describe for the operator what applying `changes` to a node would do. This uses the node's current state, which
+    may be newer than `row`."""
     if not changes:
         return "Nothing changes."
     snapshot = frame.context.snapshot()

@@ -37,7 +37,8 @@ SIGNAL_PAGES = {
     "cache-mismatch": "/events",
     "connections": "/clients?by=open",
 }
-"""Pages that show more about an alert's signal than its subject's page does."""
+"""The dashboard page that an alert links to, by the name of the condition (signal) that raised it. Other alerts link to
+the page of their subject, such as a node or a pool."""
 
 
 def subject_page(subject: str, signal: str = "") -> str:
@@ -83,7 +84,8 @@ def link(text: str, href: str) -> ui.label:
 
 
 def status_label(text: str = "", name: str = "") -> ui.label:
-    """A word in the colour of a state: `name`, or what the text begins with, as in `draining, down`."""
+    """Add a label that is coloured by a state, such as `up` or `down`. The state is `name` if given, and otherwise
+    `text` up to its first comma."""
     return show_status(tag("span"), text, name)
 
 
@@ -100,7 +102,8 @@ def error_line() -> ui.label:
 def page_choice(
     name: str, options: Mapping[str, str], label: str, on_change: Callable[[], object]
 ) -> Callable[[], str]:
-    """A dropdown for a whole page, kept in the URL's parameter `name`; returns a getter. The first option is the default."""
+    """Add a dropdown that applies to the whole page, and return a function that reads its value. The selection is kept
+    in the URL's query parameter `name`. The first option is the default."""
     first, *_ = options
     requested = ui.context.client.request.query_params.get(name, first)
 
@@ -152,7 +155,8 @@ def heading(box: Element, title: str) -> None:
 
 
 def facts(rows: dict[str, str]) -> Callable[[dict[str, str]], None]:
-    """A list of names and values, without those that have none ("" or "-"); returns a function that updates the values."""
+    """Add a list of names with their values, and return a function that updates the values. Rows whose value is "" or
+    "-" are hidden."""
     values: dict[str, tuple[Element, ui.label]] = {}
     with ui.element("dl").classes("facts"):
         for name in rows:

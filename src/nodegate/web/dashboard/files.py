@@ -36,7 +36,7 @@ class Files:
         self._cache: dict[tuple[str, bool], Response] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a file from the cache, or pass a page request on."""
+        """Serve one of NiceGUI's static files from the cache. Pass any other request on to the wrapped application."""
         if scope["type"] != "http" or not scope["path"].startswith(FILES):
             await self._app(scope, receive, send)
             return
@@ -51,7 +51,8 @@ class Files:
         await response(scope, receive, send)
 
     async def _fetch(self, path: str, gzipped: bool) -> Response:
-        """Fetch from `app` independently of the browser, whose disconnect would otherwise cache a truncated file."""
+        """Fetch a static file from NiceGUI with an internal request, and compress it if `gzipped`. The browser's own
+        request is not used, because a disconnect would leave a truncated file in the cache."""
         async with _client(self._app) as client:
             found = await client.get(quote(path), headers={"Accept-Encoding": "identity"})
         headers = {**found.headers}
@@ -117,11 +118,13 @@ def _accepts_gzip(scope: Scope) -> bool:
 
 
 _FILE = re.compile(r'"([^"\s]+/_nicegui/(?![^"]*/esm/)[^"\s]+\.(?:js|mjs|css))"')
-"""Files that a page loads. Under `esm` are NiceGUI's large libraries: pages name all of them but hardly load any."""
+"""Matches the URLs of the scripts and styles in a page's HTML. It excludes NiceGUI's large libraries under `esm`, which
+every page names but hardly any loads."""
 
 
 async def preload(app: ASGIApp, paths: Iterable[str], session: str) -> None:
-    """Request the pages from `app` with the session, and the files that they name."""
+    """Warm up the dashboard: request the pages at `paths` from `app` as the given `session`, and then the scripts and
+    styles that they refer to."""
 
     async def viewed(scope: Scope, receive: Receive, send: Send) -> None:
         await app({**scope, SESSION: session, NONCE: "none", PRELOAD: True}, receive, send)

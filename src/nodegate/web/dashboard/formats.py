@@ -48,7 +48,7 @@ def ms(seconds: float | None) -> str:
 
 
 def quota_tone(share: float) -> str:
-    """The CSS class for the bar of a quota, of which this share is used."""
+    """Return the CSS class that colours a quota's bar, given the fraction of the quota that is used."""
     if share >= 1:
         return "full"
     return "high" if share >= QUOTA_WARNING else ""

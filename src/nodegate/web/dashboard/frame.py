@@ -70,7 +70,9 @@ class Message:
 
 EXPIRED = "/login?expired"
 """Redirect target for an expired session; NiceGUI adds its own prefix."""
-PAGES = (  # each is built by the module in `pages` that is named after its path
+# The path and title of each entry in the navigation. Each page is built by the module in `pages` that is named after
+# its path.
+PAGES = (
     ("/", "Overview"),
     ("/alerts", "Alerts"),
     ("/nodes", "Nodes"),
@@ -197,7 +199,8 @@ class Frame:
                 'name="q" type="search" maxlength="300" autocomplete="off" spellcheck="false"'
             )
             field.props["aria-label"] = field.props["placeholder"] = "Search request, key, client, node"
-            # "^" makes it an attribute: Vue would reset the property at each update, overwriting the user's input.
+            # The "^" prefix makes Vue set the HTML attribute. Vue would reset the DOM property at each update, and so
+            # overwrite what the user has typed.
             field.props["^value"] = ui.context.client.request.query_params.get("q", "")
         tag("span", "operator" if self.may_write else "read-only").classes("soft role")
         times = tag("button").props(
@@ -245,7 +248,8 @@ class Frame:
         return self.theme
 
     def _next_zone(self, name: object, minutes: object) -> None:
-        """Switch between UTC and the zone of the viewer's device, and load the page again with its times."""
+        """Switch the session between UTC and the browser's time zone, and reload the page. The browser supplies its
+        zone's `name`, and its UTC offset in `minutes`."""
         own = device_zone(name, minutes)
         if own.name == UTC_ZONE.name:
             self.message.show("The time zone of this device is UTC.")

@@ -31,11 +31,20 @@ Read = str | Callable[[Any], Any]
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """`name` appears in the URL of a sorted table. `text` is the displayed value (None: the field `name`). `key` is the
-    sort key (None: not sortable). `under` is a caption below the value; with `ages` it is the value's age. `href` is
-    the link target, `line` a sparkline with its label, `meter` a share to draw as a bar, and `warn` highlights the
-    value. A cell of the type `quotas` has a list of bars, each with a `text`, a `width` and a CSS class `tone`.
-    `extra` columns are hidden first on a narrow screen."""
+    """One column of a dashboard table.
+
+    - `name`: identifies the column in the URL of a sorted table.
+    - `text`: the displayed value. None shows the row's field `name`.
+    - `key`: the sort key. None makes the column unsortable.
+    - `under`: a caption below the value. With `ages`, the caption is the value's age.
+    - `href`: the link target.
+    - `line`: a sparkline with its label.
+    - `meter`: a fraction to draw as a bar.
+    - `warn`: highlights the value.
+    - `extra`: the column is among the first to be hidden on a narrow screen.
+
+    A cell of the type `quotas` has a list of bars, each with a `text`, a `width` and a CSS class `tone`.
+    """
 
     name: str
     label: str
@@ -109,10 +118,14 @@ class Table(Element, component=Path("assets") / "grid.js"):
 
 
 class Grid:
-    """One table. `label` is its name for screen readers, `noun` names one row, `key` identifies rows (None: by index).
+    """A dashboard table that is sorted, filtered and paged on the server.
 
-    `search_text` returns the string that the filter searches (None: no filter). `act` returns a row's button or None;
-    viewers get no buttons."""
+    - `label`: its name for screen readers.
+    - `noun`: the word for one row, such as "node".
+    - `key`: identifies a row. None uses the row's index.
+    - `search_text`: returns the text of a row that the filter searches. None means no filter.
+    - `act`: returns a row's button, or None. Read-only users get no buttons.
+    """
 
     def __init__(
         self,

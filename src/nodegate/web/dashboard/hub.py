@@ -34,7 +34,7 @@ UPDATE_INTERVAL = 2.0
 DATA_TTL = 2 * UPDATE_INTERVAL
 """Seconds for which data is reused for a newly opened page: with 10,000 nodes a read takes a quarter of a second."""
 UPDATES_PER_TABLE_READ = 3
-"""Updates between two reads of HAProxy's tables, and of alerts, caches and registrations."""
+"""HAProxy's client tables, alerts, cache statistics and registrations are read only once in this many page updates."""
 CACHE_TIMEOUT = 2.0
 """Seconds to wait for the caches' figures: a slow Valkey must not hold up the pages, which keep the last figures."""
 WAITING = "waiting"
@@ -43,11 +43,17 @@ WAITING = "waiting"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LiveData:
-    """The daemon's state at one moment. `tables` is None while HAProxy is unreachable, with the reason in `tables_error`.
-    `open` has the clients' open streams (None: unknown), `recent` their recent usage. `rows` are all nodes by id, with
-    the fields of NodeRow and of `with_traffic`. `pools` have their nodes and are in order of urgency. `events` are newest
-    first, with their alerts merged in. `alerts` is None if unreadable; `registrations` is None without a portal, or if
-    unreadable, with the reason in `registrations_error`."""
+    """The daemon's state at one moment, as the dashboard's pages display it.
+
+    - `rows`: all nodes by id, each with the fields of NodeRow, its error rate and its share of requests.
+    - `pools`: the pools with their nodes, the most urgent first.
+    - `events`: newest first, with each alert merged into the event that caused it.
+    - `tables`: HAProxy's counters and bans; None while it is unreachable, with the reason in `tables_error`.
+    - `open`: each client's open WebSockets, subscriptions and filters; None if unknown.
+    - `recent`: each client's recent usage.
+    - `alerts`: None if they cannot be read.
+    - `registrations`: None without a portal, or if they cannot be read, with the reason in `registrations_error`.
+    """
 
     at: Instant
     snapshot: Snapshot
@@ -94,8 +100,8 @@ class _Page:
 
 
 class Hub:
-    """Pages `subscribe`; `run` sends them updates. `context` is the admin API's: the dashboard uses the same functions. `now` is
-    the clock for sessions, in seconds."""
+    """Reads the daemon's state periodically, and sends it to all open dashboard pages that have subscribed. `now` is
+    the clock for session timeouts, in seconds."""
 
     def __init__(self, context: GatewayContext, sessions: Sessions, now: Callable[[], float]) -> None:
         self.context = context
@@ -105,14 +111,15 @@ class Hub:
         self._has_pages = asyncio.Event()
         self._data: LiveData | None = None
         self._number = 0
-        # The number of the refresh that supplied the current tables, alerts and registrations.
+        # Refreshes are numbered and can overlap. This is the last one whose HAProxy tables, alerts and registrations
+        # were kept, so that an older one cannot overwrite them.
         self._tables_number = 0
 
     def subscribe(
         self, name: str, show: Show, is_connected: Callable[[], bool], top_clients: int = 0
     ) -> None:
-        """Call `show` at each update while `is_connected` is true; a page may lose its connection for a while.
-        `top_clients` is the number of clients that it lists."""
+        """Register a page under `name`, so that `show` is called with new data at each update. Updates are skipped
+        while `is_connected` returns False. `top_clients` is how many of the busiest API clients the page lists."""
         self._pages[name] = _Page(show, is_connected, top_clients)
         self._has_pages.set()
 
@@ -123,7 +130,7 @@ class Hub:
             self._data = None  # free the data, which takes megabytes in a large fleet
 
     async def latest(self) -> LiveData:
-        """The data for a page that is being built; the last data if it is recent."""
+        """Return the daemon's state for a page that is being built. The last data is reused if it is recent."""
         data = self._data
         # The age is negative if the clock was set back.
         if data is not None and 0 <= self.context.clock.now() - data.at < DATA_TTL:
@@ -131,8 +138,11 @@ class Hub:
         return await self.refresh()
 
     async def refresh(self, *, whole: bool = False, top_clients: int = 0) -> LiveData:
-        """Read the state again. `whole` includes the rarely read parts, which an action may have changed.
-        `top_clients` is for a page that has not subscribed yet."""
+        """Read the daemon's state again, and return it.
+
+        - `whole`: also read HAProxy's tables, alerts, caches and registrations, which most refreshes skip.
+        - `top_clients`: read at least this many of the busiest API clients, for a page that has not subscribed yet.
+        """
         context = self.context
         before = self._data
         snapshot = context.snapshot()
@@ -165,7 +175,8 @@ class Hub:
             if context.registrations is not None:
                 found = await _read(context.registrations.listed())
                 infrequent["registrations"], infrequent["registrations_error"] = found
-        # Refreshes can overlap. Keep each part from the one that started last, which may reflect a recent action.
+        # Refreshes can overlap. Do not overwrite data from one that started later, because it may show an operator's
+        # recent action.
         latest = self._data
         number = fresh["number"]
         if latest is None:
@@ -192,7 +203,7 @@ class Hub:
         return {"tables": tables, "tables_error": error, "open": open_, "recent": recent}
 
     def merged(self, events: Sequence[Event]) -> list[Event]:
-        """Events of the log as the pages list them: newest first, with their alerts merged in."""
+        """Prepare events for display: newest first, with each alert merged into the event that caused it."""
         return merge_alerts(events, rules_of(self.context.settings.alerts))[::-1]
 
     async def run(self) -> None:
@@ -207,9 +218,10 @@ class Hub:
                 log.exception("the dashboard cannot be updated because of an internal error")
 
     async def update_pages(self) -> None:
-        """Read the state once and show it on every connected page. A page that fails is logged and dropped.
+        """Read the daemon's state once, and show it on every connected page. A page that fails is logged and dropped.
 
-        Nothing is read if all pages have disconnected. A page that has not connected yet keeps the data fresh.
+        Nothing is read if all pages have lost their connections. The state is still read for a new page that is about
+        to connect.
         """
         connected = {name: page for name, page in self._pages.items() if page.is_connected()}
         for page in connected.values():
@@ -227,7 +239,7 @@ class Hub:
 
 
 async def _read(document: Awaitable[T]) -> tuple[T | None, str]:
-    """The document, or why it cannot be read."""
+    """Await `document`, and return (its result, ""), or (None, the error message) if it raises a NodegateError."""
     try:
         return await document, ""
     except NodegateError as error:

@@ -45,7 +45,7 @@ def parse_form(texts: dict[str, str], *, is_new: bool) -> KeyChanges | str:
     try:
         if not is_new:
             return KeyChanges(**values)
-        # An empty field must not override the plan.
+        # Leave out empty fields, so that the new key takes those limits from its plan.
         return NewKey(
             **{name: value for name, value in values.items() if texts[name].strip() or name == "name"}
         )
@@ -55,7 +55,7 @@ def parse_form(texts: dict[str, str], *, is_new: bool) -> KeyChanges | str:
 
 
 def _effect(parsed: KeyChanges | str) -> str:
-    """The sentence below the form."""
+    """Return the hint to show below the API key form, or the error message if `parsed` is one."""
     if isinstance(parsed, str):
         return parsed
     if parsed.plan:
@@ -145,7 +145,8 @@ async def _rotate(keys: ApiKeys, name: str) -> IssuedKey:
 async def _change(
     context: GatewayContext, change: Callable[[ApiKeys], Awaitable[object]], text: str, name: str | None
 ) -> ActionResult:
-    """Make a change. `name` is the key whose change the other gateways must confirm; None for a new key."""
+    """Apply `change` to the API keys, and return a result with the message `text`. The result warns if other gateways
+    have not confirmed the change to the key `name`; pass None for a new key."""
     await change(await keys_of(context))
     return ActionResult(text=text, warning=name and await context.unconfirmed(f"key/{name}"))
 

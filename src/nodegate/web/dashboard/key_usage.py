@@ -72,7 +72,8 @@ class UsageCard:
         )
         pools = pool_options(frame.context.history.pools)
         self._pool = pool or self._methods.choice("pool", pools, "Pool", on_change)
-        self._methods.tools.move(box, target_index=1)  # the choices apply to the chart, too
+        # Move the table's period and pool dropdowns above the chart, because they apply to it too.
+        self._methods.tools.move(box, target_index=1)
         with self._methods.tools:
             button("Download CSV", self._download).classes("last")
 

@@ -32,7 +32,8 @@ EARLY_LOAD_TIMEOUT = 5.0
 
 
 class Dashboard:
-    """The dashboard of one daemon; `mounts` are for `create_app`. `close` it before the event loop ends."""
+    """The daemon's dashboard: its login, sessions and pages. Pass its `mounts` to the admin API's `create_app` to serve
+    it, and call `close` before the event loop ends."""
 
     def __init__(self, context: GatewayContext) -> None:
         settings = context.settings.dashboard

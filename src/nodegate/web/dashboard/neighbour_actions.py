@@ -38,7 +38,8 @@ def is_lasting(snapshot: Snapshot, node: Node) -> bool:
 
 
 async def add(context: GatewayContext, node_id: str, address: str, alias: str = "") -> ActionResult:
-    """Add a neighbour, or give a HORNET peer its new address. Raises NotFound, BadDocument, and like the node's client."""
+    """Add a neighbour to an IRI or HORNET node, or update the address of an existing HORNET peer. Raises NotFound for
+    an unknown node, BadDocument for an invalid address, and any error from the node's API."""
     node = require_node(context.snapshot().nodes, node_id)
     async with client_of(context, node) as client:
         (uri,) = validate_uris(NodeKind(node.kind), [address.strip()], to_add=True, origin="address")
@@ -55,7 +56,8 @@ async def add(context: GatewayContext, node_id: str, address: str, alias: str = 
 
 
 async def remove(context: GatewayContext, node_id: str, address: str) -> ActionResult:
-    """Remove a neighbour. Raises like `add`, and Refused if its name does not resolve."""
+    """Remove a neighbour from an IRI or HORNET node. Raises NotFound for an unknown node, BadDocument for an invalid
+    address, Refused if the neighbour's host name does not resolve, and any error from the node's API."""
     node = require_node(context.snapshot().nodes, node_id)
     async with client_of(context, node) as client:
         kind = NodeKind(node.kind)
@@ -72,8 +74,8 @@ async def remove(context: GatewayContext, node_id: str, address: str) -> ActionR
     if before is None or removal.guests or not before.address:
         return ActionResult(text=text)
     whole = before.uri if kind is NodeKind.IRI else peer_address(before)
-    # Offer no undo for an IP address. For a peer that connected before it was added, HORNET lists the connection's
-    # address instead of the configured one.
+    # Offer no undo if HORNET lists the peer by IP address, because that may be the wrong address to add again. For a
+    # peer that connected before it was added, HORNET lists the connection's address, not the configured one.
     if whole.startswith("/ip"):
         return ActionResult(text=f"{text}. The node listed it as {whole}")
     return ActionResult(text=text, undo=lambda context: add(context, node_id, whole, before.alias))

@@ -138,7 +138,8 @@ class _Neighbours:
         self._network.set_text(QUIET.format(span(quiet)) if quiet >= QUIET_NETWORK_SECONDS else "")
 
     def _forget(self) -> None:
-        """Show the last known neighbours without their activity."""
+        """After a failed poll, keep listing the node's last known neighbours, but clear their outdated activity
+        figures."""
         self._network.set_text("")
         if self._tracks:
             self._grid.show(
@@ -200,9 +201,10 @@ def _polling(
     forget: Callable[[], None],
     interval: float,
 ) -> Callable[[], Awaitable[None]]:
-    """Call `read` with the node's current record at each interval. Returns a function that polls once.
+    """Poll a node while its page is open: call `read` with the node's record every `interval` seconds. Return a
+    function that polls at once.
 
-    An error is shown on the page, and `forget` then removes the figures that would look current.
+    If `read` fails, the error is shown on the page, and `forget` is called to clear the outdated figures.
     """
     errors = error_line()
 

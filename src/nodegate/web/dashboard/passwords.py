@@ -20,7 +20,7 @@ MIN_PASSWORD_LENGTH = 10
 """Minimum characters of a password. It must resist guessing: the login's rate limit still allows tens of thousands of
 attempts a day."""
 MAX_PASSWORD_LENGTH = 1024
-"""Prevents clients from making the hash function process megabytes."""
+"""The maximum characters of a password, so that clients cannot make the hash function process megabytes."""
 
 _HASHER = PasswordHasher()
 
@@ -46,7 +46,8 @@ class Passwords:
             ) from error
 
     def role_of(self, password: str) -> Role | None:
-        """The password's role, or None. Deliberately takes 0.1 s of CPU and 64 MiB: use a thread. Raises as `hashes`."""
+        """Return the role whose password this is, or None. Hashing deliberately takes 0.1 s of CPU and 64 MiB, so call
+        this in a thread. Raises Unavailable if the passwords file is unusable."""
         if len(password) > MAX_PASSWORD_LENGTH:
             return None
         return next((role for role, known in self.hashes().items() if _matches(known, password)), None)
@@ -61,7 +62,8 @@ class Passwords:
             raise BadDocument.at("password", message)
 
     def put(self, role: Role, password: str) -> None:
-        """Set a role's password. Raises as `check`, and Unavailable."""
+        """Set a role's password. Raises BadDocument if it is too short, too long or the other role's, and Unavailable
+        if the passwords file is unusable."""
         with locked(self.path.parent):
             self.check(role, password)
             self._write({**self.hashes(), role: _HASHER.hash(password)})
@@ -115,8 +117,11 @@ class Throttle:
         self._failures.append((client, now))
 
     def succeeded(self, client: str) -> None:
-        """Take back the one failure that `failed` counted before a correct login. Earlier failures stay: otherwise
-        somebody with one password could guess the other without limit."""
+        """Record a correct login, by removing the failure that was counted in advance for this attempt.
+
+        The client's earlier failures stay. Otherwise somebody who knows the viewer's password could keep resetting the
+        count while guessing the operator's.
+        """
         latest = next((failure for failure in reversed(self._failures) if failure[0] == client), None)
         if latest is not None:
             self._failures.remove(latest)

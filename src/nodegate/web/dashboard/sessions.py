@@ -11,15 +11,21 @@ from nodegate.core.access import Role
 from nodegate.web.dashboard.formats import UTC_ZONE, Zone
 
 INTERNAL_PROOF = secrets.token_hex(16)
-"""The `Session.proof` of the internal session that preloads the first pages."""
+"""A random stand-in for a password hash. It validates the internal session with which the dashboard preloads its
+pages."""
 MAX_SESSIONS = 1000
 """Maximum number of sessions; at the limit, a new one evicts the longest idle. Only a correct login creates one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Session:
-    """One login. `proof` is the hash of the password used, or the token: when that changes, the session ends. `theme` is
-    light, dark, or auto for the device's setting; `zone` is the time zone for display. `address` is the client's at login."""
+    """One login to the dashboard.
+
+    - `proof`: the password's hash, or the admin token, that the user logged in with. The session ends if that changes.
+    - `address`: the user's IP address at login.
+    - `theme`: light, dark, or auto for the device's setting.
+    - `zone`: the time zone for display.
+    """
 
     id: str
     role: Role
@@ -32,10 +38,11 @@ class Session:
 
 
 class Sessions:
-    """All sessions of this process, by unguessable id, which is the cookie's value.
+    """All dashboard sessions of this process. Each has an unguessable id, which is the cookie's value.
 
-    `is_current` checks that a session's proof is still valid. `idle` is the idle timeout and `max_age` the absolute
-    lifetime, in seconds."""
+    `idle` is the idle timeout and `max_age` the absolute lifetime, in seconds. `is_current` checks that the password
+    hash or token with which a session began is still valid for its role.
+    """
 
     def __init__(self, *, idle: float, max_age: float, is_current: Callable[[Role, str], bool]) -> None:
         self._idle = idle
@@ -63,7 +70,8 @@ class Sessions:
         return session
 
     def change(self, session_id: str, **fields: Any) -> None:
-        """Update the session's preferences, or `used`, which restarts the idle timeout."""
+        """Update fields of a session, such as its theme. Setting `used` to the current time restarts its idle
+        timeout."""
         if (session := self._by_id.get(session_id)) is not None:
             self._by_id[session_id] = replace(session, **fields)
 

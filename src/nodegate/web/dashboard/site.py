@@ -86,7 +86,8 @@ async def _preload(hub: Hub, files: ASGIApp, prefix: str) -> None:
     finally:
         sessions.end(viewer)
         for client in list(Client.instances.values()):
-            if client.request.scope.get(SESSION) == viewer:  # the other clients belong to real viewers
+            # Delete only the NiceGUI page instances that preloading has created, not those of real users.
+            if client.request.scope.get(SESSION) == viewer:
                 client.delete()
 
 

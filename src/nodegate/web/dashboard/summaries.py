@@ -21,8 +21,11 @@ Row = Mapping[str, Any]
 GROUPS = ("down", "degraded", "unknown", "draining", "up", "standby")
 """The states by which a pool's nodes are counted, the most urgent first."""
 HIGH_ERROR_RATE = 0.1
-"""From this error rate on, a node is highlighted, and listed before others in the same state. It is above the
-share of reads that may be hedged, because those count as errors of the slow node."""
+"""The error rate at which a node is highlighted, and listed before others in the same state.
+
+A slow read that is also sent to a second node (hedged) counts as an error of the first. This threshold is above the
+share of reads that may be hedged, so that hedging alone does not reach it.
+"""
 
 
 def with_traffic(rows: Sequence[dict[str, Any]], traffic: Mapping[str, Traffic]) -> dict[str, dict[str, Any]]:
@@ -104,8 +107,11 @@ _EVENT_OF_SIGNAL = {
 
 
 def merge_alerts(events: Sequence[Event], rules: Iterable[Rule]) -> list[Event]:
-    """The events without the alerts that repeat one of them. The event that caused an alert takes the alert's severity,
-    if that is higher, and has the rule's name under `alert` in its data. Alerts without such an event stay."""
+    """Return the events with each alert merged into the event that caused it, so that it is not listed twice.
+
+    That event gets the alert's severity, if higher, and the rule's name under `alert` in its data. An alert without a
+    causing event is kept as it is.
+    """
     kinds = {rule.name: [_EVENT_OF_SIGNAL.get(name, name) for name in rule.on] for rule in rules}
     indexes: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
     for index, event in enumerate(events):
@@ -120,7 +126,8 @@ def merge_alerts(events: Sequence[Event], rules: Iterable[Rule]) -> list[Event]:
             continue
         del merged[index]
         if alert.kind is Kind.ALERT_FIRING:
-            # An alert without a hold time can be logged just before its event.
+            # Allow one second of slack: an alert that fires without delay can be logged just before the event that
+            # caused it.
             nearest = max((each for each in causes if events[each].at <= alert.at + 1), default=min(causes))
             cause = merged[nearest]
             severity = max(cause.severity, alert.severity, key=lambda each: each.rank)

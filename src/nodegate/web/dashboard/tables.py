@@ -81,7 +81,8 @@ def alert_caption(event: Event) -> str:
 
 
 def allow_link(frame: Frame, kind: str, rule: str | None, method: str | None, client: str) -> None:
-    """Link to the policy change that would allow such requests; omitted for viewers, or if no single value would do."""
+    """Add a link to the policy change that would allow a request that `rule` has refused. Add nothing for read-only
+    users, or if changing a single value would not allow it."""
     policies = frame.context.policies
     if not frame.may_write or rule is None or kind not in policies.kinds():
         return

@@ -158,7 +158,8 @@ async def probe_address(context: GatewayContext, typed: str, *, tls_verify: bool
 
 
 def pool_for(context: GatewayContext, kind: str) -> str:
-    """The pool that a node of this kind most likely joins: one that has such nodes, `main` if it is free, else a new one."""
+    """Suggest a pool for a new node of this kind. Prefer a pool that already holds the kind, then `main` if that name
+    is unused, and otherwise a new pool named after the kind."""
     pools = context.settings.pools
     kinds = {name: pool.kind for name, pool in pools.items() if pool.kind is not None}
     kinds |= {node.pool: node.kind for node in context.snapshot().nodes}
@@ -167,7 +168,8 @@ def pool_for(context: GatewayContext, kind: str) -> str:
 
 
 async def add_node(context: GatewayContext, node: Node, *, name: str, pool: str) -> ActionResult:
-    """Declare a node that was found, with an id made of its address if `name` is empty. Raises as `intents.declare`."""
+    """Add a detected node to the registry, with the id `name`, or one derived from its address if `name` is empty.
+    Raises BadDocument, Unavailable, or Conflict if the id is taken."""
     fields: dict[str, object] = {"url": node.url, "kind": node.kind, "tls_verify": node.tls_verify}
     given = {
         "options": dict(node.options),

@@ -88,7 +88,8 @@ BANS = (
 
 
 async def _request_clients(frame: Frame) -> None:
-    """Have the hub read the top clients, now and at its updates."""
+    """Make the dashboard's periodic updates include the `MAX_CLIENTS` busiest API clients, and fetch them now if the
+    current data lacks some."""
     frame.top_clients = MAX_CLIENTS
     tables = (await frame.hub.latest()).tables
     if tables is not None and tables.unlisted:

@@ -221,7 +221,8 @@ def _request_cards(frame: Frame) -> Callable[[KeyActivityDocument], None]:
 
     def show(activity: KeyActivityDocument) -> None:
         rows = (*activity.refused, *activity.failed)
-        # Clear the key's name, so that the client column shows addresses.
+        # All rows belong to this API key. Clear its name, so that the client column shows the users' IP addresses
+        # instead.
         errors.show(group_errors(row.model_copy(update={"key": None}) for row in rows))
         slow.show(activity.slow)
 

@@ -41,7 +41,8 @@ STATUSES = ("up", "degraded", "down", "unknown")
 MAX_PROBLEMS = 4
 MAX_EVENTS = 6
 MAX_PARTS = 7
-"""Maximum number of rules or reasons, the most frequent ones, that get their own line in a chart."""
+"""The maximum number of lines that a chart shows beside its total, such as one for each refusal rule. The largest ones
+are chosen."""
 FIGURE_SECONDS = 10.0
 """Seconds over which the key figures are averaged: per-second values fluctuate too much to be read."""
 
@@ -83,7 +84,8 @@ def problem_page(fault: Fault) -> str:
 
 
 def _problems(frame: Frame) -> None:
-    """The most severe problems first. The address `?problems=all` lifts the limit on their number."""
+    """Add the card that lists the gateway's most severe problems. With `?problems=all` in the URL, it lists all of
+    them."""
     limit = None if frame.client.request.query_params.get("problems") == "all" else MAX_PROBLEMS
     with ui.element("div").props('role="alert"'), ui.element("div").classes("card problems") as box:
         items = ui.element("ul").props('aria-label="Problems"')
@@ -134,7 +136,7 @@ def _problem(frame: Frame, fault: Fault) -> None:
 
 
 def _linked(text: str, page: str) -> None:
-    """A sentence that is a link if it has a page."""
+    """Add `text` as a link to `page`, or as plain text if `page` is empty."""
     (link(text, page) if page else tag("span", text)).classes("sentence")
 
 
@@ -265,7 +267,8 @@ def _charts(frame: Frame) -> None:
 
 
 def _breakdown(history: past.Charts, whole: str, since: Instant) -> dict[str, str]:
-    """The series names for a chart, by legend label: the total `whole`, and its largest parts since `since`."""
+    """Choose the time series for a chart, and return their names by legend label. They are the total `whole`, such as
+    `refusals`, and those of its parts (`refusals/RULE`) that were largest after `since`."""
     sums = {}
     for name in history.names():
         if name.startswith(f"{whole}/"):

@@ -203,7 +203,8 @@ def _access(policy: Policy, name: str) -> str:
 
 
 def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, Any]]:
-    """The methods with their counters; unlisted ones share one row."""
+    """Return a table row for each method of the policy, with its rules and request counts. All methods that the policy
+    does not list share one row."""
     methods = {**policy.methods, OTHERS: policy.unlisted}
     rows = {
         name: {

@@ -20,7 +20,7 @@ COLUMNS = (
     Column("kind", "Kind", extra=True),
     Column("created", "Created", "time", text="created_at", key="created_at"),
 )
-"""Columns of both tables."""
+"""The columns that the tables of pending and of decided registrations have in common."""
 OUTCOME_COLUMNS = (
     Column("state", "State", "status", key="state"),
     Column("proven", "Proven uptime", text=lambda row: span(row.proven_seconds) if row.proven_seconds else "", extra=True),

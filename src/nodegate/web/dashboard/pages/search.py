@@ -63,7 +63,8 @@ async def build(frame: Frame) -> None:
 
 
 async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
-    """Show one request's explanation. Returns False if there is none, and with `alone` shows why."""
+    """Show the explanation of the request whose id is `query`, and return whether it was found. `alone` means that the
+    search has no other results, so a "Nothing found" card is shown if this fails too."""
     try:
         found = await show_request(frame.context, query)
     except NodegateError as error:
