@@ -72,7 +72,8 @@ def url_of(text: str, *, kind: str, path: str = "") -> str:
 
 
 def gateway_url_of(text: str) -> str:
-    """As `url_of`, for an owner's nodegate, which may serve its pool under any plain path."""
+    """Validate and normalise the URL of a volunteer's own nodegate. Unlike a node's URL, it may have any simple path,
+    because that path selects a pool. Raises ValueError with a message for the volunteer."""
     url = checked_url(text)
     path = urlsplit(url).path
     if not re.fullmatch(r"(/[A-Za-z0-9][A-Za-z0-9_.-]*)*", path) or any(map(looks_secret, path.split("/"))):

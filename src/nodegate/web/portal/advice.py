@@ -80,7 +80,8 @@ def advice_on(found: Failure | tuple[Finding, ...]) -> tuple[Advice, ...]:
 
 
 _VERBS = frozenset({"is ", "rep", "doe", "has"})
-"""The first three characters of findings that start with a verb, and so need "it" as a subject."""
+"""The first three characters of those messages about a node that start with a verb ("is", "reports", "does", "has").
+Such a message needs "it" in front to form a sentence."""
 
 
 def format_reading(reading: Reading) -> str:

@@ -79,7 +79,7 @@ class Portal:
         app.router.redirect_slashes = False
         return behind_proxies(app, pages, self._settings.trusted_proxies)
 
-    # The form
+    # Handlers for the registration form.
 
     async def show_form(self, request: Request) -> Response:
         return self._form(request)
@@ -128,7 +128,7 @@ class Portal:
                 chains[kind] = readable(named_chain(chain, name) or "")
         return chains
 
-    # Links
+    # Handlers for the one-time links that the portal sends by mail.
 
     async def show_token(self, request: Request) -> Response:
         """Show a button that redeems the link, so that mail scanners, which only open links, do not use it up."""
@@ -168,7 +168,7 @@ class Portal:
             await self._registrar.renew(purpose, text, client_of(request))
         except FormErrors as error:
             return self._pages.form(request, "link", 422, faults=error.faults)
-        # Do not reveal the address to someone who merely found the link.
+        # Do not show the e-mail address, because the visitor may merely have found somebody else's expired link.
         return self._pages.sent("the e-mail address that the old one went to")
 
     async def show_link(self, request: Request) -> Response:
@@ -184,7 +184,7 @@ class Portal:
         except FormErrors as error:
             return self._pages.form(request, "link", 422, values=fields, faults=error.faults)
 
-    # The owner's page
+    # Handlers for the page on which owners manage their nodes.
 
     async def show_mine(self, request: Request) -> Response:
         session = request.cookies.get(SESSION_COOKIE, "")

@@ -69,7 +69,8 @@ class CheckResult:
     facts: str = ""
     responded: bool = False
     grant: Grant | None = None
-    """The API key and capacity, as the owner's gateway confirmed them."""
+    """If the node is a volunteer's own nodegate: the API key that it has confirmed, and the call rate that the key
+    allows."""
 
     @property
     def passed(self) -> bool:
@@ -90,9 +91,14 @@ class NodeChecker:
     async def check(
         self, url: str, kind: str, pool: str, *, before: BeforeProbe | None = None, grant: Grant | None = None
     ) -> CheckResult:
-        """Check the node at a validated URL. The name is resolved once, all its addresses must be allowed, and only
-        those are probed; `before` is called with them first, and may raise. Raises Unavailable if too many checks are
-        in flight, or this machine cannot probe."""
+        """Check the node at a validated URL. Its host name is resolved only once, and all its addresses must be
+        allowed.
+
+        - `before`: called with the addresses before they are probed. It may raise to stop the check.
+        - `grant`: the API key to use if the node is a volunteer's own nodegate.
+
+        Raises Unavailable if too many checks are in flight, or if this machine cannot probe.
+        """
         try:
             async with asyncio.timeout(QUEUE_TIMEOUT):
                 await self._slots.acquire()
@@ -120,8 +126,11 @@ class NodeChecker:
     async def detect_kind(
         self, candidates: Mapping[str, tuple[str, str]], *, before: BeforeProbe
     ) -> tuple[str, CheckResult]:
-        """Detect the node's kind by trying each of `candidates` (URL and pool by kind); return the kind and the result.
-        `before` is called once per address. Raises as `check`."""
+        """Check a node as each possible kind until one fits, and return that kind with the check's result.
+
+        `candidates` maps each kind to the URL and pool to try. `before` is told about each IP address once, before it
+        is probed. Raises Unavailable if too many checks are in flight, or if this machine cannot probe.
+        """
         counted: set[str] = set()
 
         async def count(addresses: Sequence[str]) -> None:
@@ -136,7 +145,8 @@ class NodeChecker:
                 return kind, replace(found[kind], advice=(self._join_advice(),))
             if found[kind].facts or len(candidates) == 1:
                 return kind, replace(found[kind], advice=for_kind(found[kind].advice, kind))
-        # Only blockchain nodes report facts; a plain service may still pass its check.
+        # No kind has returned blockchain data, such as a height. Prefer one whose check has passed anyway, as a plain
+        # HTTP service's can.
         kind = next((kind for kind, result in found.items() if result.passed), next(iter(found)))
         return kind, found[kind]
 
@@ -150,11 +160,13 @@ class NodeChecker:
         )
 
     async def read_grant(self, registration: Registration, grant: Grant) -> Grant | Answer | Failure:
-        """As `gateways.read_grant`, at the registration's checked address."""
+        """Ask a volunteer's nodegate, at its registered IP address, to confirm the API key in `grant`. Return the grant
+        with the key's current call rate, or else the response or failure."""
         return await read_grant(self._target(node_of(registration)), grant)
 
     async def grpc_port(self, node: Node) -> int | None:
-        """The port of a checked node's gRPC, if its pool serves that too. Raises Unavailable."""
+        """Find the port on which a node also serves gRPC. Return None if there is none, or if the node's pool does not
+        offer gRPC. Raises Unavailable."""
         if not self.context.settings.pool(node.pool).grpc or node.address is None:
             return None
         ports = [port for port in likely_ports(node) if not self._is_gateway(node.address, port)]
@@ -187,8 +199,11 @@ class NodeChecker:
         return found
 
     def _is_gateway(self, address: str, port: int) -> bool:
-        """True for this gateway, which would create a request loop, or for a private service on this machine, which the
-        host firewall does not protect from local requests. `portal.networks` can allow other nodes on this machine."""
+        """Whether this address and port lead back to the gateway's own machine, and so must not be registered.
+
+        The gateway's own port would create a request loop. Any other port may be a private service, which the host
+        firewall does not protect from local requests; those are allowed only if `portal.networks` includes the address.
+        """
         listeners = {split_host_port(listen) for listen in self.context.settings.gateway.client_addresses}
         if (address, port) in listeners:
             return True
@@ -238,7 +253,7 @@ class NodeChecker:
         if view.height is None or reading.height is None or criteria.max_lag is None:
             return findings
         behind = view.height - reading.height
-        # The pool may have advanced since the last reconciliation, so the allowance is doubled.
+        # Allow twice the usual lag, because the pool's height dates from the last reconciliation and may be outdated.
         allowed = 2 * criteria.max_lag + 1
         if abs(behind) <= allowed:
             return tuple(finding for finding in findings if finding.rule != SYNCING)
@@ -266,7 +281,9 @@ async def reachable_first(addresses: Sequence[str], url: str) -> Sequence[str]:
 
 
 async def needs_other_address(address: str, addresses: Sequence[str], url: str) -> bool:
-    """True if the node's name no longer resolves to `address`, or if that fails while the other IP version works."""
+    """Whether a node should be moved from its current IP `address` to another of the `addresses` that its host name
+    resolves to. That is so if the current one is not among them, or is unreachable while one of the other IP version
+    works."""
     if address not in addresses:
         return True
     return (await reachable_first(_sample((address, *addresses)), url))[0] != address

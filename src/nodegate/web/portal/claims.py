@@ -9,8 +9,12 @@ from nodegate.web.portal.records import Registration
 
 
 def displaced(claim: Registration, others: Sequence[Registration], *, per_address: int) -> list[Registration]:
-    """The open registrations among `others` that end when `claim` is confirmed: those that it outranks at the same
-    endpoint, and as many more at the same address as the limit `per_address` requires."""
+    """Return the registrations among `others` that must end when `claim` is confirmed, because its owner has proven
+    control of their address with `nodegate join`.
+
+    Of the registrations that this proof covers, those on the same port always end. Those on other ports end only as far
+    as needed to stay within the limit of `per_address` nodes.
+    """
     if claim.grant is None:
         return []
     weaker = [other for other in others if other.id != claim.id and _outranks(claim, other)]
@@ -22,12 +26,14 @@ def displaced(claim: Registration, others: Sequence[Registration], *, per_addres
 
 def _outranks(claim: Registration, other: Registration) -> bool:
     if other.url == claim.url:
-        return True  # the newer claim shows who controls the URL now
+        # For the same URL, the newer registration wins: it shows who controls that URL now.
+        return True
     if other.address != claim.address:
         return False
     if other.mailbox == claim.mailbox:
         return other.pool == claim.pool
-    # A shared proxy can serve several owners by name or path, so control of one URL says nothing about the others.
+    # A shared proxy can serve several owners by host name or path. So controlling one URL proves control of the other
+    # only if the claimed URL has no path, and the two do not use different host names.
     hosts = {url_host_port(each.url)[0] for each in (claim, other)}
     has_host = not url_path(claim.url) and (len(hosts) == 1 or any(map(is_address, hosts)))
     return has_host and other.grant is None

@@ -27,8 +27,8 @@ other nodes."""
 
 
 class Duplicates:
-    """Detects nodes that are already in their pool. A match must count only against the new node, because anybody can
-    copy a node's identity."""
+    """Detects that a newly registered node is already in its pool under another address. A match must never count
+    against the existing node, because anybody can copy a node's identity."""
 
     def __init__(self, context: GatewayContext) -> None:
         self._context = context
@@ -55,10 +55,10 @@ class Duplicates:
         return False
 
     async def _shares_memory(self, node: Node, others: Sequence[Node], marker: Marker) -> bool:
-        """True if a marker created on `node` can be deleted through one of the `others`, which makes them the same
-        node.
+        """Whether `node` is the same machine as one of the `others`. The test creates a temporary object on `node`,
+        such as a filter, and tries to delete it through the others.
 
-        Another node could falsely report the deletion, so the marker must also be gone from `node`.
+        Another node could falsely report the deletion, so the object must also be gone from `node`.
         """
         name = await self._ask(node, Lookup(method=marker.create))
         deletion = Lookup(method=marker.delete, params=(name,))

@@ -22,8 +22,11 @@ MAX_RESPONSE_BYTES = 32_768
 
 HEADERS = {
     "X-Api-Key": KEY,
-    "Cache-Control": "no-cache",  # the pool has its own cache, and judges the node by its current state
-    "Via": "1.1 nodegate",  # keeps restricted methods closed even in the owner's local network
+    # Bypass the volunteer's cache: this gateway has its own, and must see the node's current state.
+    "Cache-Control": "no-cache",
+    # Mark the requests as proxied, so that the volunteer's gateway keeps restricted methods closed to them even if they
+    # come from its local network.
+    "Via": "1.1 nodegate",
 }
 
 _RULE = re.compile(rb'\(rule ([a-z0-9-]{1,32})\)"')
@@ -34,26 +37,28 @@ class _Limits(BaseModel):
 
 
 class _Usage(BaseModel):
-    """The needed part of `OwnUsage`."""
+    """The fields that the portal needs from a volunteer's gateway's report on an API key: the key's name and limits."""
 
     key: str = Field(pattern=r"^[A-Za-z0-9_.-]{1,64}$")
     limits: _Limits
 
 
 def with_grant(node: Node, grant: Grant | None) -> Node:
-    """Add the grant's API key and headers to a node record, for the portal's own requests."""
+    """Return the node with the API key and headers that requests to a volunteer's own nodegate need. `grant` has the
+    key; if it is None, the node is returned unchanged."""
     if grant is None:
         return node
     return replace(node, headers=HEADERS, key=grant.secret, secret=Secret(value=grant.secret))
 
 
 async def limits_pool(target: Target) -> bool:
-    """True for a nodegate that treats this gateway as an ordinary client."""
+    """Whether `target` is another nodegate that would apply its ordinary client limits to this gateway's requests."""
     return bool(refusing_rule(await _get(target, TRUSTED_PATH)))
 
 
 async def read_grant(target: Target, grant: Grant) -> Grant | Answer | Failure:
-    """The grant with its current capacity if the gateway confirms it, and otherwise the response."""
+    """Ask a volunteer's nodegate to confirm the API key in `grant`. Return the grant with the call rate that the key
+    now allows, or the response or failure if the key is not confirmed."""
     response = await _get(target, PATH)
     if isinstance(response, Failure):
         return replace(response, text=response.text.replace(grant.secret, KEY))

@@ -77,7 +77,7 @@ def _removed(registration: Registration, now: Instant, reason: str, detail: str)
 
 
 PROBATION_STEPS = 10
-"""Steps from the first weight to the full one, which limits the registry writes per node."""
+"""The number of steps in which a new node's weight rises to its full value. Each step costs a registry write."""
 
 
 def probation_weight(proven: Seconds, settings: PortalSettings) -> int:

@@ -1,7 +1,8 @@
-"""The portal's JSON API for `nodegate join`, `leave` and `status`.
+"""The portal's JSON API, with which a volunteer's own nodegate joins a pool, leaves it, or asks for its status.
 
-It needs no login: a request only makes the portal query the owner's gateway, and that response decides what happens.
-The exception is a request with a proof of the key, which a gateway sends after it has changed its address.
+It needs no login, because a request is not believed: the portal asks the volunteer's gateway about its API key, and
+acts on that response. A gateway that has changed its address cannot be asked. It can end its old registration by
+sending a proof that it has issued the key.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ from nodegate.web.portal.records import NOT_ENDED, OPEN, Grant, Registration, St
 from nodegate.web.portal.registrations import Registrar
 
 _SECRET = re.compile(rf"{KEY_PREFIX}[A-Za-z0-9]{{20,64}}")
-"""The format of an API key's secret. Any other string could refer to one of this gateway's files or variables."""
+"""The format of an API key's secret. Other strings are refused, because a node's key can also be a reference to a file
+or an environment variable of this gateway."""
 
 _WITHDRAWN = frozenset({"key-revoked", "key-expired"})
 """Refusal rules which mean that the owner has withdrawn the key. `key-unknown` does not, because the owner may be about
@@ -67,8 +69,9 @@ class Members:
         ]
 
     async def refresh(self, registration: Registration) -> str:
-        """Read the key's state from the owner's gateway: update the capacity, or end the registration if the key was
-        withdrawn. Returns why the key could not be read, or ""."""
+        """Ask a volunteer's nodegate about the API key that it has given the pool. Store the key's current call rate,
+        or end the registration if the key was revoked or has expired. Return why the key could not be checked, or
+        ""."""
         if registration.grant is None or registration.state not in NOT_ENDED:
             return ""
         found = await self._parts.checker.read_grant(registration, registration.grant)
@@ -86,9 +89,10 @@ class Members:
         await self._store.transact(lambda db: queries.change(db, registration.id, NOT_ENDED, grant=grant))
 
     async def _take_secret(self, registration: Registration, grant: Grant, secret: str) -> str:
-        """Adopt a rotated key's new secret if the registered gateway confirms it. Returns why it did not, or "".
+        """Store the new `secret` of a volunteer's rotated API key, if the volunteer's gateway accepts it. Return why it
+        was not accepted, or "".
 
-        A refusal does not end the registration, because anybody can offer a secret.
+        A wrong secret does not end the registration, because anybody can send one.
         """
         if not _SECRET.fullmatch(secret):
             raise Refused("this is not the secret of a key")
@@ -100,11 +104,13 @@ class Members:
         return ""
 
     async def _refresh_moved(self, registration: Registration, client: str) -> str:
-        """As `refresh`, for a gateway that may have another address now."""
+        """Check the API key of a volunteer's nodegate, and handle a change of that gateway's address if the check
+        fails. `client` is the IP address that asked for the check. Return why the key could not be checked, or ""."""
         problem = await self.refresh(registration)
         if not problem or registration.state not in OPEN:
             return problem
-        # Gateways up to 0.6.0 send no proof. Recognise a move by their naming the old key from the successor's address.
+        # Gateways up to release 0.6.0 cannot prove that an old registration is theirs. Accept that one has moved if
+        # this request comes from the address of a newer registration with the same e-mail address.
         others = await self._store.transact(lambda db: queries.listed(db, OPEN))
         if successor := succession.successor_at(client, registration, others):
             reason = f"its owner replaced it with the gateway {successor.url}"
@@ -118,7 +124,8 @@ class Members:
         return problem if current.address == registration.address else await self.refresh(current)
 
     async def follow_name(self, registration: Registration) -> None:
-        """Use another address of the node's name, if it passes the check. Raises Conflict if it is banned or taken."""
+        """Move a registered node to the new IP address that its host name resolves to, if it passes the registration
+        check there. Raises Conflict if the new address is banned or taken."""
         addresses = await self._parts.checker.addresses(registration.url)
         if isinstance(addresses, Advice):
             return
@@ -145,7 +152,8 @@ class Members:
                 raise Conflict(f"{address} is banned or taken")
 
         await self._store.transact(check)
-        # Write the registry first: if the second write fails, the next check detects the move and repeats it.
+        # Write the registry before the portal's database. If the second write fails, the next check still sees the old
+        # address there, and repeats both.
         await self._parts.nodes.change(registration.node_id, lambda held: replace(held, address=address))
         await self._store.transact(lambda db: queries.change(db, registration.id, tuple(State), **changes))
         log.info("%s has moved from %s to %s", registration.node_id, registration.address, address)
@@ -189,7 +197,8 @@ class Members:
         return Member()
 
     async def _show(self, request: Request) -> Member:
-        """The registration's status. An unconfirmed one is reported as missing, to hide bans and owners' limits."""
+        """Return the status of the registration that has the API key named in the URL. An unconfirmed one is reported
+        as missing, so that the response does not reveal whether a ban or a limit has blocked it."""
         registration = await self._find(request)
         if registration is None or registration.confirmed_at is None:
             return Member()
@@ -232,6 +241,7 @@ async def _as_json(handle: Callable[[Request], Awaitable[BaseModel]], request: R
         return JSONResponse((await handle(request)).model_dump(mode="json"))
     except Refused as error:
         return JSONResponse({"error": readable(str(error))}, error.code)
-    except NodegateError as error:  # its message is for operators
+    except NodegateError as error:
+        # This error's message is meant for operators, so log it and send the caller a generic one.
         log.warning("the portal cannot serve a gateway's request: %s", error)
         return JSONResponse({"error": "it has a problem just now; try again in a minute"}, 503)

@@ -83,14 +83,16 @@ class Nodes:
                 await self.change(node_id, partial(replace, intent=Intent.REMOVE, by_owner=by_owner))
 
     async def decided_by_operator(self, registration: Registration) -> str:
-        """The operator's decision about the registration's node; "" if there is none."""
+        """Describe how an operator has overridden a registered node, such as by draining it or changing its weight; ""
+        if none has."""
         if registration.node_id is None:
             return ""
         nodes = {node.id: node for node in (await self.registry.read()).nodes}
         return operator_override(nodes.get(registration.node_id), registration.weight)
 
     async def drained_at(self, registration: Registration) -> str:
-        """A reason if an operator has drained or removed a registered node at the same address; otherwise ""."""
+        """Return a message if an operator has drained, or is removing, a node at the registration's IP address;
+        otherwise ""."""
         nodes = (await self.registry.read()).nodes
         near = (
             node for node in nodes if node.address and limit_key_of(node.address) == registration.counted_as
@@ -114,8 +116,8 @@ class Nodes:
         labels: Mapping[str, str],
         inventory: Inventory,
     ) -> Node:
-        # Declare a gRPC-only node in the primary pool, not in its companion, so that it stops serving if that pool's
-        # `grpc` setting is turned off.
+        # A pool with the setting `grpc` has a derived pool for its gRPC traffic. Put a gRPC-only node into the original
+        # pool, not the derived one, so that it stops serving if that setting is turned off.
         primaries = {companion: pool for pool, companion in companion_pools(self.settings).items()}
         fields = {
             "id": name,
@@ -135,10 +137,11 @@ class Nodes:
 
 
 def _granted(node: Node, grant: Grant) -> Node:
-    """Add the grant's key, headers and capacity to the node, and mark it as a third party's.
+    """Return the record for a node that is a volunteer's own nodegate: with the API key and call rate from `grant`, the
+    headers for such a gateway, and third-party ownership.
 
-    Without that mark, older releases would treat a node with limits as a trusted provider if it lost its pinned
-    address.
+    The ownership is explicit for older releases. They would mistake a node with rate limits for a trusted provider if
+    it lost its pinned IP address.
     """
     return with_key(replace(node, headers=HEADERS, ownership=Ownership.THIRD_PARTY), grant)
 

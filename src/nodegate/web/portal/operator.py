@@ -107,7 +107,8 @@ class Operator:
         for name in serving:
             await self._parts.nodes.change(name, partial(replace, intent=Intent.DRAIN, by_owner=False))
         log.info("%s is banned from registering; %d registrations ended", ", ".join(subjects), len(names))
-        # An owner without an e-mail or IP address leaves nothing to store.
+        # No ban was stored if the owner has no known e-mail or IP address. The response still needs one, so make it up
+        # from the request.
         first, *others = bans or [RegistrationBanRow(subject=subject.strip(), reason=reason, at=None)]
         return RegistrationsEnded(ban=first, further_bans=tuple(others), ended=names, drained=tuple(serving))
 
@@ -123,10 +124,10 @@ class Operator:
         return removed[0]
 
     async def _resolve(self, subject: str) -> tuple[list[str], list[Node]]:
-        """Resolve `subject` into the subjects to ban, and that owner's nodes without a registration. Raises
-        BadDocument.
+        """Work out what a ban of `subject` covers. Return the addresses, domains or networks to ban, and the owner's
+        nodes that have no registration. Raises BadDocument.
 
-        An owner label, as in `nodes show`, resolves to the owner's e-mail addresses, because labels can change.
+        If `subject` is a node's `owner` label, that owner's e-mail addresses are banned, because labels can change.
         """
         typed = subject.strip()
         registrations = await self._store.transact(queries.listed)

@@ -40,7 +40,8 @@ class MailOutbox(Outbox[Mail]):
     async def run(self) -> None:
         now = self._clock.now()
         waiting = await self._store.transact(lambda db: queries.outbox(db, now))
-        if waiting.error:  # the error from before the restart still applies
+        if waiting.error:
+            # Mails that failed before the daemon restarted are still queued, so report their error again.
             self.fails(waiting.error, now)
         await super().run()
 

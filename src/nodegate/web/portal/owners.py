@@ -40,7 +40,8 @@ class Owners:
         self._registrar = registrar
 
     async def open(self, text: str) -> str:
-        """Redeem an owner's link; return the session token. Raises as `Registrar.read_link`."""
+        """Redeem the token `text` from a login link that was mailed to an owner, and return a session token. Raises
+        Refused for a forged link, and LinkExpired for one that has expired or was used."""
         token, registration = await self._registrar.read_link(Purpose.OWNER, text)
         if not await self._store.transact(lambda db: queries.use_link(db, token.nonce, token.expires)):
             raise LinkExpired(LINK_USED)
@@ -88,7 +89,8 @@ class Owners:
             after = await self._store.transact(
                 lambda db: queries.change(db, mine.id, OPEN, out_since=None, told_at=None)
             )
-        if after is None:  # an operator, or a second click, ended it first
+        if after is None:
+            # An operator, or the owner's second click, has ended the registration in the meantime.
             raise NotFound("You have no such node, or it has left already.")
         log.info("the owner of %s chose to %s", mine.node_id or mine.url, action)
 

@@ -189,7 +189,8 @@ class Pages:
         return self._message("That did not work", "Please try again in a minute.", 503)
 
     def _refused(self, request: Request, error: Refused) -> Response:
-        """An error page; for an invalid link it offers a new one."""
+        """Render the error page for a refused request. If a mailed link is invalid or has expired, the page offers to
+        send a new one."""
         text = sentence(str(error))
         path = request.path_params
         expired = isinstance(error, LinkExpired)

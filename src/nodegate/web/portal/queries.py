@@ -41,7 +41,7 @@ MAX_CLOCK_SKEW = Seconds(60.0)
 
 
 def save(db: DB, registration: Registration) -> None:
-    """Insert or replace the registration. The grant's secret is erased once the registration has ended."""
+    """Insert or replace a registration. If it has ended, the secret of its API key is erased."""
     values = {**asdict(registration), "mailbox": registration.mailbox}
     del values["grant"]
     if (grant := registration.grant) is not None:
@@ -68,7 +68,8 @@ def change(db: DB, registration_id: str, states: Collection[State], **changes: A
 
 
 def delete_unconfirmed(db: DB, registration_id: str) -> bool:
-    """Delete a registration with its grant and unsent mails; False if it is not unconfirmed."""
+    """Delete a registration that still awaits confirmation, with its API key and unsent mails. Return False if there is
+    no such registration."""
     values = (registration_id, State.UNCONFIRMED)
     if not db.execute("DELETE FROM registrations WHERE id = ? AND state = ?", values).rowcount:
         return False
@@ -109,7 +110,8 @@ def mark_done(db: DB, registration: Registration, step: str) -> None:
 
 
 def done(db: DB) -> set[tuple[str, str]]:
-    """The one-time steps that are already done, as pairs of registration id and step."""
+    """Return the actions that must happen only once and already have, such as mailing a suspension notice, as
+    (registration id, action) pairs."""
     return {(row["registration"], row["step"]) for row in db.execute("SELECT * FROM done")}
 
 
@@ -118,7 +120,7 @@ def of_node(db: DB, node_id: str) -> Registration | None:
 
 
 def of_key(db: DB, name: str) -> Registration | None:
-    """The first registration with the grant of this name."""
+    """Return the oldest registration whose API key, from `nodegate join`, has this name; None if there is none."""
     return next(iter(_select(db, "key_name = ? ORDER BY created_at", name)), None)
 
 
@@ -145,7 +147,8 @@ def _select(db: DB, where: str, *values: str) -> tuple[Registration, ...]:
 def conflicting(
     db: DB, registration: Registration, *, per_address: int, ignored: Iterable[Registration] = ()
 ) -> Registration | None:
-    """The registration that this one conflicts with: the same URL, or too many nodes at the same address."""
+    """Return an open registration that blocks this one: one with the same URL, or one at the same IP address if that
+    has `per_address` nodes already. Return None if there is none."""
     excluded = {each.id for each in (registration, *ignored)}
     others = [other for other in listed(db, OPEN) if other.id not in excluded]
     same = next((other for other in others if other.url == registration.url), None)
@@ -230,7 +233,8 @@ def bans(db: DB) -> tuple[RegistrationBanRow, ...]:
 
 
 def matches(subject: str, registration: Registration) -> bool:
-    """True if the ban covers the registration's owner, the owner's mail domain, or its address."""
+    """Whether a ban of `subject` covers a registration: its owner's e-mail address or mail domain, or its node's IP
+    address."""
     if "@" in subject:
         return owner_address(subject) == registration.owner or subject == f"@{registration.mail_domain}"
     network = ip_network(subject)
@@ -243,7 +247,8 @@ def banned(db: DB, registration: Registration) -> bool:
 
 
 def hold(db: DB, registration: Registration, reason: str, now: Instant) -> None:
-    """Require approval before this node can return, because of the operator's decision `reason`; "" does nothing."""
+    """Record that this node needs an operator's approval if it is registered again. `reason` says what an operator did
+    to it, such as draining it. An empty `reason` records nothing."""
     if reason:
         values = (registration.url, registration.counted_as, reason, now)
         db.execute("INSERT OR REPLACE INTO held VALUES (?, ?, ?, ?)", values)
@@ -268,7 +273,8 @@ def release(db: DB, registration: Registration) -> None:
 
 
 class Decisions(NamedTuple):
-    """What operators have decided against owners: the rows of `bans` and `held`, and the rejected registrations."""
+    """Operators' measures against node owners, as exported from the portal's database: bans, nodes that need approval
+    to register again (`held`), and rejected registrations."""
 
     bans: list[tuple[Any, ...]]
     held: list[tuple[Any, ...]]
@@ -284,7 +290,8 @@ def decisions(db: DB) -> Decisions:
 
 
 def adopt_bans(db: DB, later: Decisions) -> list[str]:
-    """Add another store's bans and required approvals. Returns the subjects of the new bans."""
+    """Copy the bans, and the nodes that need approval to register again, from a newer database into one that is
+    restored from a backup. Return the addresses, domains and networks that are newly banned."""
     db.executemany("INSERT OR IGNORE INTO held VALUES (?, ?, ?, ?)", later.held)
     return [
         ban[0]
@@ -294,8 +301,8 @@ def adopt_bans(db: DB, later: Decisions) -> list[str]:
 
 
 def adopt_endings(db: DB, later: Decisions, now: Instant) -> list[Registration]:
-    """End the registrations that another store has rejected or banned, and return them. No mail is queued, because
-    their owners were already notified."""
+    """In a database that is restored from a backup, end the registrations that operators have rejected or banned since,
+    and return them. No mail is queued, because their owners were already notified."""
     rejected = {each.id: each.reason for each in later.rejected}
     ended = []
     for each in listed(db, NOT_ENDED):
@@ -404,7 +411,8 @@ _PREDECESSORS_TABLE = """
         PRIMARY KEY (successor, predecessor)
     )
 """
-"""SQL for the table of registrations that a new one succeeds. Older releases ignore it, like `done` and `grants`."""
+"""SQL for the table that links a volunteer gateway's new registration to its earlier ones. Older releases ignore the
+table."""
 # synchronous=FULL, because a used link or a ban must survive a power cut. The application id ("nodp") distinguishes the
 # file from the registry's.
 _FORM = DatabaseSpec(

@@ -38,12 +38,14 @@ class Grant:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Registration:
-    """A request to add one node.
+    """An owner's request to add one node, and its state until the node is removed.
 
-    `counted_as` is `address` as the limits count it. `node_id` is set once the node is in the registry (at
-    `joined_at`); `weight` is the last one written there. `paused` is a legacy field, which `Watch` migrates to the
-    registry's `by_owner`. `out_since` is when the node went down, and `told_at` when its owner was notified (before
-    confirmation: when the link was mailed).
+    - `counted_as`: the IP `address` as the per-address limits count it; for IPv6, its /64 network.
+    - `node_id`, `joined_at`: set once the node is in the registry.
+    - `weight`: the weight that the portal last wrote to the registry.
+    - `paused`: set only by older releases. The portal moves it to the node's field `by_owner` in the registry.
+    - `out_since`: when the node went down.
+    - `told_at`: when its owner was told that it is down or, before confirmation, when the link was mailed.
     """
 
     id: str
@@ -70,7 +72,8 @@ class Registration:
 
     @property
     def mailbox(self) -> str:
-        """The e-mail address in lower case. Only the same mailbox has access to a registration."""
+        """The owner's e-mail address in lower case. Access to a registration requires exactly this address, not a
+        variant such as `name+tag@`."""
         return self.email.lower()
 
     @property
@@ -84,10 +87,10 @@ class Registration:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Predecessor:
-    """An earlier registration that a joining gateway claims as its own.
+    """An earlier registration that a volunteer's gateway claims as its own when it joins again.
 
-    An unproven claim can only count against the new registration. With a proof, the new one replaces the earlier one
-    and inherits its node's `owner` label.
+    If the claim `is_proven`, the new registration replaces the earlier one, and inherits its node's `owner` label. If
+    not, the new one inherits only an operator's measures against the earlier one, such as a ban.
     """
 
     registration: Registration

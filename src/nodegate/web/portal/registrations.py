@@ -84,8 +84,12 @@ class Registrar:
     async def register_gateway(
         self, email: str, url: str, kind: str, grant: Grant, client: str, earlier: Mapping[str, str]
     ) -> CheckResult:
-        """As `register`, with valid values from `nodegate join`. `earlier` has the proofs for the gateway's earlier keys,
-        by name. Raises Refused if the address is taken."""
+        """Check a volunteer's own nodegate for `nodegate join`. If it passes, store the registration and mail a
+        confirmation link. The arguments must already be validated.
+
+        `earlier` maps the names of the gateway's previous API keys to proofs that it issued them. Raises RateLimited,
+        and Refused if the pool already has a node at that address.
+        """
         await self._limit_client(client)
         check_result = await self._parts.checker.check(
             url, kind, self.kinds[kind], before=self._limit_checks, grant=grant
@@ -101,7 +105,7 @@ class Registrar:
         check_result: CheckResult,
         earlier: Iterable[tuple[str, str]] = (),
     ) -> None:
-        """If the node has passed its check, store the registration and mail its link."""
+        """If a node has passed its check, store its registration and mail the confirmation link to its owner."""
         if not check_result.passed or check_result.address is None:
             return
         await self.limit(
@@ -162,9 +166,12 @@ class Registrar:
             raise LinkExpired("The registration that this link belongs to is no longer kept.") from error
 
     async def confirm(self, text: str) -> Registration:
-        """Redeem a confirmation link: the node joins, or waits for approval. A node that is already confirmed, because
-        the form was sent twice, is unchanged. Raises as `read_link`, and Refused if somebody else has registered the
-        address in the meantime."""
+        """Redeem the token `text` from a confirmation link, so that the node joins or waits for approval. Nothing
+        changes if the node is already confirmed, as when the form was sent twice.
+
+        Raises LinkExpired for an expired or used link. Raises Refused for a forged link, or if somebody else has
+        registered the node's address in the meantime.
+        """
         token, registration = await self.read_link(Purpose.CONFIRM, text)
         foreign = await self._nodes.is_foreign(registration)
         if registration.grant is not None and registration.state is State.UNCONFIRMED and not foreign:
@@ -206,7 +213,8 @@ class Registrar:
         return await self.admit(confirmed)
 
     async def _claim(self, registration: Registration, grant: Grant) -> None:
-        """End the registrations that this one displaces. Raises Refused if its grant is no longer confirmed."""
+        """End the registrations that a volunteer's gateway replaces: its own earlier ones, and others at the address
+        that it has proven to control. Raises Refused if the gateway no longer confirms its API key `grant`."""
         found = await self._parts.checker.read_grant(registration, grant)
         if not isinstance(found, Grant):
             raise Refused(f"{why_unconfirmed(found)}. If nodegate join has ended, run it again")
@@ -236,8 +244,9 @@ class Registrar:
     def _obstacles(
         self, db: sqlite3.Connection, registration: Registration
     ) -> tuple[Registration | None, list[Registration]]:
-        """The conflicting registration, if any, and the owner's other registrations. Those that this one would displace
-        are ignored."""
+        """Return what could block a new registration: one that already occupies its URL or address, if any, and the
+        owner's others, which count towards the limit per owner. Registrations that the new one would replace are
+        ignored."""
         ignored = self._displaced(db, registration)
         other = queries.conflicting(
             db, registration, per_address=self._settings.nodes_per_address, ignored=ignored
@@ -245,12 +254,14 @@ class Registrar:
         return other, [each for each in queries.siblings(db, registration) if each not in ignored]
 
     async def release(self, registration: Registration, state: State, reason: str) -> Registration | None:
-        """End a registration on behalf of whoever controls the node. An operator's decision about it still holds."""
+        """End a registration at the request of whoever controls its node. If an operator had drained or otherwise
+        overridden the node, it will need approval to register again."""
         held = await self._nodes.decided_by_operator(registration)
         return await self.end(registration, state, reason, held=held)
 
     async def _objection(self, registration: Registration) -> str:
-        """Why the node needs an operator's approval, judging by the other nodes; "" if it does not."""
+        """Return why a new registration needs an operator's approval, such as a suspended owner or a duplicate node; ""
+        if nothing speaks against it."""
         if await self._is_suspended(await self.owner_label(registration)):
             return OWNER_SUSPENDED
         if drained := await self._nodes.drained_at(registration):
@@ -278,8 +289,8 @@ class Registrar:
         return await self._store.transact(work)
 
     async def owner_label(self, registration: Registration) -> str:
-        """The `owner` label for the registration's node: that of the owner's other or replaced nodes, which an operator
-        may have changed, or else a pseudonym."""
+        """Return the `owner` label for a registration's node. If the owner has or had other nodes, their label is
+        reused, since an operator may have changed it. Otherwise it is a pseudonym of the e-mail address."""
         labels = await self._owner_labels()
         siblings, predecessors = await self._store.transact(
             lambda db: (queries.siblings(db, registration), queries.predecessors(db, registration))
@@ -297,7 +308,8 @@ class Registrar:
         return self._context.suspensions is not None and await self._context.suspensions.has(owner)
 
     async def admit(self, registration: Registration) -> Registration:
-        """Add an approved node to the registry; while that cannot be written, `Watch` tries again."""
+        """Add the node of an approved registration to the registry. If that fails, the registration stays approved, and
+        a background job tries again."""
         if registration.state is not State.APPROVED:
             return registration
         now = self._clock.now()
@@ -338,15 +350,18 @@ class Registrar:
         if is_new:
             log.info("%s joins as %s with weight %d", joined.url, node.id, node.weight)
             self.wake_outbox()
-        elif joined.state not in OPEN:  # an operator or its owner has ended it while it joined
+        elif joined.state not in OPEN:
+            # The registration was ended while its node was being added, so remove the node again.
             await self._nodes.remove(node.id)
         return joined
 
     async def end(
         self, registration: Registration, state: State, reason: str, *, held: str = ""
     ) -> Registration | None:
-        """End a registration, remove its node, and notify its owner; None if it has already ended. `held` is an
-        operator's decision about the node, which then needs approval to return."""
+        """End a registration, remove its node, and notify its owner. Return None if it has already ended.
+
+        A non-empty `held` makes the node need an operator's approval to register again, and gives the reason.
+        """
         if registration.state not in NOT_ENDED:
             return None
         now = self._clock.now()
@@ -369,7 +384,8 @@ class Registrar:
         ended = await self._store.transact(work)
         if ended is None:
             return None
-        if ended.node_id != registration.node_id:  # it joined in the meantime
+        if ended.node_id != registration.node_id:
+            # The node was added to the registry while the registration was being ended, so it was not removed above.
             await self._nodes.remove(ended.node_id, by_owner=by_owner)
         if ended.confirmed_at is not None:
             self._context.alerting.emit(registration_event(ended, now, was=registration.state))
@@ -378,8 +394,12 @@ class Registrar:
         return ended
 
     async def send_link(self, email: str, client: str, *, wanted: str = "") -> str:
-        """Mail a new link if the address has a registration, and return the address either way. The unconfirmed
-        registration with the id `wanted` is preferred. Raises FormErrors, RateLimited."""
+        """Mail a new confirmation or login link to `email`, if it has a registration. Return the e-mail address either
+        way.
+
+        If there are several registrations, the unconfirmed one with the id `wanted` is preferred. Raises FormErrors,
+        RateLimited.
+        """
         try:
             email = checked_mailbox(email.strip())
         except ValueError as error:
@@ -405,7 +425,8 @@ class Registrar:
         return email
 
     async def renew(self, purpose: Purpose, text: str, client: str) -> None:
-        """Mail a new link in place of an expired one. Raises Refused for a forged one, and as `send_link`."""
+        """Mail a new link in place of the expired one whose token is `text`. Raises Refused for a forged token,
+        FormErrors if its registration is no longer stored, and RateLimited."""
         token = self._parts.signer.read(purpose, text)
         try:
             registration = await self._store.transact(lambda db: queries.get(db, token.subject))
@@ -441,7 +462,8 @@ class Registrar:
         other, mine = self._obstacles(db, registration)
         if registration.grant is not None:
             if queries.of_key(db, registration.grant.name):
-                return  # a repeated request
+                # This API key is registered already, so the gateway has merely repeated its request.
+                return
             if other or foreign:
                 raise Refused(f"the pool already has a node at {registration.address}; write to its operator")
         if not self._may_mail(db, registration.mailbox, now) or queries.banned(db, registration):
@@ -467,7 +489,8 @@ class Registrar:
         )
 
     async def limit(self, what: str, subject: str, limit: int, window: Seconds = HOUR) -> None:
-        """Count a request of `subject`. Raises RateLimited with the message `what`."""
+        """Count a request against the rate limit for `subject`, such as a client or a mail domain. Raises RateLimited,
+        with the message `what`, if it exceeds `limit` per `window`."""
         now = self._clock.now()
         wait = await self._store.transact(
             lambda db: queries.count_request(db, subject, now, limit=limit, window=window)
@@ -477,7 +500,8 @@ class Registrar:
 
 
 def _replaced(db: sqlite3.Connection, registration: Registration) -> list[Registration]:
-    """The open registrations that are proven to be the same gateway's."""
+    """Return the earlier registrations of a volunteer's gateway that its new `registration` replaces: those that have
+    not ended, and that it has proven to be its own."""
     proven = (each.registration for each in queries.predecessors(db, registration) if each.is_proven)
     return [each for each in proven if each.state in OPEN]
 

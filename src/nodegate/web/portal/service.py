@@ -19,7 +19,8 @@ from nodegate.web.portal.watch import Watch
 
 
 class PortalService:
-    """One portal: its web application, its two jobs, and the operator's actions."""
+    """All components of the registration portal: its web application, the background jobs that send mails and watch
+    nodes, and the operator's actions."""
 
     def __init__(self, parts: PortalParts) -> None:
         """Create the components. Raises Unavailable if the signing key cannot be read."""

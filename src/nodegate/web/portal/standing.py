@@ -44,8 +44,9 @@ class Standing:
                 self._registrar.wake_outbox()
 
     async def _label(self, registration: Registration, node: Node, *, was_established: bool) -> None:
-        """Add the node's owner label if it is missing, and the probation label once it is earned. That one is added
-        only once, so that an operator can remove it."""
+        """Add a registered node's `owner` label if it is missing. Once the node has served its probation time, add the
+        label that says so. `was_established` means that this label was added before: it is not added again, so that an
+        operator can remove it."""
         nodes = self._parts.nodes
         if OWNER_LABEL not in node.labels:
             await nodes.add_label(node.id, OWNER_LABEL, await self._registrar.owner_label(registration))
@@ -56,7 +57,8 @@ class Standing:
     def _notify(
         self, registration: Registration, suspension: Suspension, db: sqlite3.Connection
     ) -> set[tuple[str, str]]:
-        """Queue one suspension mail for all nodes of the mailbox, and return the updated set of completed steps."""
+        """Queue a mail that tells an owner of their suspension. Mark all the owner's registrations as notified, so that
+        only one mail is sent. Return all (registration id, action) pairs that are now marked as done."""
         now = self._parts.context.clock.now()
         queries.add_mail(db, mail_to(registration, MailKind.SUSPENDED, now, suspension.lie.difference))
         for each in queries.of_owner(db, registration.mailbox):

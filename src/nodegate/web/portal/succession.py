@@ -1,4 +1,5 @@
-"""Decides which earlier registrations a returning gateway replaces, and what it inherits from them. Pure."""
+"""Decides which earlier registrations a volunteer's gateway replaces when it joins again, and which of an operator's
+measures against them still apply. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +14,8 @@ from nodegate.web.portal.records import OPEN, Predecessor, Registration
 
 
 def parse_earlier(text: str) -> dict[str, str]:
-    """The proofs by key name in the field `earlier`, which has `NAME:PROOF` for each key."""
+    """Parse a join request's list of the gateway's previous API keys, which has space-separated `NAME:PROOF` items.
+    Return, by key name, the proof that the gateway issued that key."""
     return dict(word.rpartition(":")[::2] for word in text.split()[:MAX_EARLIER_KEYS])
 
 
@@ -26,13 +28,17 @@ def is_proof(registration: Registration, proof: str) -> bool:
 
 
 def replaces(new: Registration, old: Registration, proof: str) -> bool:
-    """True if `new` replaces `old`. The same mailbox needs no proof: its owner must confirm the new registration, and
-    could remove the old one anyway."""
+    """Whether a gateway's `new` registration replaces the `old` one, which must be open and in the same pool.
+
+    `proof` must show that the gateway issued the old API key, unless both have the same e-mail address. That address's
+    owner must confirm the new registration, and could remove the old one anyway.
+    """
     return old.state in OPEN and old.pool == new.pool and (old.mailbox == new.mailbox or is_proof(old, proof))
 
 
 def successor_at(address: str, old: Registration, others: Iterable[Registration]) -> Registration | None:
-    """The later gateway of the same mailbox at `address`, among the open registrations `others`."""
+    """Find the registration among `others` that took over from `old` when a volunteer's gateway moved to the IP
+    `address`. It is newer, and has the same e-mail address and pool. Return None if there is none."""
     for other in others:
         is_same_member = other.grant is not None and (other.mailbox, other.pool) == (old.mailbox, old.pool)
         if is_same_member and other.address == address and other.created_at > old.created_at:
@@ -43,7 +49,8 @@ def successor_at(address: str, old: Registration, others: Iterable[Registration]
 def related(
     new: Registration, predecessors: Iterable[Predecessor], stored: Iterable[Registration]
 ) -> list[Registration]:
-    """The confirmed registrations that may be this gateway's: those that it names, and its owner's other gateways."""
+    """Return the confirmed registrations in `stored` that may belong to the same volunteer's gateway as `new`. They are
+    the `predecessors` that it claims, and all other gateways of the same owner."""
     if new.grant is None:
         return []
     named = {each.registration.id for each in predecessors}
@@ -60,11 +67,11 @@ def related(
 def inherited_objection(
     earlier: Collection[Registration], nodes: Mapping[str, Node], held: Callable[[Registration], str]
 ) -> str:
-    """An operator's decision against one of the `earlier` registrations, which a change of address must not evade; ""
-    if there is none.
+    """Return why a returning gateway needs approval: an operator has acted against one of its `earlier` registrations.
+    This keeps it from evading that by changing its address. Return "" if no operator has.
 
-    `held` returns the decision about an ended registration. That no longer counts once a later registration was
-    admitted.
+    `held` returns the operator's measure against an ended registration, or "". It is ignored if another of the
+    registrations has joined since.
     """
     admitted = max((each.joined_at or 0.0 for each in earlier), default=0.0)
     for each in earlier:

@@ -88,7 +88,7 @@ class Watch:
         await self._refresh_grants(registrations, snapshot, now)
 
     async def _remove_banned(self, registrations: Iterable[Registration], snapshot: Snapshot) -> None:
-        """Remove the nodes of banned owners, which an outdated registry or node list can bring back."""
+        """Remove banned owners' nodes that have reappeared, as when an outdated registry or node list is restored."""
         banned = {(one.url, one.address): one for one in registrations if one.state is State.BANNED}
         for node in snapshot.nodes if banned else ():
             one = banned.get((node.url, node.address or ""))
@@ -104,8 +104,9 @@ class Watch:
     async def _refresh_grants(
         self, registrations: Iterable[Registration], snapshot: Snapshot, now: Instant
     ) -> None:
-        """Detect keys that were revoked or expired without a notice from `nodegate leave`. Healthy nodes are skipped,
-        since their keys work."""
+        """Ask volunteers' gateways whether the API keys that they gave the pool are still valid. This detects keys that
+        were revoked or have expired without `nodegate leave`. Healthy nodes are skipped, since their keys evidently
+        work."""
         healthy = {name for name, health in snapshot.health.nodes.items() if health.status.is_healthy}
         idle = [
             one
@@ -142,7 +143,8 @@ class Watch:
             before = replace(stored, proven=max(stored.proven, self._proven.get(key, stored.proven)))
             name = stored.node_id or ""
             if name not in nodes and inventory.read_at <= (stored.joined_at or now):
-                continue  # this inventory was read before the node was written
+                # The node list was read before this node was added, so its absence means nothing.
+                continue
             current = NodeState(node=nodes.get(name), health=health.get(name), fleet_up=fleet_up)
             since = Seconds(min(elapsed, now - (stored.joined_at or now)))
             after, mail = next_state(before, current, now, since, self._settings)
@@ -171,7 +173,9 @@ class Watch:
         if after.state is State.REMOVED:
             await self._nodes.remove(before.node_id)
             return after
-        if before.paused:  # migrate the legacy field to the registry's `by_owner`
+        if before.paused:
+            # Older releases stored an owner's pause in the registration. Move it to the node's field `by_owner` in the
+            # registry.
             await self._nodes.change(
                 before.node_id, lambda held: replace(held, by_owner=held.intent is Intent.DRAIN)
             )
@@ -188,7 +192,8 @@ class Watch:
         def work(db: sqlite3.Connection) -> bool:
             current = queries.get(db, stored.id)
             if current != stored:
-                return False  # its owner or an operator changed it concurrently
+                # The owner or an operator has changed the registration meanwhile. Do not overwrite that.
+                return False
             queries.save(db, after)
             queries.hold(db, after, held, self._clock.now())
             if mail is not None:
@@ -206,7 +211,8 @@ class Watch:
             self._registrar.wake_outbox()
 
     async def _check_moved(self, active: Iterable[Registration], snapshot: Snapshot, now: Instant) -> None:
-        """Follow down nodes whose name resolves to a new address. That must pass the same check as at registration."""
+        """For registered nodes that are down, check whether their host name resolves to a new IP address. Move a node
+        there if it passes the registration check at that address."""
         health = snapshot.health.nodes
         down = (
             one
