@@ -32,7 +32,8 @@ from nodegate.common.suggestions import did_you_mean
 EXIT_USAGE = BadDocument.exit_code
 """Exit code for a usage error: 3, which Nagios and Consul read as "unknown", not as "critical"."""
 GC_THRESHOLD = 20_000
-"""Allocations between garbage collections; at most a few megabytes of garbage accumulate."""
+"""The number of allocations between two runs of Python's garbage collector. It is high to speed up startup, yet at most
+a few megabytes of garbage accumulate."""
 
 
 COMMAND_GROUPS = {
@@ -124,7 +125,8 @@ COMMAND_SYNONYMS = {
 
 
 class Command(TyperCommand):
-    """A command with nodegate's help layout, which activates the gateway's kind files before it runs."""
+    """A command with nodegate's help layout. Before it runs, it loads the gateway's kind files, in which the operator
+    defines additional kinds of nodes."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         write_help(self, ctx, formatter)
@@ -144,7 +146,8 @@ class Group(TyperGroup):
         write_help(self, ctx, formatter)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Print the help if the subcommand is missing; Typer would format it as an error message."""
+        """Parse the arguments. If there are none, print the help here and exit, because Typer would format the help as
+        an error message."""
         if not args and self.no_args_is_help and not ctx.resilient_parsing:
             print(ctx.get_help())
             raise typer.Exit(EXIT_USAGE)
@@ -166,7 +169,8 @@ class Group(TyperGroup):
         return did_you_mean(name, self.commands)
 
     def commands_by_path(self, path: str) -> Mapping[str, Collection[str]]:
-        """The commands to suggest from, by command path; `path` is this group's."""
+        """The command names to suggest after a typo, keyed by their group's command line, such as `nodegate nodes`.
+        `path` is the command line of this group."""
         return {path: self.commands}
 
 
@@ -179,7 +183,8 @@ class LazyGroup(Group):
         return super().resolve_command(ctx, args)
 
     def commands_by_path(self, path: str) -> Mapping[str, Collection[str]]:
-        """The commands to suggest from: the root commands, and those of `nodes`, since users often omit that word."""
+        """The command names to suggest after a typo, keyed by their group's command line. The subcommands of
+        `nodegate nodes` are included, because users often omit the word `nodes`."""
         return {path: self.commands, f"{path} nodes": load("nodes").commands}
 
 
@@ -228,7 +233,8 @@ def flatten_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _prepare(app: typer.Typer) -> None:
-    """Give all commands and groups our classes, and flatten their dataclass parameters, recursively."""
+    """Make all commands and groups of `app` use the classes `Command` and `Group`, recursively. Also turn the fields of
+    their dataclass parameters into options."""
     for command in app.registered_commands:
         command.cls = Command
     for each in (*app.registered_commands, app.registered_callback):

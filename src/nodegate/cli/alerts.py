@@ -133,8 +133,8 @@ def _warn(daemon: AdminClient, rule: str, node: str | None, subject: str) -> Non
     known = {name for row in rows for name in (f"node/{row.id}", f"pool/{row.pool}")}
     known |= {*SINGLETON_SUBJECTS, *(row.subject for row in document.alerts)}
     category, slash, _ = subject.partition("/")
-    # Only node, pool and singleton subjects can be checked: clients, gateways and channels are known here only while
-    # they have an alert.
+    # Warn only about subjects whose names are all known here: nodes, pools and those without a slash, such as
+    # `haproxy`. A client, gateway or channel is known only while it has an alert.
     if (not slash or category in {"node", "pool"}) and not any(fnmatchcase(name, subject) for name in known):
         output.note(f"no alert can be about {subject!r}{did_you_mean(subject, sorted(known))}")
 

@@ -1,4 +1,4 @@
-"""`nodegate backup` and `restore`."""
+"""`nodegate backup` and `restore`: save a gateway's state and configuration to one archive, and read it back."""
 
 from __future__ import annotations
 
@@ -89,7 +89,8 @@ def backup(
 
 
 def _config_files(config: Path) -> dict[str, bytes]:
-    """nodegate.toml and the files that it names by a relative path, by their names in the archive."""
+    """Read the files to back up: nodegate.toml, and the files that it refers to by a relative path. Returns each file's
+    content, keyed by its name in the backup archive."""
     paths = {name: config.parent / name for name in relative_files(load(config))} | {CONFIG_NAME: config}
     try:
         return {
@@ -180,9 +181,10 @@ def _warn(warnings: Iterable[str]) -> None:
 
 
 def _carry_over(later: LaterRestrictions, keys_file: Path, config: Path | None) -> dict[str, bytes]:
-    """Reapply the restrictions made since the backup, such as revoked keys, and return the cluster's keys to restore.
+    """Apply restrictions made since the backup, such as revoked API keys, to the state that is being restored.
 
-    If the backup has a `keys_file` of the cluster, this also reads the registry that `config` names.
+    `keys_file` is the backup's copy of a cluster's registry entries. If it exists, the live registry that `config`
+    names is searched for restrictions too. Returns the registry entries to restore.
     """
     if not keys_file.exists():
         return asyncio.run(later.carry_over({}, {}))
@@ -200,7 +202,8 @@ def _carry_over(later: LaterRestrictions, keys_file: Path, config: Path | None) 
 
 
 def _trusted_again(saved: Path, config: Path | None, directory: StateDir) -> list[str]:
-    """A warning if the backup's nodegate.toml trusts nodes or sources that the present one does not."""
+    """Warn about nodes and sources that the backup's nodegate.toml (`saved`) trusts, but the current one (`config`)
+    marks as third-party. Returns a list with one warning, or an empty list."""
     try:
         if config is None and (recorded := (read_private(directory.config) or "").strip()):
             config = Path(recorded)
@@ -208,7 +211,7 @@ def _trusted_again(saved: Path, config: Path | None, directory: StateDir) -> lis
             return []
         before, now = (_distrusted(load_settings(each, {}, try_files=False)) for each in (saved, config))
     except NodegateError:
-        # The restore needs neither configuration file to be valid.
+        # Skip the warning if either configuration file is invalid: that must not stop the restore.
         return []
     if names := [name for name, distrusted in now.items() if distrusted and before.get(name) is False]:
         return [
@@ -219,7 +222,7 @@ def _trusted_again(saved: Path, config: Path | None, directory: StateDir) -> lis
 
 
 def _distrusted(settings: Settings) -> dict[str, bool]:
-    """For each declared node and source, whether it is stated to be a third party's."""
+    """Map each configured node id and discovery URL to True if the settings mark it as run by a third party."""
     stated = {node.node_id: node.ownership for node in settings.nodes}
     stated |= {without_secrets(source.url): source.ownership for source in settings.sources}
     return {name: ownership is Ownership.THIRD_PARTY for name, ownership in stated.items()}
@@ -238,7 +241,8 @@ def _registry_of(config: Path | None) -> RegistrySettings:
 
 
 def _store_name(registry: RegistrySettings) -> str:
-    """The external store of the cluster's keys; empty if they are in the state directory."""
+    """The name of the service that holds the registry, "Kubernetes" or "Consul". Empty if the registry is in the state
+    directory."""
     if registry.kubernetes:
         return "Kubernetes"
     if registry.consul_urls:
@@ -258,7 +262,8 @@ async def _read_keys(registry: RegistrySettings, prefix: str) -> dict[str, bytes
 
 
 async def _write_keys(registry: RegistrySettings, values: Mapping[str, bytes]) -> int:
-    """Create the keys that are missing, and return their number."""
+    """Write those of `values` whose keys are missing from the Consul or Kubernetes registry. Returns how many were
+    written."""
     if registry.kubernetes:
         async with aclosing(KubernetesKeys(registry, SteadyClock())) as keys:
             return await keys.put_missing(values)

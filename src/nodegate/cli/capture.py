@@ -116,8 +116,8 @@ def _run(
             analysis.add(frames)
             now = time.monotonic()
             if not source.total and not frames and 0 <= (wall := time.time()) - analysis.now < 3600:
-                # Advance the clock so that pending requests age while no frames arrive. A piped recording with old
-                # timestamps is exempt.
+                # Advance the analysis's clock, so that unanswered requests keep ageing while no packets arrive. The
+                # one-hour limit above keeps the clock from jumping when an old recording is piped in.
                 analysis.now = wall
             if view is not None and now >= due:
                 bar = None
@@ -166,7 +166,8 @@ def show(report: Report) -> None:
 
 
 def overview(report: Report) -> RenderableType:
-    """Summary line, command table, findings and notes; also used for the live view."""
+    """Render a capture report: a summary line, a table of API commands, findings and notes. The live view shows this
+    too."""
     parts: list[RenderableType] = [_summary(report)]
     if report.commands:
         parts.append(commands_listing(report.commands[:MAX_COMMAND_ROWS]))
@@ -196,7 +197,7 @@ def _summary(report: Report) -> Text:
 
 
 def commands_listing(rows: Sequence[Row]) -> Listing:
-    """One row per command; red if it has unanswered requests."""
+    """A table with one row per captured API command. A command's name is red if any of its requests got no response."""
     return Listing(
         ("COMMAND", *COLUMNS),
         (

@@ -78,7 +78,8 @@ class CheckReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CriteriaOptions:
-    """Options that override health criteria; the fields are named as in `Criteria`."""
+    """The options of `nodegate check` that override a node's health thresholds. Each field overrides the field of
+    `Criteria` with the same name."""
 
     min_peers: Annotated[
         int | None, Option("-n", "--min-neighbours", min=0, help="Minimum number of peers (neighbours).")
@@ -176,7 +177,8 @@ def check(
         found = f"; found to be {report.node.kind} at {report.node.url}"
     if report.grpc_port is not None:
         found += f", with gRPC on port {report.grpc_port}"
-    if not report.node.kind:  # no candidate URL responded as a node
+    # Detection found no node, so report the URL that the user typed instead of a guessed one.
+    if not report.node.kind:
         report = replace(report, node=replace(report.node, url=typed_node(url).url))
     if as_json:
         typer.echo(json.dumps(_document(report)))
@@ -188,7 +190,8 @@ def check(
 async def _check(
     nodes: Sequence[Node], wanted: CriteriaOptions, timeout: float, *, detect_kind: bool
 ) -> CheckReport:
-    """Probe the candidates and evaluate the one that responds. Without detection there is only one."""
+    """Probe a node and evaluate its health. With `detect_kind`, `nodes` are guesses at its kind and URL, and the guess
+    that responds is evaluated. Otherwise `nodes` has one element."""
     settings = ProbeSettings(timeout=timeout)
     clock = SteadyClock()
     started = clock.now()
@@ -221,16 +224,19 @@ async def _check(
     report = CheckReport(node=node, result=result, reasons=reasons, observation=observation)
     if not detect_kind or isinstance(reading, Failure):
         return report
-    # Allow a minimum time for the gRPC probe: detection may have spent the timeout on a silent port or scheme.
+    # Give the gRPC probe at least MIN_GRPC_TIMEOUT, because kind detection may have used up the timeout on a URL that
+    # never responded.
     left = min(second_api.TIMEOUT, max(MIN_GRPC_TIMEOUT, timeout - (clock.now() - started)))
     return replace(report, grpc_port=await second_api.find_grpc(node, reading.chain, clock, timeout=left))
 
 
 async def _with_values(report: CheckReport, timeout: float) -> CheckReport:
-    """Add the values that the node's kind file reads, if its kind has one. A failed read that is not optional makes the
-    result critical, even if only fork detection needs it."""
+    """If the node's kind is defined in a kind file, read each value that the file describes from the node, and add the
+    results to `report`. A required value that cannot be read makes the report critical, even if only fork detection
+    needs that value."""
     adapter = adapters().get(report.node.kind)
-    if not isinstance(adapter, FileKind) or report.observation.latency is None:  # no response
+    # A latency of None means that the node did not respond.
+    if not isinstance(adapter, FileKind) or report.observation.latency is None:
         return report
     target = Target.of(at_verified_url(report.node, report.observation))
     values = await inspect_node(adapter, report.node, target, ProbeSettings(timeout=timeout))
@@ -244,7 +250,8 @@ async def _with_values(report: CheckReport, timeout: float) -> CheckReport:
 def _candidate_nodes(
     url: str, kind: str | None, options: Mapping[str, Scalar], *, insecure: bool, pow_: bool, limits: bool
 ) -> Sequence[Node]:
-    """The node to check, or the candidates for detection if `kind` is None. Raises typer.BadParameter."""
+    """Build the node to check from the command line. If `kind` is None, return one node for each kind and URL that
+    detection should try. Raises typer.BadParameter."""
     known = adapters()
     if kind is not None and kind not in known:
         raise typer.BadParameter(unknown_kind_message(kind, known), param_hint="--kind")
@@ -360,8 +367,11 @@ def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
 
 
 def _history(reading: Reading) -> list[str]:
-    """Phrases that describe how much history the node keeps. Empty unless its kind keeps versions of objects, so that
-    the output for other kinds stays stable for monitoring systems."""
+    """Phrases that describe how much history the node keeps, such as "objects since 100".
+
+    Only nodes that store old versions of objects, such as IOTA's, get any. The output for other kinds stays unchanged,
+    because monitoring systems read it.
+    """
     if reading.first_object is None:
         return []
     starts = {
@@ -420,9 +430,8 @@ def _document(report: CheckReport) -> dict[str, Any]:
         "latency_ms": None if observation.latency is None else round(observation.latency * 1000, 1),
         **reported,
         "exposed": reported["exposed"] or (),
-        "software_version": reported[
-            "version"
-        ],  # named as in other node documents, where `version` is the record's version
+        # The key is `software_version`, as in other JSON about nodes, where `version` is the registry record's version.
+        "software_version": reported["version"],
         "lag": None if height is None or tip is None else tip - height,
         **({"grpc_port": report.grpc_port} if report.grpc_port else {}),
         **({"reads": list(map(asdict, report.values))} if report.values else {}),

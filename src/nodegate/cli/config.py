@@ -1,4 +1,4 @@
-"""`nodegate config`."""
+"""`nodegate config`: validates a configuration file."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ def check(
         if not as_json:
             raise
         faults = list(map(asdict, error.faults))
-        findings = [{"level": "error", **fault} for fault in faults]  # same format as `policy check`
+        # `findings` repeats the errors in the JSON format of `nodegate policy check`.
+        findings = [{"level": "error", **fault} for fault in faults]
         output.print_json({"file": str(file), "ok": False, "faults": faults, "findings": findings})
         raise typer.Exit(error.exit_code) from None
     warnings = tunnel_warnings()

@@ -74,7 +74,8 @@ def events(
 
 
 def _next(fetch: Callable[..., EventsDocument], last: int) -> EventsDocument:
-    """Fetch the events after `last`. Retries while the daemon restarts, since it keeps its event log."""
+    """Wait for the events after the id `last`. Retries while the daemon is unreachable, because the event log survives
+    a restart."""
     reported = False
     while True:
         try:

@@ -1,4 +1,4 @@
-"""`nodegate init`."""
+"""`nodegate init`: writes a first configuration file."""
 
 from __future__ import annotations
 
@@ -75,7 +75,8 @@ def init(
         )
         note(f"{mixed_chains_text(chains)}. Each chain gets its own pool: {', '.join(pools)}")
     text = document(settings, alerts)
-    # Both are secrets: a webhook URL allows posting, and a node's key allows spending its quota.
+    # Keep the file private if it holds a webhook URL or a node's API key. The URL lets anybody post alerts, and the key
+    # lets anybody spend the node's quota.
     secret = bool(alerts) or any(node.key for node in settings.nodes)
     if secret:
         write_private(file, text)
@@ -93,7 +94,7 @@ def first_settings(nodes: Sequence[NamedNode], listen: str) -> Settings:
 
 
 def listeners_for(listen: str) -> list[str]:
-    """The addresses that serve all of `listen`. On some hosts, `[::]` alone leaves out IPv4."""
+    """The addresses to bind for `listen`. On hosts where `[::]` accepts only IPv6, an IPv4 address is added."""
     if ipv4_part(listen) != listen and separates_families():
         return [listen, ipv4_part(listen)]
     return [listen]
@@ -163,7 +164,8 @@ def _node(node: NodeSettings) -> str:
 
 
 def _detect_nodes(text: str) -> list[NamedNode]:
-    """Detect the kinds of the nodes. Raises ValueError for those that do not respond."""
+    """Detect the kind of the node at each URL in the space-separated `text`. Raises ValueError if there is no URL, a
+    URL is invalid, or a node does not respond."""
     if not text:
         raise ValueError("enter at least one URL, such as http://192.0.2.1:8545")
     try:

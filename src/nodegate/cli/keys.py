@@ -34,7 +34,7 @@ Name = Annotated[str, Argument(metavar="NAME", help="The key's name, as `nodegat
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettingOptions(LimitOptions):
-    """The options for the fields of `KeySettings`."""
+    """The command-line options that configure an API key: its limits, plan and expiry."""
 
     plan: Annotated[
         str | None,
@@ -54,7 +54,8 @@ class SettingOptions(LimitOptions):
     ] = None
 
     def document(self) -> dict[str, Any]:
-        """The given settings, as the admin API takes them. Raises BadDocument."""
+        """The options that the user has given, as a JSON body for the admin API. Raises BadDocument for an invalid
+        value."""
         document = LimitOptions.document(self)
         if self.plan is not None:
             document["plan"] = None if self.plan == NONE else self.plan
@@ -64,7 +65,8 @@ class SettingOptions(LimitOptions):
 
 
 def _inherited(names: list[str]) -> list[str]:
-    """The fields of `Limits` for the values of --inherit. Raises BadDocument."""
+    """Translate the values of --inherit, such as `per-month` or `all`, into the field names of an API key's limits.
+    Raises BadDocument for an unknown value."""
     if names == ["all"]:
         return list(LIMITS)
     limits = {WORDINGS[limit].option: limit for limit in LIMITS}
@@ -152,7 +154,7 @@ def _secret(row: views.KeyRow) -> str:
 
 
 def _overrides(row: views.KeyRow) -> str:
-    # A key may override a limit that only a newer release knows.
+    # Fall back to the field name for an unknown limit, which a daemon of a newer release may report.
     return ", ".join(WORDINGS[name].option if name in WORDINGS else name for name in row.overrides)
 
 

@@ -1,4 +1,4 @@
-"""`nodegate provision`."""
+"""`nodegate provision`: sets up and hardens the hosts that a fleet file describes."""
 
 from __future__ import annotations
 
@@ -108,8 +108,9 @@ def provision(
 
 
 def _write_draft(document: Path, *, keeps_node: bool) -> None:
-    """Prompt for a host, and write the document with nodegate.toml beside it. Raises Conflict if either exists,
-    NotFound if the folder or an SSH key is missing, and Unavailable if writing fails."""
+    """Prompt for the details of one host. Write them to a new fleet file at `document`, and write a nodegate.toml next
+    to it. Raises Conflict if either file exists, NotFound if the folder or an SSH key is missing, and Unavailable if
+    writing fails."""
     paths = {"fleet.toml": document, "nodegate.toml": document.with_name("nodegate.toml")}
     if existing := [str(path) for path in paths.values() if path.exists()]:
         raise Conflict(f"{', '.join(existing)}: already exists; name another FILE, or edit it")
@@ -176,7 +177,8 @@ def show_progress(*, check: bool) -> Iterator[Callable[[HostReport], None]]:
     with Progress(*columns, console=Console(stderr=True), disable=not live) as progress:
 
         def show(report: HostReport) -> None:
-            # Announce the SSH move only with the first change: until then, a safety check may refuse the host.
+            # Announce the new SSH login only once the host's first change is made. Until then, a safety check may still
+            # refuse the host, and the login would stay as it is.
             if report.changes and report.name not in printed:
                 printed[report.name] = 0
                 if report.moving and not check:
@@ -205,7 +207,8 @@ def _summary(reports: list[HostReport], *, check: bool, diff: bool) -> None:
         if diff:
             for text in report.diffs:
                 screen.print(Text(clean(text.expandtabs(4))))
-    # Print multi-line refusals outside the table, which would wrap the lines that they offer for the fleet file.
+    # Print multi-line refusals outside the table. They contain lines to copy into the fleet file, which the table would
+    # wrap.
     listed = {each.name for each in reports if each.outcome is HostOutcome.REFUSED and "\n" in each.message}
     rows = (
         (

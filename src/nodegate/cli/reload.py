@@ -1,4 +1,4 @@
-"""`nodegate reload`."""
+"""`nodegate reload`: makes the running gateway apply a changed nodegate.toml."""
 
 from __future__ import annotations
 

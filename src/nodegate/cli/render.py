@@ -335,7 +335,8 @@ def _health(given: str | None, config: ConfigFile) -> str:
 
 
 def _key(file: Path | None) -> str:
-    """Read the gossip key from a file, which this command may have written; without a file, generate one."""
+    """Read Consul's gossip encryption key from `file`, or generate a key if `file` is None. The file holds either the
+    bare key or an `encrypt = "KEY"` line, as `nodegate render consul` writes it."""
     if file is None:
         return base64.b64encode(secrets.token_bytes(32)).decode()
     try:

@@ -164,7 +164,8 @@ def _gateways(document: GatewaysDocument) -> Listing:
 
 
 def _policies(row: GatewayRow) -> str:
-    """Abbreviated policy versions; `!` marks one that differs from this gateway's."""
+    """The abbreviated policy versions of the gateway in `row`. A `!` marks a version that differs from the version on
+    the gateway that was asked."""
     marks = {True: "!", False: ""}
     versions = [f"{kind} {version[:8]}{marks[kind in row.differs]}" for kind, version in row.policies.items()]
     return ", ".join(versions) or "-"
@@ -217,7 +218,8 @@ def token(
     path = directory.metrics_token if metrics else directory.token
     if new:
         if not has_daemon(state) and not path.exists():
-            read_state_file(directory.admin, directory)  # raises the error for a missing gateway
+            # This read fails on purpose, with the usual error for a directory without a gateway.
+            read_state_file(directory.admin, directory)
         print(renew_token(path))
         name = "metrics" if metrics else "admin"
         text = f"the {name} token was rotated"

@@ -88,7 +88,11 @@ def _target(options: DaemonOptions) -> Target | None:
 def _known_secrets(
     settings: Path | None, secrets: Sequence[Path], target: Target | None, node: str
 ) -> tuple[str, ...]:
-    """Secrets to redact: from the settings, the files they name, `secrets`, the environment and the node's settings."""
+    """Collect the secret values to redact from the support bundle.
+
+    They come from the configuration file `settings`, the files that it names, the files `secrets`, the environment, the
+    admin token in `target`, and the node's configuration text `node`.
+    """
     text = ""
     kept = []
     if settings is not None:
@@ -108,7 +112,8 @@ def _known_secrets(
 
 
 def _declared_secrets(settings: Path | None) -> tuple[str, ...]:
-    """Secrets that the settings declare. Empty if they do not load; redaction by name still applies."""
+    """The secret values in the configuration file `settings`. Empty if the file cannot be loaded; secrets are then
+    still redacted by the names of their settings."""
     try:
         loaded = load_settings(settings, os.environ)
         keys = [node.key for node in loaded.nodes if node.key is not None]
@@ -132,7 +137,8 @@ def _files(folder: Path) -> list[Path]:
 
 
 def _text(path: Path) -> str:
-    """Read a file. Empty if it is not readable; its secrets are then still redacted by name or pattern."""
+    """Read a file that may hold secrets to redact. Returns "" if it is not readable; the support bundle is then still
+    redacted by setting names and patterns."""
     try:
         return bundle.read_plain(path.resolve())
     except OSError:

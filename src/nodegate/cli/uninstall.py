@@ -73,7 +73,7 @@ def _steps(*, purge: bool, restore_ssh: bool) -> Iterator[Step]:
     yield from gateway.service_steps()
     is_local = not machine.is_managed_remotely()
     if is_local:
-        # The firewall steps come first, so that every port on which SSH may end up listening is open in time.
+        # Change the firewall before SSH, so that SSH's port is already open when SSH moves to it.
         yield from firewall.steps(ssh.ports_afterwards(restore=restore_ssh))
         command = shlex.join(["sudo", str(original_program() or own_program()), "uninstall"])
         yield from ssh.steps(restore=restore_ssh, command=command)
@@ -81,7 +81,8 @@ def _steps(*, purge: bool, restore_ssh: bool) -> Iterator[Step]:
         yield from hardening.record_steps()
     else:
         yield Step("The hardening stays, because it comes from a fleet file on another machine.")
-    # Keep the fleet file if it has installed a node: without it, a later `setup` would remove the node's service.
+    # Keep the fleet file if a node was installed from it. A later `setup` would write a new file without the node, and
+    # so remove the node's service.
     has_node = is_local and bool(record.read()["units"])
     yield from data.steps(purge=purge, keeps_fleet=has_node)
     yield from gateway.program_steps()

@@ -143,7 +143,8 @@ def up(
     if reloadable or not file:
         arguments: dict[str, Sequence[object]] = {
             "--config": [file],
-            "--node": nodes,  # with their kinds, because they may be down at the restart
+            # Pass the detected kinds too, so that a restart need not probe nodes that may be down by then.
+            "--node": nodes,
             "--source": source or [],
             "--listen": listen or [],
             "--admin": [admin],
@@ -285,7 +286,8 @@ def _second_gateway_options(settings: Settings, directory: Path) -> str:
 
 
 def free_address(address: str, reserved: set[int]) -> str:
-    """Return `address`, with the next free port if its own is taken. Skips the ports in `reserved`, and adds to them."""
+    """Return `address` if its port is free, and otherwise with the next free port that is not in `reserved`. The chosen
+    port is added to `reserved`."""
     host, port = split_host_port(address)
     for number in (
         port,

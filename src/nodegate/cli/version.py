@@ -1,4 +1,4 @@
-"""`nodegate version`."""
+"""`nodegate version`: prints the versions of nodegate, Python and HAProxy."""
 
 from __future__ import annotations
 

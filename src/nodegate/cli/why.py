@@ -1,4 +1,4 @@
-"""`nodegate why`."""
+"""`nodegate why`: explains how the gateway handled one request."""
 
 from __future__ import annotations
 
@@ -34,7 +34,8 @@ def why(
     if log is None and options.no_daemon():  # no gateway runs: read its log in the state directory
         log = options.state or default_state_dir(os.environ)
     if log is not None:
-        # The log does not record the active policy or its limits.
+        # Explain the request from the log alone. The limit behind a refusal is left out, because the log does not
+        # record the policy's limits.
         line, others = main_line(find_lines(log, request_id))
         found = explain(line, others=others)
     else:
@@ -69,6 +70,7 @@ def _facts(found: Explanation) -> dict[str, object]:
     }
     for name, texts in lists.items():
         for number, text in enumerate(texts):
-            # Continuation rows need blank but distinct names.
+            # Label only the first row of a list. The other rows get runs of spaces of different lengths, because the
+            # labels are dictionary keys.
             facts[" " * len(facts) if number else name] = text
     return facts

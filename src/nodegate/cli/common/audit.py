@@ -1,4 +1,4 @@
-"""The CLI's part of the audit log."""
+"""Writes audit log entries for changes that commands make directly in the state directory."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ def user_name() -> str:
     """The login name of the command's user, also under sudo."""
     try:
         return os.environ.get("SUDO_USER") or pwd.getpwuid(os.getuid()).pw_name
-    except KeyError:  # containers may run under any id
+    except KeyError:
+        # In a container, the user id may have no entry in /etc/passwd.
         return f"uid-{os.getuid()}"
 
 

@@ -1,4 +1,5 @@
-"""Arranges the settings that `init` and `setup` write, so that one pool serves IOTA's JSON-RPC and gRPC APIs. Pure."""
+"""Adds gRPC to the settings that `init` and `setup` write, so that one pool serves both JSON-RPC and gRPC of IOTA
+nodes. Pure."""
 
 from __future__ import annotations
 
@@ -11,15 +12,19 @@ from nodegate.common.settings import NodeSettings, Settings
 
 
 def split_grpc_only(nodes: Sequence[NamedNode]) -> tuple[list[NamedNode], list[NamedNode]]:
-    """Split off the gRPC URLs that need no pool of their own, because another node has JSON-RPC for their chain."""
+    """Split `nodes` into two lists. The second has the gRPC URLs that can join the pool of a JSON-RPC node on the same
+    chain. The first has all other nodes."""
     chains = {node.chain for node in nodes if node.kind == PRIMARY_KIND and node.chain is not None}
     joining = [node for node in nodes if node.kind == COMPANION_KIND and node.chain in chains]
     return [node for node in nodes if node not in joining], joining
 
 
 def with_grpc(settings: Settings, named: Sequence[NamedNode], grpc_only: Sequence[NamedNode]) -> Settings:
-    """Add the gRPC endpoints to `settings`, whose nodes correspond to `named`, in order. A URL in `grpc_only` adds no
-    node if it was already detected as a named node's gRPC port."""
+    """Return `settings` with gRPC enabled for the nodes that have it, and for their pools.
+
+    `named` has the detection result for each node of `settings`, in the same order. Each URL in `grpc_only` is added as
+    a node, unless it is the detected gRPC port of a node in `named`.
+    """
     nodes = []
     pools = dict(settings.pools)
     pool_of_chain = {}

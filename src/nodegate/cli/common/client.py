@@ -1,4 +1,4 @@
-"""Admin API client: a command names a route and the model of its response."""
+"""The HTTP client with which commands call the daemon's admin API and parse its responses."""
 
 from __future__ import annotations
 
@@ -49,7 +49,8 @@ class AdminClient:
         self.url = target.url
         self._timeout = timeout
         self.last_warning = ""
-        """The last warning about a change, which has been printed to stderr."""
+        """The last warning header from the daemon that was printed to stderr. It is kept so that the same warning is
+        not printed twice in a row."""
         self._http = httpx.Client(
             base_url=target.url,
             transport=DualStackTransport(),
@@ -67,7 +68,8 @@ class AdminClient:
         self._http.close()
 
     def call(self, model: type[M], verb: str, /, *path: str, **more: Any) -> M:
-        """Send a request and parse the response. `path` has segments such as "nodes", "eu-1"; `more` as for `send`."""
+        """Send a request, and parse the response as `model`. `path` has the URL's segments, such as "nodes", "eu-1".
+        `more` may have a JSON body (`document`), `headers`, `timeout` and query parameters."""
         response = self.send(verb, *path, **more)
         try:
             return model.model_validate_json(response.content)
@@ -108,8 +110,8 @@ class AdminClient:
         version: int | None = None,
         wait: float | None = None,
     ) -> NodeDetail:
-        """Update fields of a node; with `version`, only if its record still has that version. `wait` is the admin API's
-        parameter: how many seconds to wait for the change to take effect."""
+        """Update fields of a node. With `version`, the update is made only if the node's record still has that version.
+        The daemon waits up to `wait` seconds for the change to take effect before it responds."""
         headers = {}
         if version is not None:
             headers = {"If-Match": f'"{version}"'}

@@ -25,11 +25,12 @@ class Target:
 def find_daemon(
     state: Path | None, admin: str | None, token: str | None, environ: Mapping[str, str] = os.environ
 ) -> Target:
-    """Find the daemon from the options, or from the files `admin` and `token` in the state directory (None: default).
+    """Return the daemon's admin URL and token. If `admin` or `token` is None, it is read from the state directory
+    `state` (None: the default directory).
 
-    With `admin`, `token` is required unless the state directory belongs to that daemon: a stored token is never sent
-    to another address. Raises Unavailable if no address is stored, Refused if the files are not readable, and
-    BadDocument for an invalid URL or a missing token."""
+    The stored token is used only for the stored URL, so that it is never sent to another address. Raises Unavailable if
+    no URL is stored, Refused if the files are not readable, and BadDocument for an invalid URL or a missing token.
+    """
     directory = StateDir(state or default_state_dir(environ))
     if admin is None:
         url = read_state_file(directory.admin, directory)

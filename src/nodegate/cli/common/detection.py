@@ -48,13 +48,14 @@ class NamedNode(NamedTuple):
 
 
 def with_kinds(nodes: Sequence[str], *, with_grpc: bool = False) -> list[NamedNode]:
-    """Detect the kind of each `--node` value that lacks one, and with `with_grpc` its gRPC port. Prints and raises like
-    `find_node`."""
+    """Probe each `--node` value that has no `KIND=` prefix, and print the detected kind to standard error. With
+    `with_grpc`, also detect the node's gRPC port. Raises BadDocument if an address is invalid or no node responds."""
 
     async def named(text: str) -> NamedNode:
         scheme, separator, _ = text.partition("://")
         if "=" in scheme or (separator and scheme.lower() not in {"http", "https"} and not suggest_url(text)):
-            return NamedNode(text)  # has a kind, or is invalid, which the parser reports later
+            # The value already names a kind, or it is invalid and is reported later.
+            return NamedNode(text)
         shown = shown_url(text)
         found, reading = await find_node(text, f"--node {shown}", unasked="--node KIND=URL")
         port = await grpc_port_of(found, reading.chain) if with_grpc else None
@@ -72,7 +73,8 @@ async def grpc_port_of(node: Node, chain: str | None, ports: Sequence[int] | Non
 
 
 def mixed_chains(nodes: Sequence[NamedNode]) -> dict[str, str]:
-    """The chain of each node, by KIND=URL, for kinds whose nodes are on more than one chain."""
+    """Find the kinds whose nodes are on more than one chain. Returns the chain of each node of those kinds, keyed by
+    the node's `KIND=URL` text."""
     chains: dict[str, set[str]] = {}
     for node in nodes:
         if node.chain is not None:
@@ -81,7 +83,8 @@ def mixed_chains(nodes: Sequence[NamedNode]) -> dict[str, str]:
 
 
 def mixed_chains_text(chains: Mapping[str, str]) -> str:
-    """Format the result of `mixed_chains` as a sentence, without keys."""
+    """Format the message that nodes are on different chains. `chains` maps each node's `KIND=URL` text to its chain.
+    API keys in the URLs are hidden."""
     parts = []
     for text, chain in chains.items():
         kind, _, url = text.partition("=")
@@ -91,7 +94,8 @@ def mixed_chains_text(chains: Mapping[str, str]) -> str:
 
 
 def with_kinds_in(text: str, file: str) -> str:
-    """Add the kind to URL-only lines. Raises BadDocument, naming `file`, with all lines where detection fails."""
+    """Return the node list `text` with the detected kind in front of each line that has only a URL. Raises BadDocument
+    with an error for each line of `file` where detection fails."""
     limit = asyncio.Semaphore(MAX_CONCURRENT_PROBES)
 
     async def named(number: int, line: str) -> str | BadDocument:
@@ -117,7 +121,8 @@ async def _gather(probes: Iterable[Awaitable[T]]) -> list[T]:
 
 
 def _with_key(node: Node) -> str:
-    if node.headers:  # a user name and a password
+    if node.headers:
+        # Headers mean that the typed URL had a user name and a password, so put them back.
         scheme, _, address = node.url.partition("://")
         user, _, password = node.secret.value.partition(":")
         return f"{scheme}://{quote(user, safe='')}:{quote(password, safe='')}@{address}"
@@ -135,11 +140,14 @@ async def find_node(
     headers: Mapping[str, str] | None = None,
     key: str | None = None,
 ) -> tuple[Node, Reading]:
-    """Detect the node at an address, print its kind and URL to standard error, and return it with its reading.
+    """Detect the kind of the node at the address `typed`, and print it to standard error. Returns the node and its
+    probe result.
 
-    `headers` are added to those derived from the address; `key`, a key reference, overrides a key in the address.
-    `unasked` is the hint for skipping detection, such as `--kind KIND`, since the node may be down or unreachable from
-    here. Raises BadDocument, naming `origin` and `line`, if `typed` is not an address or no node responds."""
+    `headers` are sent with the probes. `key` says where to read an API key, and overrides a key in the address.
+
+    Raises BadDocument, located at `origin` and `line`, if `typed` is not an address or no node responds. Since the node
+    may only be down or unreachable from here, the error suggests the syntax `unasked` to skip detection.
+    """
     try:
         nodes = candidates(typed, tls_verify=tls_verify, options=lambda kind: options or {})
     except ValueError as error:
@@ -148,7 +156,8 @@ async def find_node(
     if key is not None:
         try:
             secret = Secret(value=read_key(key, os.environ))
-        except UnusableFile as error:  # the gateway may still be able to read it
+        except UnusableFile as error:
+            # The gateway may be able to read a key that this command cannot, so suggest skipping the probe.
             message = f"{error}. If you name the node's kind, it is not probed from here"
             raise BadDocument.at("--key", message) from error
         nodes = tuple(replace(node, key=key, secret=secret) for node in nodes)

@@ -28,7 +28,7 @@ _COUNTS = ("TODAY", "THIS MONTH", "COST TODAY", "COST THIS MONTH")
 
 
 def status_text(row: NodeRow) -> Text:
-    """The coloured status, plus the intent unless it is `serve`."""
+    """The node's health status in colour, followed by "(drain)" or "(remove)" if that is its desired state."""
     text = Text(row.status.value, style=STYLES[row.status])
     if row.intent is not Intent.SERVE:
         text.append(f" ({row.intent.value})", style="cyan")
@@ -63,7 +63,8 @@ _NODES: Mapping[str, Callable[[NodeRow], object]] = {
 
 
 def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
-    """One row per node; `wide` adds URLs. Optional columns appear only if they are used."""
+    """A table with one row per node; `wide` adds the URLs. Columns such as labels, tier and cost appear only if some
+    node uses them."""
     visible = {
         "URL": wide,
         "LABELS": any(row.labels for row in rows),

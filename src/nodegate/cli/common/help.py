@@ -11,7 +11,8 @@ from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 from nodegate.cli.common.examples import examples_of
 
 MAX_NAME_COLUMNS = 26
-"""An option with a longer name gets its description on the next line."""
+"""The maximum width of the column of names in `--help`. An option with a longer name gets its description on the next
+line."""
 
 METAVARS_BY_TYPE = {int: "N", float: "SECONDS", Path: "FILE"}
 """Default metavars, by an option's type. A string option uses its own name, as in `--pool POOL`."""

@@ -25,7 +25,8 @@ def restriction(name: str, metavar: str | None, text: str) -> Any:
 
 
 def _annotation(limit: str) -> Any:
-    """Build the annotation from which Typer derives the option for `limit`."""
+    """Build the `Annotated` type that tells Typer how to offer an API key's limit as a command-line option. `limit` is
+    the name of the limit's field."""
     wording = WORDINGS[limit]
     option = f"--{wording.option}"
     if limit in FLAGS:
@@ -48,10 +49,11 @@ _Fields: Any = make_dataclass(
 
 @dataclass(frozen=True, kw_only=True)
 class LimitOptions(_Fields):  # type: ignore[misc]
-    """The options for the fields of `PlanSettings`."""
+    """The command-line options that set the limits and the note of an API key or of a plan (a shared set of limits)."""
 
     def document(self) -> dict[str, Any]:
-        """The given limits and note, as the admin API takes them. Raises BadDocument."""
+        """The options that the user has given, as a JSON body for the admin API. Raises BadDocument for an invalid
+        value."""
         given = {name: getattr(self, name) for name in _ANNOTATIONS}
         return {name: _setting(name, value) for name, value in given.items() if value not in (None, [])}
 

@@ -19,8 +19,8 @@ from nodegate.gateway.daemon.state import StateDir, default_state_dir
 
 
 def use_gateway_kinds(state: Path | None) -> None:
-    """Use the kind files of the gateway with the state directory `state` (None: the default one). An invalid file
-    fails only the commands that need its kind."""
+    """Load the kind files (the operator's definitions of node kinds) of the gateway whose state directory is `state`
+    (None: the default directory). An invalid file causes an error only in commands that need its kind."""
     try:
         recorded = StateDir(state or default_state_dir(os.environ)).config.read_text(encoding="utf-8").strip()
     except (OSError, UnicodeDecodeError):
@@ -38,7 +38,8 @@ def use_config_kinds(config: Path | None, environ: Mapping[str, str]) -> None:
 
 
 def use_checked_kinds(files: KindFiles) -> None:
-    """Use `files`. Raises BadDocument with all their errors, including those in their policies."""
+    """Activate and validate the operator's definitions of node kinds in `files`. Raises BadDocument with all errors in
+    them, including errors in their firewall policies."""
     from nodegate.core.policy.check import require_valid
     from nodegate.nodes.kinds import load_kind_file
     from nodegate.nodes.kinds.policies import load_policy

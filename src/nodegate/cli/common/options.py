@@ -67,24 +67,27 @@ class DaemonOptions:
     token: Token = None
 
     def client(self, *, timeout: float | None = None) -> AdminClient:
-        """Create a client; `timeout` in seconds, None for the default. Raises as `find_daemon`."""
+        """Create an admin API client, with `timeout` in seconds (None: the default). Raises NodegateError if the
+        daemon's address or token is missing, unreadable or invalid."""
         from nodegate.cli.common.client import TIMEOUT, AdminClient
 
         return AdminClient(self.target(), timeout=timeout or TIMEOUT)
 
     def call(self, model: type[M], *request: str, **more: Any) -> M:
-        """Make one request, as AdminClient.call. Raises as `find_daemon` and the client."""
+        """Send one admin API request, and parse the response as `model`. `request` is the HTTP method, followed by the
+        path's segments. Raises NodegateError if the daemon cannot be found or reached, or returns an error."""
         with self.client() as daemon:
             return daemon.call(model, *request, **more)
 
     def target(self) -> Target:
-        """The daemon's address and token. Raises as `find_daemon`."""
+        """The daemon's address and token, from the options or else the state directory. Raises NodegateError if either
+        is missing, unreadable or invalid."""
         from nodegate.cli.common.connection import find_daemon
 
         return find_daemon(self.state, self.admin, self.token)
 
     def no_daemon(self) -> bool:
-        """True if no address is given and the state directory holds none."""
+        """True if no daemon is known: --admin is not given, and the state directory holds no daemon's address."""
         from nodegate.cli.common.connection import has_daemon
 
         return self.admin is None and not has_daemon(self.state)

@@ -67,7 +67,8 @@ def table(
     right: Collection[str] = (),
     fold: str | None = None,
 ) -> Table:
-    """A table with the headings `names`. Only the column `fold` wraps."""
+    """A table with the headings `names`. The columns named in `right` are right-aligned, and only the column named
+    `fold` wraps."""
     made = Table(box=None, pad_edge=False, header_style="bold")
     for name in names:
         justify: Literal["left", "right"] = "right" if name in right else "left"
@@ -134,9 +135,11 @@ MAX_STYLED_ROWS = 1000
 
 
 class Listing:
-    """A table with the headings `names` that adapts to the terminal; a Text cell keeps its colours. If it is too
-    wide, the columns in `below` move under their rows, then those in `spare` are dropped, in order. Other columns
-    are never truncated, because users copy their values."""
+    """A table that adapts to the terminal's width. `names` are its headings, and Text cells keep their colours.
+
+    If the table is too wide, the columns named in `below` are first printed under their rows. Then those named in
+    `spare` are dropped, in order. The remaining columns are never truncated, because users copy their values.
+    """
 
     def __init__(
         self,

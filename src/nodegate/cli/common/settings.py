@@ -26,8 +26,11 @@ M = TypeVar("M", bound=BaseModel)
 
 
 def checked_settings(config: Path | None, environ: Mapping[str, str]) -> tuple[Settings, Sequence[Node]]:
-    """Load and validate the settings and their nodes. Raises BadDocument with all errors: the daemon validates them
-    again at startup, but only here are the line numbers known. The kind files of `config` become the active ones."""
+    """Load and validate the settings and their nodes, after activating the node kinds that are defined for `config`.
+
+    Raises BadDocument with all errors. The daemon validates the settings again at startup, but cannot report line
+    numbers.
+    """
     if config is not None:
         use_config_kinds(config, environ)
     settings = load_settings(config, environ)
@@ -50,9 +53,12 @@ def settings_for(
     admin: str | None = None,
     chains: Mapping[str, str] | None = None,
 ) -> Settings:
-    """Apply the options of `nodegate up` to the settings. `nodes` are KIND=URL, `sources` URLs. The first kind joins
-    the pool `main`; other kinds get a pool named after them, since kinds are not interchangeable. With `chains` (by
-    KIND=URL), further chains of a kind get the pools KIND-2, KIND-3 and so on. Raises BadDocument."""
+    """Load the settings, and apply the options of `nodegate up` to them. Raises BadDocument.
+
+    `nodes` are `KIND=URL` texts, and `sources` are URLs. Kinds are not interchangeable, so only nodes of the first kind
+    join the pool `main`. Every other kind gets a pool named after it. `chains` maps a `KIND=URL` text to its chain; a
+    kind's second and third chain get the pools KIND-2 and KIND-3, and so on.
+    """
     settings, _ = checked_settings(config, environ)
     data = settings.model_dump(exclude_unset=True)
     gateway = data.setdefault("gateway", {})
@@ -118,13 +124,15 @@ def _bad_node(text: str, message: str) -> BadDocument:
 def _assign_pools(
     declared: list[tuple[NodeSettings, str | None]], settings: Settings, data: dict[str, object]
 ) -> list[dict[str, object]]:
-    """Assign nodes to pools. A pool inherits its nodes' API path, and their chain if one is given."""
+    """Choose a pool for each (node, chain) pair in `declared`, and return the nodes' settings with that pool. The
+    node's URL path and chain, if it has them, are written to the pool's settings in `data`."""
     kinds = {name: pool.kind for name, pool in settings.pools.items() if pool.kind is not None}
     for node in settings.nodes:
         kinds.setdefault(node.pool, node.kind)
     pools: dict[str, dict[str, object]] = data.setdefault("pools", {})  # type: ignore[assignment]
     assigned = []
-    numbers: dict[str, dict[str, int]] = {}  # the pool's number, by kind and chain
+    # For each kind, its chains are numbered from 1. The number becomes the suffix of the pool's name.
+    numbers: dict[str, dict[str, int]] = {}
     for node, chain in declared:
         if kinds.setdefault("main", node.kind) == node.kind:
             pool = "main"

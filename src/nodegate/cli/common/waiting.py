@@ -48,11 +48,13 @@ def until(
     *,
     state: Callable[[NodeRow], str] = status,
 ) -> NodeDetail:
-    """Poll a node until `done`, showing its `state`. Raises Unavailable with `message` after `within` seconds."""
+    """Poll a node until `done` returns True for it. Meanwhile, show the text that `state` returns as progress. Raises
+    Unavailable with `message` after `within` seconds."""
     deadline = time.monotonic() + within
     with _progress() as report:
         while True:
-            is_last = time.monotonic() >= deadline  # before the poll, which may be slow
+            # Check the deadline before polling, so that a slow poll cannot cause a timeout with a stale result.
+            is_last = time.monotonic() >= deadline
             node = poll()
             if done(node):
                 return node
@@ -63,8 +65,8 @@ def until(
 
 
 def until_drained(daemon: AdminClient, node_id: str, within: float) -> NodeDetail:
-    """Wait until the node is drained and none of its APIs has requests in flight. Raises Unavailable if an API takes
-    longer than `within` seconds."""
+    """Wait until the node is out of service and has no requests in flight. If it also serves gRPC, then wait for that
+    API too. Raises Unavailable if either wait takes longer than `within` seconds."""
 
     def wait_for(name: str) -> NodeDetail:
         return until(

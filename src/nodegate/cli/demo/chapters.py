@@ -24,7 +24,8 @@ async def _opening(stage: Stage) -> None:
 
 
 def _fault(index: int, fault: FaultName, chapter: str, **parameters: float) -> Chapter:
-    """Inject a fault and wait until the node is out, then heal it and wait until it serves."""
+    """Build a demo step that injects `fault` into the node at `index` and waits until the node is out of service. The
+    step then heals the node, and waits until it serves again. `chapter` is the step's title."""
     return lambda stage: _broken(stage, stage.names[index], fault, chapter, **parameters)
 
 
@@ -38,7 +39,8 @@ async def _broken(stage: Stage, name: str, fault: FaultName, chapter: str, **par
 
 
 async def _wrong_data(stage: Stage) -> None:
-    """Two EVM nodes at the right height return wrong data. They fail together, since each takes some seconds to confirm."""
+    """Make two EVM nodes return wrong data at the right height, and wait until the gateway takes them out. Both faults
+    are injected at once to save time, because the gateway needs some seconds to confirm each."""
     if stage.lab.nodes[0].kind != "evm":
         return
     faults = {
@@ -87,7 +89,8 @@ async def _drain(stage: Stage) -> None:
     await stage.gateway.call_api(lambda client: client.revise(stage.names[0], {"intent": "drain"}))
     await stage.node(stage.names[0], lambda row: not row.serving and not row.sessions, "to drain")
     took = time.monotonic() - began
-    # Wait for more responses first: the drained node's last ones may still be unread in the clients' sockets.
+    # Let more responses arrive before counting starts. The drained node's last responses may still be unread in the
+    # clients' sockets, and would look like new requests.
     await stage.wait_for_responses(stage.load.report().ok + CONNECTIONS)
     before = stage.load.report()
     await stage.wait_for_responses(before.ok + 100)
@@ -125,7 +128,8 @@ async def _crash(stage: Stage) -> None:
 
 async def _scaling(stage: Stage) -> None:
     """Enable scaling at the pool's current size, then remove one node permanently."""
-    count = len(stage.names)  # one node was added and one drained
+    # The pool still has its initial size, because earlier steps added one node and drained one.
+    count = len(stage.names)
     serving = await stage.until(
         lambda: _serving(stage), lambda rows: len(rows) == count, f"{count} nodes to serve"
     )
@@ -154,7 +158,8 @@ async def _scaling(stage: Stage) -> None:
 
 
 async def _subscribers(stage: Stage) -> None:
-    """Check the blocks received by clients that subscribed before the first node died."""
+    """Check that the WebSocket subscribers, which connected before the first node failed, got every block exactly
+    once."""
     if (subscribers := stage.subscribers) is None:
         return
     height = (await stage.gateway.status()).pools[0].height or 0
@@ -195,7 +200,8 @@ ACCOUNT = {"requests_per_month": 3_000_000, "price": "50", "currency": "EUR"}
 """The provider's quota, and the price of 1,000,000 calls."""
 
 REMAINING_CALLS = 200
-"""Calls left in the quota when the provider joins tier 1."""
+"""The number of calls that the demo leaves in the provider's quota when it makes the provider a primary (tier 1)
+node."""
 
 
 async def _standby(stage: Stage) -> None:
@@ -224,7 +230,7 @@ async def _return(stage: Stage) -> None:
 
 
 async def _quota(stage: Stage) -> None:
-    """Let the provider serve beside the self-hosted node until its quota is exhausted."""
+    """Make the paid provider a primary node with a small quota, and check that it gets no calls beyond that quota."""
     assert stage.provider is not None
     quota = stage.provider.calls.total() + REMAINING_CALLS
     changes = {"tier": 1, "provider": {**ACCOUNT, "requests_per_month": quota}}

@@ -86,8 +86,9 @@ public_url = "{url}"
 networks = ["127.0.0.0/8"]
 first_weight = 1.0
 """
-"""Settings for the volunteer's chapter; the first lines belong to the pool's table in `SETTINGS`. The volunteer starts
-at full weight, so that it soon gets clients."""
+"""Settings that enable the registration page, on which a volunteer adds a node. They are appended to `SETTINGS`, so the
+first line continues its table `[pools.main]`. The volunteer's node starts at full weight, so that it soon gets
+clients."""
 
 SCALING = """
 [pools.main.scaling]
@@ -133,7 +134,8 @@ class DemoGateway:
 
     async def start_on_free_ports(self, *, prefer_defaults: bool, mailbox: Mailbox | None = None) -> None:
         """Start the gateway for the first time, retrying on other ports if another program takes one first. A `mailbox`
-        enables the registration page. Raises like `start`."""
+        enables the registration page. Raises Conflict if every attempt finds a port taken, and Unavailable if the
+        gateway fails to start."""
         for attempt in range(1, START_ATTEMPTS + 1):
             ports: Sequence[int]
             if prefer_defaults and attempt == 1:
@@ -157,7 +159,8 @@ class DemoGateway:
         return None
 
     async def start(self) -> None:
-        """Start the gateway and wait until it is healthy. Raises like `raise_if_exited` and `until`."""
+        """Start the gateway and wait until it is healthy. Raises Conflict if a port is taken, and Unavailable if the
+        gateway exits for another reason or the wait times out."""
         with self.log.open("wb") as log:
             self._process = await self._run("up", "-c", str(self.config), output=log)
         await until(
@@ -208,7 +211,7 @@ class DemoGateway:
         )
 
     async def _end(self, number: signal.Signals) -> None:
-        """Stop nodegate gracefully, or kill it after a timeout."""
+        """Send nodegate the signal `number` and wait for it to exit. Kill it if it is still running after `TIMEOUT`."""
         process = self._process
         self._process = None
         if process is None or process.returncode is not None:
@@ -263,7 +266,8 @@ class Subscribers:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def newest(self) -> int:
-        """The newest block that all have received. Raises Unavailable if one has none, or is disconnected."""
+        """The height of the newest block that all subscribers have received. Raises Unavailable if a subscriber has
+        received no block yet, or is disconnected."""
         for task in self._tasks:
             if task.done():
                 raise Unavailable(
@@ -274,7 +278,8 @@ class Subscribers:
         return min(max(heights) for heights in self._received)
 
     def document(self) -> dict[str, list[int]]:
-        """Per subscriber: blocks produced since its first one, notifications received, and duplicates."""
+        """Three lists with one count per subscriber. `sent` is the number of blocks from the first that it received to
+        the newest, `received` the number of notifications, and `twice` the number of duplicates."""
         known = [heights for heights in self._received if heights]
         return {
             "sent": [max(heights) - heights[0] + 1 for heights in known],
@@ -301,7 +306,8 @@ class Subscribers:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DemoEvent:
-    """A demo event. `at` is seconds since the start, `took` the gateway's reaction time (None if none was needed)."""
+    """One line of the demo's output. `at` is the time in seconds since the demo started. `took` is how many seconds the
+    gateway needed to react, or None if no reaction was needed."""
 
     at: float
     chapter: str
@@ -321,7 +327,7 @@ class Stage:
     gateway: DemoGateway
     load: Load
     request: Question
-    """The request that clients send."""
+    """The request that the demo's simulated clients send to the gateway over and over."""
     began: float
     on_event: Callable[[DemoEvent], None]
     subscribers: Subscribers | None = None
@@ -340,7 +346,8 @@ class Stage:
         self.on_event(DemoEvent(at=time.monotonic() - self.began, chapter=chapter, text=text, took=took))
 
     async def until(self, poll: Callable[[], Awaitable[T]], condition: Callable[[T], bool], what: str) -> T:
-        """Poll until `condition` holds, like the module's `until`, but fail at once if the gateway or lab exits."""
+        """Call `poll` until its result meets `condition`, and return that result. Fails at once if the gateway or the
+        lab exits. On a timeout, raises Unavailable with `what` as the description of the wait."""
         return await until(poll, condition, what, self.gateway.raise_if_exited, self.lab.raise_if_exited)
 
     async def wait_for_responses(self, count: int, node: str | None = None) -> None:
@@ -370,8 +377,11 @@ async def until(
     *checks: Callable[[], Awaitable[None]],
     within: float = TIMEOUT,
 ) -> T:
-    """Poll until `condition` holds, and return the value. NodegateError and KeyError from `poll` count as "not yet";
-    an error from one of the `checks` ends the wait. Raises Unavailable after `within` seconds of waiting for `what`."""
+    """Call `poll` until its result meets `condition`, and return that result.
+
+    A NodegateError or KeyError from `poll` counts as "not yet". The `checks` run before each poll, and their errors
+    propagate. After `within` seconds, raises Unavailable with `what` as the description of the wait.
+    """
     deadline = time.monotonic() + within
     while True:
         for check in checks:
@@ -408,8 +418,11 @@ async def staged(
     account: Mapping[str, object] | None = None,
     default_ports: bool = False,
 ) -> AsyncIterator[Stage]:
-    """Start and stop everything that a story needs. With `account` (the provider's limits), the last node is behind
-    a provider. With `default_ports`, the gateway uses the usual ports if they are free. Raises NodegateError."""
+    """Run the simulated nodes, the gateway and the client load of a demo for the duration of the block.
+
+    With `account` (a quota and a price), the last node is behind a simulated paid provider. With `default_ports`, the
+    gateway uses its default ports if they are free. Raises NodegateError.
+    """
     async with AsyncExitStack() as running:
         lab = await running.enter_async_context(
             await LabProcess.start(nodes, kind, arguments=("--interval", "1"))
@@ -447,7 +460,8 @@ async def staged(
                 connections=CONNECTIONS,
                 timeout=TIMEOUT,
                 duration=MAX_LOAD_DURATION,
-                # gRPC reports errors in trailers, which an HTTP/1.1 client does not read.
+                # Recognise a successful gRPC call by its body: gRPC reports errors in trailers, which this HTTP/1.1
+                # client does not read.
                 expect=b"iota-node" if request.http2 else b"",
             )
         )
@@ -478,7 +492,8 @@ async def staged(
 
 
 def scaled_by_the_lab(size: int, control: str) -> str:
-    """Settings that keep the pool at `size` healthy nodes, with the lab at `control` as the provider."""
+    """Autoscaling settings, in TOML, that keep the pool at `size` healthy nodes. Simulated nodes are started and
+    stopped through the lab's control API at the URL `control`."""
     provider = [sys.executable, "-m", "nodegate", "lab", "provider"]
     commands = {action: json.dumps([*provider, action, "--control", control]) for action in ("start", "stop")}
     return SCALING.format(size=size, **commands)

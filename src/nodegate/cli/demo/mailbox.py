@@ -33,7 +33,8 @@ class Mailbox:
             writer.write(b"221 bye\r\n")
 
     def _keep(self, data: bytes) -> None:
-        # The sender doubles a dot at the start of a line (RFC 5321, 4.5.2). A wrapped link can have one there.
+        # Undo SMTP's doubling of a dot at the start of a line (RFC 5321, 4.5.2). It would break a link that is wrapped
+        # just before a dot.
         unstuffed = data.replace(b"\r\n.", b"\r\n")
         body = email.message_from_bytes(unstuffed, policy=default).get_body(("plain",))
         if body is not None:

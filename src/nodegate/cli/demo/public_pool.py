@@ -63,10 +63,10 @@ async def _join(stage: Stage, node: LabNode) -> str:
 
 
 async def _lies_until_suspended(stage: Stage, name: str) -> int:
-    """Request balances until the node `name` is suspended, and return the number of false responses.
+    """Request balances until the gateway suspends the lying node `name`, and return the number of false responses.
 
-    Audits keep their usual sampling rate, so this takes a few dozen lies. Only one call is in flight, so that a busy
-    machine is not overloaded.
+    The gateway spot-checks responses at its usual rate, so this takes a few dozen lies. Only one call is in flight, so
+    that a busy machine is not overloaded.
     """
     wallets = cycle(WALLET_ADDRESSES)
     wallet = next(wallets)
@@ -79,7 +79,8 @@ async def _lies_until_suspended(stage: Stage, name: str) -> int:
             if not response.ok:
                 raise Unavailable(f"a wallet's request failed with {response.status}: {body}")
             if body["balances"] == TRUE_BALANCES:
-                wallet = next(wallets)  # this wallet's sticky session is on an honest node
+                # Switch to another client address, because sticky sessions keep this one on an honest node.
+                wallet = next(wallets)
             else:
                 lies += 1
 

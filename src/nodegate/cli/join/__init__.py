@@ -22,7 +22,8 @@ from nodegate.core.views.state_index import state_index_advice
 from nodegate.nodes.pool_page import PoolPage
 
 IPV4_TIMEOUT = 5.0
-"""Seconds to learn this machine's IPv4 address from a pool that has already responded over IPv6."""
+"""The timeout, in seconds, for asking a remote pool over IPv4 which address it sees for this machine. It is short,
+because the pool has already responded over IPv6."""
 
 LocalPool = Annotated[
     str | None,
@@ -69,7 +70,8 @@ def join(
     with options.client() as daemon:
         status = daemon.status()
         offer = remote.offer()
-        # Insist on the page's own URL: otherwise one pool could forward this gateway's proof to another pool.
+        # The typed URL must equal the URL that the registration page states for itself. The API key that is issued
+        # below is bound to that URL, which keeps one pool from using the key to register this gateway with another.
         if offer.page != remote.url:
             raise BadDocument.at(
                 "URL", f"this page's address is {offer.page}; use that if it is the pool you mean"
@@ -140,8 +142,8 @@ def _how_to_remove(page: str) -> str:
 def _apply(
     applications: Sequence[Application], earlier_keys: Sequence[str], title: str, wait: float
 ) -> tuple[Application, str]:
-    """Try the applications in turn, and return the first that the pool accepts, with its key's name. One that can reuse
-    an earlier key is tried first."""
+    """Submit the `applications` (one per URL of this gateway) to the remote pool until it accepts one. Returns that
+    application and the name of its API key. Applications that can reuse one of the `earlier_keys` are tried first."""
 
     def apply(application: Application) -> tuple[Application, str]:
         note(f'Offering {application.url} to "{title}", for up to {application.capacity:,} calls per second.')
@@ -160,13 +162,14 @@ def _apply(
 
 
 def _own_urls(endpoint: str, page: PoolPage, offer: Offer) -> list[str]:
-    """This gateway's candidate URLs: one for each address family in which it listens and can reach the pool. Both are
-    offered, because a firewall may block one."""
+    """The public URLs to offer to the remote pool: one for each IP version over which this gateway listens and can
+    reach the pool. Both versions are offered if possible, because a firewall may block one."""
     host = url_host_port(endpoint)[0]
     seen = [offer.client]
     if offer.client.version == 6 and (host == "::" or not is_ipv6(host)):
         over_ipv4 = replace(page, local_address="0.0.0.0", timeout=IPV4_TIMEOUT)  # noqa: S104 -- a source address
-        with suppress(Unavailable):  # either side may have no IPv4
+        # This machine or the remote pool may have no IPv4.
+        with suppress(Unavailable):
             seen.append(over_ipv4.offer().client)
     if host != "::":
         seen = seen[-1:]

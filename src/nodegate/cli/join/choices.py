@@ -15,8 +15,8 @@ from nodegate.core.views.models import PoolRow
 
 
 def matching_pool(offer: Offer, pools: Sequence[PoolRow], wanted: str | None) -> PoolRow:
-    """The local pool whose kind and chain the registration page accepts. Raises Refused if there is none, and
-    BadDocument if there are several or `wanted` is unknown."""
+    """Choose the pool of this gateway whose kind and chain the remote pool accepts, according to its `offer`. `wanted`
+    is the value of --pool. Raises Refused if no pool fits, and BadDocument if several fit or `wanted` is unknown."""
     names = [pool.name for pool in pools]
     if wanted is not None and wanted not in names:
         raise BadDocument.at("--pool", f"there is no pool {wanted!r}{did_you_mean(wanted, names)}")
@@ -26,7 +26,8 @@ def matching_pool(offer: Offer, pools: Sequence[PoolRow], wanted: str | None) ->
         theirs = " or ".join(_describe(kind, chain) for kind, chain in offer.chains.items())
         ours = " and ".join(_describe(pool.kinds[0], pool.chain) for pool in candidates)
         raise Refused(f"{offer.page} takes {theirs}, but this gateway has {ours or 'no nodes'}")
-    if wanted is None:  # joining with a pool includes its companion (gRPC) pool
+    # Do not count a gRPC pool as a separate choice: it joins together with the JSON-RPC pool that it belongs to.
+    if wanted is None:
         companions = {companion_name(pool.name) for pool in fitting if pool.up + pool.degraded}
         fitting = [pool for pool in fitting if pool.name not in companions]
     if len(fitting) > 1:

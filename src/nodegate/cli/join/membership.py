@@ -1,4 +1,8 @@
-"""Starts, changes and ends a membership, so that no failure leaves a working key without a registration."""
+"""Starts, changes and ends this gateway's membership in somebody else's pool.
+
+That pool gets an API key for this gateway. No failure may leave the key valid while the gateway is not registered
+there.
+"""
 
 from __future__ import annotations
 
@@ -22,17 +26,19 @@ from nodegate.nodes.pool_page import PoolPage
 POLL_INTERVAL = 1.0
 FIRST_CHECK_TIMEOUT = 60.0
 EXPIRY_MARGIN = 120.0
-"""Seconds that an unconfirmed key stays valid after the wait for confirmation ends. The key has an expiry so that a
-killed command does not leave it valid."""
+"""Seconds that the API key issued to a remote pool outlives the wait for the user's confirmation. Until it is
+confirmed, the key has an expiry time, so that it does not stay valid if the command is killed."""
 
 
 class NotAccepted(Refused):
-    """The pool has refused a registration at once, so another URL may be offered."""
+    """The remote pool has rejected a registration immediately. The caller may try again with another URL of this
+    gateway."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Application:
-    """The offer of the local `pool`, at `url`, to the pool behind `page`."""
+    """A request to join the remote pool whose registration page is `page`. It offers this gateway's `pool` at the
+    public `url`, for up to `capacity` calls per second."""
 
     daemon: AdminClient
     page: PoolPage
@@ -46,13 +52,14 @@ class Application:
         return key_name_prefix(self.page.url, self.url, self.email)
 
     def resume(self, key: str) -> bool:
-        """Reuse the registration of an earlier `key`, with the new capacity. Returns False if that registration has
-        other details or has ended."""
+        """Keep the existing registration that uses the API key named `key`, and update its capacity. Returns False if
+        that registration has ended, or was made with another URL or email address."""
         if not key.startswith(self.key_prefix) or not self.page.member(key).is_open:
             return False
         self.daemon.send("PATCH", "keys", key, document={**rate_limits(self.capacity), "expires_at": None})
         member = self.page.refresh(key)
-        # Register again only if the pool's secret is no longer valid: a new registration restarts the node's probation.
+        # Fail instead of registering again, unless the remote pool's API key is no longer valid. A new registration
+        # would restart the node's probation period.
         if member.problem and "key-unknown" not in member.problem:
             raise Unavailable(f"{member.problem}; run this command again to give the pool the capacity")
         return member.is_open and not member.problem
@@ -67,7 +74,8 @@ class Application:
             "expires_at": iso(Instant(time.time() + wait + EXPIRY_MARGIN)),
             **rate_limits(self.capacity),
         }
-        # List valid keys first: the list is truncated, and keys of failed attempts must not displace them.
+        # Tell the remote pool which API keys it was issued before, valid ones first. The list is cut to a maximum
+        # length, and keys of failed attempts must not push out the valid ones.
         valid = {each.key for each in self.daemon.status().memberships}
         earlier = [
             f"{each.name}:{each.proof}"
@@ -95,8 +103,8 @@ class Application:
         return key
 
     def first_check(self, key: str) -> Member:
-        """Wait until the pool has evaluated the node's health or needs its operator's approval, and return the
-        registration. After a timeout, return it as it is."""
+        """Wait until the remote pool has checked this gateway's health, or reports that its operator must approve the
+        registration. Returns the registration's latest state, also after a timeout."""
         pending = {"approved", "joining", "checking"}
         return self._poll(key, lambda member: member.status not in pending, FIRST_CHECK_TIMEOUT)
 
@@ -133,7 +141,8 @@ class Application:
 
 
 def withdraw(daemon: AdminClient, page: PoolPage, key: str) -> str:
-    """Revoke the key and notify the pool. Returns why the pool still has the registration, or "" if it has ended."""
+    """Leave a remote pool: revoke its API key `key`, and notify it. Returns "" if the pool has ended the registration,
+    and otherwise the reason why it has not."""
     daemon.send("DELETE", "keys", key)
     try:
         forms = ({"proof": each.proof} for each in _pool_keys(daemon) if each.name == key)
@@ -148,5 +157,6 @@ def withdraw(daemon: AdminClient, page: PoolPage, key: str) -> str:
 def _pool_keys(daemon: AdminClient) -> tuple[PoolKey, ...]:
     try:
         return daemon.call(PoolKeys, "GET", "pool-keys").keys
-    except NotFound:  # a running daemon of 0.6.0 lacks this route
+    except NotFound:
+        # The running daemon may be release 0.6.0, which has no route `pool-keys`.
         return ()

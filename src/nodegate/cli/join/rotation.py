@@ -26,7 +26,8 @@ def rotate_pool_key(daemon: AdminClient, membership: MembershipRow, grace: float
             output.confirm()
     if readiness.takes_secret:
         grace = grace or HANDOVER_GRACE
-    # The command hands the secret over itself, because a running daemon of 0.7.0 cannot.
+    # The daemon only rotates the key. This command sends the new secret to the remote pool, because the running daemon
+    # may be release 0.7.0, which cannot.
     rotation = {"grace_seconds": grace, "force": True}
     issued = daemon.call(IssuedKey, "POST", "keys", membership.key, "rotate", document=rotation)
     if readiness.takes_secret:

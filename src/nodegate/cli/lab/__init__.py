@@ -48,7 +48,8 @@ class RunningLab:
     ] = DEFAULT_CONTROL
 
     def call(self, operation: Callable[[RemoteLab], Coroutine[Any, Any, T]]) -> T:
-        """Run one call against the lab. Raises the same errors as RemoteLab."""
+        """Run the async `operation` with a client of the lab's control API, and return its result. Raises Unavailable
+        if the lab is unreachable, and otherwise the error that the lab returns."""
 
         return asyncio.run(operation(RemoteLab(self.control)))
 
@@ -341,7 +342,8 @@ def start(*, where: RunningLab) -> None:
     kind = gateway_variable("NODEGATE_KIND")
     try:
         url = where.call(lambda lab: lab.add(kind, name=name)).url
-    except Conflict:  # a retry after a lost response
+    except Conflict:
+        # The node already exists, because this command is being retried after a lost response.
         url = where.call(lambda lab: lab.node(name))["url"]
     print(json.dumps({"url": url}))
 

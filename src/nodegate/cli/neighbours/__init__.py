@@ -76,7 +76,8 @@ class NodeOptions:
     timeout: Annotated[float, Option(min=0.1, help="Response timeout.")] = 10.0
 
     def open(self) -> Node:
-        """Create a client for the node. Raises BadDocument for an invalid URL, and as `_token`."""
+        """Create a client for the node. Raises BadDocument for an invalid URL or token, and Refused or Unavailable if
+        the token file cannot be read."""
         try:
             validated = checked_url(self.node if "://" in self.node else f"http://{self.node}")
         except ValueError as error:
@@ -96,7 +97,8 @@ class NodeOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileOptions:
-    """Options for editing the node's file, in addition to the running node or instead of it."""
+    """Options for editing the neighbour list in the node's configuration file. The file can be changed together with
+    the running node, or on its own."""
 
     file: File = None
     only_file: Annotated[
@@ -271,7 +273,8 @@ def _change(
     *,
     as_json: bool,
 ) -> None:
-    """Change the running node and its file, and report it. The edit is prepared first, so a bad file stops both."""
+    """Add or remove neighbours, and print the result. `act` changes the running node, and `edit` its configuration
+    file. The file's new text is computed first, so that an invalid file leaves both unchanged."""
     path = file.file
     keys = (file.key,) if file.key else KEYS
     if path is None and (file.only_file or file.key):
@@ -286,7 +289,8 @@ def _change(
     except NotApplied as error:
         if pending is None:
             raise
-        # A neighbour that cannot be removed now must at least not return after a restart.
+        # Save a removal to the file even though the running node did not apply it, so that the neighbour is gone after
+        # the node's next restart.
         outcome = "is changed" if edit.remove and store.commit(pending) else "is unchanged"
         raise NotApplied(f"{error}. {pending.path} {outcome}") from error
     backup = None

@@ -37,8 +37,8 @@ def list_table(found: Sequence[Neighbour]) -> Table:
 
 
 def watch_view(node: str, seen: PollResult, *, events: Sequence[str], width: int = 100) -> RenderableType:
-    """The live view: a summary, each neighbour's rates per minute, and recent events. The sparkline gets the part
-    of the terminal's `width`, in columns, that the numbers leave."""
+    """Render the live view of a node's neighbours: a summary, each neighbour's rates per minute, and recent events.
+    `width` is the terminal's width in columns; the activity sparklines shrink to fit it."""
     rows = seen.rows
     if not seen.is_current:
         return Group(Text(node, "bold"), Text(cell(seen.trouble).plain, "bold red"), *map(cell, events))
@@ -78,7 +78,8 @@ def event(row: Track) -> str:
 
 
 def _present(names: Sequence[str], counters: Sequence[Counters]) -> tuple[str, ...]:
-    """Headings for the counters that this node software reports; empty columns are omitted."""
+    """Column headings for those of `names` that occur in `counters`. Counters that the node software does not report
+    get no column."""
     known = {name for one in counters for name in one}
     return tuple(name.upper() for name in names if name in known)
 

@@ -1,4 +1,5 @@
-"""`nodegate neighbours watch`: the live table, or lines for programs."""
+"""`nodegate neighbours watch`: shows a node's neighbours as a live table, or prints lines for other programs to
+read."""
 
 from __future__ import annotations
 
@@ -25,14 +26,18 @@ from nodegate.tools.host.neighbours.exporter import NeighbourCollector
 from nodegate.tools.host.neighbours.watch import PollResult, Watch, WatchOptions, any_dead, utc_now
 
 MAX_QUEUED_REPORTS = 1000
-"""Queue limit while the gateway is unreachable; the oldest reports are dropped."""
+"""The maximum number of reports about dead or recovered neighbours that are queued while the gateway is unreachable.
+The oldest are dropped first."""
 RETRY_INTERVAL = 10.0
 """Seconds until a failed report is retried."""
 
 
 class GatewayReporter:
-    """Reports dead and recovered neighbours to the gateway in order, queuing on failure. `node` is the node's id
-    there. Raises NotFound if the gateway has no such node, and as AdminClient does."""
+    """Reports a node's dead and recovered neighbours to the gateway, in order. Reports that fail stay queued.
+
+    `node` is the node's id in the gateway. The constructor raises NotFound for an unknown id, and another NodegateError
+    if the admin API call fails.
+    """
 
     def __init__(self, target: Target, node: str) -> None:
         with AdminClient(target) as gateway:

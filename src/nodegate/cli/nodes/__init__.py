@@ -209,7 +209,8 @@ def add_node(
         warn_duplicate_addresses([node], known)
 
         def look() -> NodeDetail:
-            # A new node is not found until the next reconciliation reads the registry, which a reload can delay.
+            # Until the daemon has reread the registry, which a reload can delay, it does not find the new node. Use the
+            # response to the POST meanwhile.
             with suppress(NotFound):
                 return daemon.node(added.id)
             return added
@@ -229,7 +230,8 @@ def _has_grpc(options: JsonOptions, pool: str) -> bool:
 
 
 def _key_note(node: NodeDetail) -> str:
-    """Describe where the key is stored, or warn if the URL's path may contain an undetected one."""
+    """A phrase for the message about an added node. It says where the node's API key is stored, or warns that the URL's
+    path may contain a key that was not recognised. Empty if neither applies."""
     if node.key is not None:
         return f"; its key is stored in {node.key}, and lists show {{key}} instead"
     if any(len(part) >= MIN_SUSPECTED_KEY_CHARS for part in urlsplit(node.url).path.split("/")):

@@ -160,9 +160,9 @@ def set_nodes(
 
         def change(node_id: str) -> None:
             version = None
-            if (
-                limits or label
-            ):  # limits and labels are replaced as a whole, so the version detects a concurrent change
+            # The API replaces limits and labels as a whole. Send the version that was read, so that a concurrent change
+            # is detected instead of overwritten.
+            if limits or label:
                 before = daemon.node(node_id)
                 version = before.version
             if limits:
@@ -184,7 +184,8 @@ def set_nodes(
 
 
 def warn_duplicate_addresses(new: Sequence[Node | NodeRow], known: Iterable[NodeRow]) -> None:
-    """Warn about `new` nodes whose address is in their pool under another id. `known` are the previous nodes."""
+    """Warn if a node in `new` has the same address as another node of its pool. `known` are the nodes that the gateway
+    already had."""
     from nodegate.core.views.nodes import record_of
 
     records = [each if isinstance(each, Node) else record_of(each) for each in (*known, *new)]
@@ -195,7 +196,8 @@ def warn_duplicate_addresses(new: Sequence[Node | NodeRow], known: Iterable[Node
 def _existing(
     daemon: AdminClient, rows: Sequence[NodeRow], typed: Sequence[str], *, remove: bool = False
 ) -> tuple[str, ...]:
-    """Deduplicate and validate ids up front. Raises NotFound for all unknown ids, Refused for an unremovable node."""
+    """Validate the `typed` node ids before anything is changed, and return them without duplicates. Raises NotFound,
+    naming all unknown ids. With `remove`, raises Refused for a node that cannot be removed."""
     ids = tuple(dict.fromkeys(typed))
     known = {row.id: row for row in rows}
     if missing := [node_id for node_id in ids if node_id not in known and not _is_new(daemon, node_id)]:
@@ -213,7 +215,8 @@ def _existing(
 
 
 def _is_new(daemon: AdminClient, node_id: str) -> bool:
-    """Test, with an empty update, whether the registry has a node that the gateway has not seen yet."""
+    """True if the registry has this node, even if the daemon does not list it yet. The test is an update without
+    changes, which fails only for an unknown node."""
     try:
         daemon.revise(node_id, {}, wait=0)
     except NotFound:

@@ -20,6 +20,7 @@ class LocalFiles:
 
     def read(self, path: PurePath) -> str:
         try:
-            return read_text(Path(path).absolute())  # a bare `-` would be standard input
+            # Make the path absolute, because `read_text` treats a bare `-` as standard input.
+            return read_text(Path(path).absolute())
         except UnusableFile as error:
             raise error.of(str(path)) from error

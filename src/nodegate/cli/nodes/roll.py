@@ -99,8 +99,11 @@ def roll_nodes(
 
 
 class _Roll:
-    """One run over the selected nodes. `done`: the command succeeded; `skipped`: taken out of service by somebody
-    else; `drained`: drained by this run and not yet restored."""
+    """One rolling restart of the selected nodes.
+
+    `done` lists the nodes whose command succeeded, and `skipped` those that somebody else took out of service.
+    `drained` is the node that this run has drained and not yet returned to service.
+    """
 
     def __init__(self, daemon: AdminClient, selection: Selection, command: str, timeout: float) -> None:
         self.done: list[str] = []
@@ -168,15 +171,17 @@ class _Roll:
             self._healthy |= {api.id}
 
     def _apis_of(self, node: NodeRow) -> list[NodeRow]:
-        """The node, and its second API if that was healthy when the roll began."""
+        """The node's row, followed by the row of its second API (such as gRPC) if that API was healthy when the rolling
+        restart began."""
         return [node, *companions_of(node.id, self._healthy_companions)]
 
     def _await_recovery(self, node: NodeRow) -> None:
         probes: set[str | None] = set()
 
         def proven(now: NodeDetail) -> bool:
-            """True once a probe that began after the command finds the node recovered. The first two results do not
-            count: one is from before, and one may have been in flight."""
+            """True once a probe that began after the restart command shows that the node has recovered. The first two
+            probe results are ignored: the first predates the command, and the second may have been in flight during
+            it."""
             probes.add(None if now.observed is None else now.observed.at)
             return len(probes) > 2 and has_recovered(now, node.status)
 
@@ -190,11 +195,13 @@ class _Roll:
         self.drained = None
 
     def _require_spare(self, node: NodeRow) -> None:
-        """Raise Unsafe if the pool cannot spare the node, or as `_check_pools`."""
+        """Raise Unsafe if draining `node` would leave too few healthy nodes in its pool, or if a node has gone down
+        since the rolling restart began."""
         from nodegate.common.settings import SafetySettings
 
         threshold = self._daemon.status().panic_threshold
-        if threshold is None:  # an older daemon does not report it
+        if threshold is None:
+            # A daemon of an older release does not report the threshold, so assume the default.
             threshold = SafetySettings().panic_threshold
         rows = self._check_pools()
         for api in self._apis_of(node):
@@ -202,7 +209,8 @@ class _Roll:
                 raise Unsafe(why)
 
     def _check_pools(self) -> list[NodeRow]:
-        """Return all nodes of the affected pools. Raises Unsafe if one that was healthy earlier is down."""
+        """Return all nodes of the pools that are being restarted. Raises Unsafe if a node that was healthy earlier in
+        this run has gone down."""
         pools = {api.pool for node in self._nodes for api in self._apis_of(node)}
         rows = [row for row in self._daemon.nodes().nodes if row.pool in pools]
         if down := failed_ids(self._healthy, rows):

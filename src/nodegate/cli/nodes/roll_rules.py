@@ -53,7 +53,7 @@ def healthy_ids(rows: Sequence[NodeRow]) -> frozenset[str]:
 
 
 def failed_ids(before: Set[str], rows: Sequence[NodeRow]) -> tuple[str, ...]:
-    """Ids in `before` that are no longer healthy, although their intent is `serve`."""
+    """The ids in `before` whose nodes should serve but are no longer healthy, according to `rows`."""
     return tuple(
         row.id
         for row in rows
@@ -62,8 +62,11 @@ def failed_ids(before: Set[str], rows: Sequence[NodeRow]) -> tuple[str, ...]:
 
 
 def drain_objection(node: NodeRow, rows: Sequence[NodeRow], panic_threshold: float) -> str | None:
-    """The reason why the pool cannot spare `node` (as it was before its drain), or None. `rows` are the current
-    nodes. As many must stay healthy as the planner's panic threshold requires, and at least one."""
+    """The reason why `node` must not be drained, or None if it may be.
+
+    `node` is its row from before the drain, and `rows` are all nodes now. At most the share `panic_threshold` of the
+    pool may be out of service, and at least one healthy node must remain.
+    """
     from nodegate.core.planner.safety import may_be_out
 
     if not node.serving:
@@ -82,7 +85,8 @@ def drain_objection(node: NodeRow, rows: Sequence[NodeRow], panic_threshold: flo
 
 
 def has_recovered(node: NodeDetail, before: Status) -> bool:
-    """True if the latest probe found the node healthy; degraded is enough if it was not up `before`."""
+    """True if the node responded to its latest probe and is up. Degraded is enough if its status before the restart
+    (`before`) was not up either."""
     responded = node.observed is not None and node.observed.failure is None
     return responded and (
         node.status is Status.UP or (node.status is Status.DEGRADED and before is not Status.UP)

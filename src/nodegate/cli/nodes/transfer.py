@@ -90,7 +90,8 @@ def export_nodes(
 
 
 def _without_suspended(rows: Sequence[NodeRow]) -> tuple[NodeRow, ...]:
-    """Leave out suspended nodes. In an export format without intents, an import would let them serve again."""
+    """Leave out the nodes whose owner is suspended, and print a note for each. Some export formats cannot mark a node
+    as drained, so an import would put these nodes back into service."""
     for row in rows:
         if row.suspended:
             output.note(f"{row.id}: its owner is suspended; it is left out")
@@ -103,7 +104,8 @@ def _declared(daemon: AdminClient, pool: str | None) -> Sequence[NodeRow]:
 
 
 def _for_consul(daemon: AdminClient, pool: str | None, tag_prefix: str) -> str:
-    """Format all nodes for `consul services register`, with a note for each intent that Consul cannot represent."""
+    """Format all nodes as JSON for `consul services register`. Prints a note for each node that is marked for draining
+    or removal, because Consul cannot represent that."""
     from nodegate.common.settings import ProbeSettings, RegistrySettings
     from nodegate.core.views.nodes import record_of
     from nodegate.nodes.registry.consul.convert import service_definitions
@@ -222,7 +224,8 @@ def _suspension_notes(listed: Sequence[NodeDocument], known: Sequence[NodeRow]) 
 
 
 ParsedNodes = tuple["Sequence[NodeDocument]", "Sequence[str]", "Document"]
-"""The nodes, a note for each thing that was left out, and the document with their line numbers."""
+"""The result of reading a node list: the nodes, a note for each thing that was skipped, and the source document, which
+supplies line numbers for errors."""
 
 
 def _read_file(file: str, given: str | None, kind: str | None, pool: str | None) -> ParsedNodes:
@@ -233,7 +236,8 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
         raw = read_bytes(Path(file))
         text = text_of(raw, errors="replace")
         form = choose_format(given, FORMS) or form_of(text, file)
-        # Decode these formats strictly. The others allow only ASCII values, so invalid bytes elsewhere do no harm.
+        # Reject invalid bytes in JSON, YAML and TOML. The other formats allow only ASCII in their values, so invalid
+        # bytes elsewhere in the file do no harm.
         if form in {"json", "yaml", "toml"}:
             text = text_of(raw)
     except UnusableFile as error:
@@ -251,7 +255,8 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
 
 
 def _read_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_prefix: str) -> ParsedNodes:
-    """Read the services of the Consul at `source`. Raises as ConsulClient, and BadDocument for an invalid address."""
+    """Read the services of the Consul at the URL `source` as nodes. Raises BadDocument for an invalid URL, and another
+    NodegateError if a request to Consul fails."""
     from nodegate.common.settings import FabioSettings, RegistrySettings
     from nodegate.nodes.consul.watch import CatalogWatch
     from nodegate.nodes.registry.consul.convert import import_services
@@ -303,7 +308,7 @@ def _print_outcome(
     outcome: ImportDocument, left: Sequence[str], options: JsonOptions, *, dry_run: bool
 ) -> None:
     counts = Counter(row.outcome for row in outcome.nodes)
-    # "failed" is always empty, since an import is all or nothing.
+    # The JSON output has a field "failed", but it is always empty: an import adds all nodes or none.
     more = {"failed": {}, "left": list(left), "left_out": list(left)}
     if options.printed({word: counts[word] for word in OUTCOMES} | more | outcome.model_dump(mode="json")):
         return

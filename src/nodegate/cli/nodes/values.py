@@ -68,7 +68,8 @@ def label_pairs(pairs: list[str] | None) -> dict[str, str]:
 
 
 def format_value(name: str, value: object) -> str:
-    """Format an option's value; a key is shown only if it is a reference."""
+    """Format the value of the node setting `name` for a message. Header values and a literal API key are hidden; a
+    reference to a key's file or variable is shown."""
     from nodegate.common.settings.labels import format_labels
     from nodegate.common.settings.nodes import is_reference
 

@@ -1,4 +1,4 @@
-"""`nodegate openstack hosts`."""
+"""`nodegate openstack hosts`: keeps the addresses of a cloud's servers in the hosts file."""
 
 from __future__ import annotations
 
@@ -93,7 +93,8 @@ def hosts(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Update:
-    """The result of an update. `diff` is the output of --diff; `differs` means that the file is out of date."""
+    """The result of updating the hosts file. `changed` means that the file was written. `differs` means that it is out
+    of date but was not written. `diff` is the output of --diff."""
 
     summary: str = ""
     changed: bool = False
@@ -105,7 +106,8 @@ class Update:
 def update_file(
     file: Path, tag: str, entries: Callable[[], hostsfile.Entries], *, check: bool, diff: bool, sudo: bool
 ) -> Update:
-    """Update the file, or only report what would change. Raises NodegateError, leaving the file unchanged."""
+    """Write the `entries` to the block named `tag` in the hosts file. With `check` or `diff`, only report what would
+    change. Raises NodegateError, leaving the file unchanged."""
     wanted = entries()
     before = systemfile.read(file)
     found = hostsfile.without_collisions(before, wanted, tag)
@@ -131,7 +133,8 @@ def update_file(
 
 
 def _watch(update: Callable[[], Update], interval: float) -> None:
-    """Update forever. Each problem is reported once, and an error leaves the file unchanged."""
+    """Update the hosts file every `interval` seconds, forever. Problems are printed only when they change. An error
+    leaves the file as it is, and does not end the loop."""
     known: tuple[str, ...] = ()
     while True:
         try:

@@ -1,4 +1,4 @@
-"""`nodegate openstack macs`."""
+"""`nodegate openstack macs`: lists the MAC addresses of the libvirt machines that stand in for bare-metal servers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`nodegate openstack purge`."""
+"""`nodegate openstack purge`: deletes a project's network (Neutron) resources."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def purge(
 
 
 def _load_plan(digest: str) -> PurgePlan:
-    """Load the plan saved by --dry-run."""
+    """Load the list of resources to delete that an earlier --dry-run saved under `digest`. Raises NotFound."""
     path = _plans_dir() / f"{digest}.json"
     if not re.fullmatch(r"[0-9a-f]{1,64}", digest) or not path.exists():
         raise NotFound(f"no dry run {digest!r} was made here (looked for {path}); make one with --dry-run")
@@ -177,7 +177,7 @@ def _run(connection: Connection, purge_plan: PurgePlan, workers: int) -> Sequenc
 
 
 def _confirm(purge_plan: PurgePlan) -> None:
-    """Raises Refused unless the project's name is typed."""
+    """Ask the user to confirm the deletion by typing the project's name. Raises Refused for any other input."""
     try:
         typed = input(
             f"Type the project's name to permanently delete {len(purge_plan.to_delete)} resources: "
@@ -202,7 +202,7 @@ def _parse_duration(text: str | None) -> Seconds | None:
 
 
 MAX_LISTED_NAMES = 10
-"""Resources listed by name per branch; any more are only counted."""
+"""The maximum number of resource names in each branch of the printed tree. Further resources are only counted."""
 
 
 def print_plan(purge_plan: PurgePlan) -> None:

@@ -270,8 +270,10 @@ policy.command("replay")(trial.replay)
 def _select_policies(
     kind: str | None, pool: str | None, options: DaemonOptions
 ) -> list[tuple[str, str | None]]:
-    """The policies to show, as (kind, pool), with a pool only for a pool's own policy. They are the gateway's, or
-    the shipped ones if none runs. Raises NotFound for a pool without a policy."""
+    """Select the policies to show, as (kind, pool) pairs. A pool of None stands for the kind's general policy.
+
+    If no gateway runs, the policies shipped with nodegate are selected. Raises NotFound if `pool` has no policy.
+    """
     if kind is not None and pool is None:
         return [(kind, None)]
     if options.no_daemon():

@@ -15,9 +15,12 @@ from nodegate.nodes.kinds.policies import load_policy
 def confirm_replacement(
     kind: str, document: Document | None, options: DaemonOptions, *, yes: bool
 ) -> list[str]:
-    """Confirm that `document` (None: the shipped policy) replaces the active one. Raises Unsafe if the user declines.
+    """Ask the user before `document` (None: the shipped policy) replaces the active policy, if the change is risky.
+    Raises Unsafe if the user declines.
 
-    Returns the removals that nobody has confirmed, for a warning once they are made."""
+    A script cannot be asked. In that case, returns the rules that the change removes, so that the caller can warn about
+    them afterwards.
+    """
     if yes:
         return []
     active = resolve_policy(kind, None, options)

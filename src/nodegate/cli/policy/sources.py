@@ -22,14 +22,15 @@ SHIPPED = "shipped"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResolvedPolicy:
-    """A policy, a description of its source, and the pools that use it."""
+    """A firewall policy as a command has loaded it. `where` tells the user where it came from, and `pools` are the
+    pools that use it."""
 
     policy: Policy
     where: str
     version: str | None = None
     pools: tuple[str, ...] = ()
     key_required_pools: tuple[str, ...] = ()
-    """The subset of `pools` to which `gateway.key_required` applies."""
+    """Those of the policy's pools in which the setting `gateway.key_required` makes clients present an API key."""
     document: Document | None = None
     """The operator's policy document; set only for a gateway's active policy."""
 
@@ -37,10 +38,14 @@ class ResolvedPolicy:
 def resolve_policy(
     kind: str, against: str | None, options: DaemonOptions, pool: str | None = None
 ) -> ResolvedPolicy:
-    """Load the policy of `kind` that `against` names: a file, which may set the kind itself, or `shipped`.
+    """Load the policy for nodes of `kind` from the source that `against` names:
 
-    With None it is the gateway's active policy (that of `pool`, if given), or the shipped one if no gateway runs.
-    Raises Unavailable if the gateway does not respond, and BadDocument."""
+    - A file's path: that file, which may set the kind itself.
+    - "shipped": the policy that comes with nodegate.
+    - None: the gateway's active policy (for `pool`, if given), or the shipped one if no gateway runs.
+
+    Raises Unavailable if the gateway does not respond, and BadDocument.
+    """
     if against is not None and against != SHIPPED:
         return ResolvedPolicy(policy=load_file(Path(against), kind).policy, where=against)
     if against == SHIPPED:
@@ -74,7 +79,8 @@ def resolve_policy(
 
 
 def shipped(kind: str, where: str) -> ResolvedPolicy:
-    """Load a shipped policy. Raises BadDocument for an unknown kind, which would silently get the generic HTTP one."""
+    """Load the policy that nodegate ships for `kind`; `where` describes that source to the user. Raises BadDocument for
+    an unknown kind, which would otherwise silently get the generic HTTP policy."""
     if kind not in (known := adapters()):
         raise BadDocument.at("--kind", unknown_kind_message(kind, known))
     return ResolvedPolicy(policy=load_policy(kind).policy, where=where)

@@ -24,7 +24,7 @@ EFFECTS: Mapping[str, str] = {
 
 
 def policy_document(found: ResolvedPolicy) -> dict[str, Any]:
-    """A policy as JSON: the method rows of `show`, and all its values."""
+    """The JSON output of `nodegate policy show`: the policy's source, one row per method, and all its settings."""
     policy = found.policy
     return {
         "kind": policy.kind,
@@ -70,8 +70,8 @@ def _values(policy: Policy, name: str, method: Method) -> tuple[object, ...]:
 
 
 def policy_facts(policy: Policy, key_required_pools: Sequence[str] = ()) -> dict[str, object]:
-    """The policy's general rules as display texts, by label. `key_required_pools` are its pools to which
-    `gateway.key_required` applies."""
+    """Describe the policy's rules that apply to all methods, as a mapping from label to display text.
+    `key_required_pools` are the pools in which the setting `gateway.key_required` demands an API key."""
     client = policy.client
     budget = policy.budget
     networks = [(word, getattr(client, word)) for word in ("allowed", "denied", "trusted")]

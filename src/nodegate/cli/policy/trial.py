@@ -158,7 +158,8 @@ def replay(
 
 
 def _as_enforced(found: ResolvedPolicy, pools: Collection[str]) -> tuple[Policy, str]:
-    """The policy and its description, with `gateway.key_required` if that applies to any of `pools`."""
+    """Return the policy as the gateway enforces it in `pools`, and a description of its source. If the setting
+    `gateway.key_required` applies to any of these pools, the returned policy requires an API key."""
     closed = [pool for pool in found.key_required_pools if pool in pools]
     if not closed:
         return found.policy, found.where
@@ -172,7 +173,8 @@ def _load_stored_keys(options: DaemonOptions) -> None:
 
 
 def _head(kind: str, options: DaemonOptions, pools: Collection[str]) -> int | None:
-    """The highest head of `pools`, or else of the pools with that kind; None if no gateway reports one."""
+    """The highest block height that the gateway reports for `pools`, or for all pools of `kind` if `pools` is empty.
+    None if no gateway responds or no height is known."""
     if options.no_daemon():
         return None
     try:
@@ -184,7 +186,8 @@ def _head(kind: str, options: DaemonOptions, pools: Collection[str]) -> int | No
 
 
 def _feed(run: Replay, log: Path) -> int:
-    """Replay the log and return the number of malformed lines. Raises Unavailable, or Malformed if all lines are."""
+    """Pass each line of the access log `log` to `run`, and return the number of malformed lines. Raises Unavailable if
+    the file cannot be read, and Malformed if no line is valid."""
     malformed = good = 0
     if not log.is_file():
         raise Unavailable(f"{log} cannot be read: it is not a file; a gateway's is STATE/access.log")
@@ -213,7 +216,8 @@ def _body(text: str) -> bytes:
 
 
 def _budget(policy: Policy, cost: int, key: str | None, trusted: bool) -> dict[str, Any]:
-    """The share of the client's budget that one such request uses; empty for exempt clients."""
+    """For each window of the client's rate limit, the share that one request of `cost` compute units uses, and how many
+    such requests fit. Empty for a `trusted` client, which has no limit."""
     limits = policy.budget_of(key)
     windows = {"10s": limits.per_10s, "1m": limits.per_1m}
     return {

@@ -79,8 +79,8 @@ def setup(
         )
     preflight.check_system()
     grpc = grpc and questions.checked("--grpc", grpc, Annotated[int, Field(ge=1, le=65_535)])
-    # These options are not stored, so there is nothing for an empty value to clear. It means the default, because it
-    # may come from a script's unset variable.
+    # Treat an empty value as not given, because it may come from a script's unset variable. For other options, an empty
+    # value clears the stored answer, but these options are not stored.
     node, install_node = node or None, install_node or None
     admin = questions.checked("--admin", admin, User) if admin else None
     stored = read_answers()
@@ -107,7 +107,8 @@ def setup(
         note("\nThe plan:")
         for number, line in enumerate((*pending, *draft.plan), start=1):
             note(f"  {number}. {line}")
-        # A script needs --yes only if it brings new answers; it may continue an earlier run without confirmation.
+        # Ask for confirmation at a terminal. A script must pass --yes only if it changes an answer, so it can continue
+        # an interrupted run without that option.
         if may_prompt or (has_new_answers and not yes):
             confirm()
     with note_on_interrupt("the server keeps what was changed; the same command goes on from there"):
@@ -122,7 +123,7 @@ def _release(version: str, network: str) -> Release:
 
 
 def _has_own_https(stored: Answers, settings: Settings | None) -> bool:
-    """True if `setup`, and not the owner, configured HTTPS. A missing certificate file counts too, because releases up
-    to 0.8.0 kept the HTTPS settings after the domain was removed."""
+    """True if HTTPS was configured by `nodegate setup`, rather than by the server's owner. Settings that name a missing
+    certificate file count too, because releases up to 0.8.0 left such settings behind when the domain was removed."""
     file = settings.gateway.tls_certificate if settings else None
     return stored.domain is not None or (file is not None and not file.exists())

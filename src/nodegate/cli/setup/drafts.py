@@ -1,5 +1,7 @@
-"""Drafts the files that `nodegate setup` writes. A changed answer updates only the settings that it added, so the
-owner's edits are kept."""
+"""Computes the contents of the files that `nodegate setup` writes.
+
+When the user changes an answer, only the settings that came from that answer are updated, so manual edits are kept.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +44,8 @@ NEW_ADMIN = "admin"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Choices:
-    """The answers that are stored in nodegate.toml and the fleet file, rather than in `Answers`. None keeps the current
-    or detected value."""
+    """The user's answers to `nodegate setup` that are stored only in nodegate.toml or in the fleet file (the
+    description of the host for provisioning). None keeps the current or detected value."""
 
     node: NamedNode | None = None
     """A running node, which replaces the one in nodegate.toml."""
@@ -85,10 +87,11 @@ def stored_settings() -> Settings | None:
 
 
 def draft(stored: Answers | None, before: Settings | None, answers: Answers, choices: Choices) -> Draft:
-    """Draft the new files, and the plan of changes from the `stored` answers and the current settings `before`. If
-    `before` is None, `choices` must have a node or a release.
+    """Compute the files that `nodegate setup` will write, and the list of changes to show to the user.
 
-    Raises BadDocument for an invalid file, and Conflict if a node is to be replaced but the file has several.
+    `stored` and `before` are the previous answers and the current settings. If `before` is None, `choices` must have a
+    node or a release. Raises BadDocument for an invalid file, and Conflict if a node is to be replaced but
+    nodegate.toml has several.
     """
     config = _config(answers, choices, before)
     settings = _settings_of(config)
@@ -157,7 +160,8 @@ def _with_node(config: str, before: Settings, fresh: str) -> str:
 
 
 def _fleet_text(address: str, choices: Choices) -> str:
-    """The stored fleet file or a new one, with the chosen administrator and release."""
+    """The text of the fleet file, which describes this host for provisioning. It is the existing file or a new one,
+    updated with the administrator and the node release in `choices`."""
     if FLEET.exists():
         text = read_text(FLEET)
     else:
@@ -180,8 +184,8 @@ def _fleet_text(address: str, choices: Choices) -> str:
 def _ports(before: Settings | None, settings: Settings) -> plan.Ports:
     """Decide which ports of the host's other programs the firewall leaves open.
 
-    A firewall that already runs gains only ports that another program has taken over from the gateway, because the
-    owner may want the rest closed.
+    Once the firewall is set up, the owner may want other ports to stay closed. So a later run adds a port only if the
+    gateway used it before and another program listens on it now.
     """
     listening = machine.ports_at_risk(
         list(public_ports(settings)), list(public_ports(before)) if before else ()
@@ -222,7 +226,8 @@ def _names_of(settings: Settings) -> list[str]:
 
 
 def _is_same(stored: NodeSettings, given: NodeSettings) -> bool:
-    """True if `given` has the URL and kind of the `stored` node, and either the same password or none."""
+    """True if `given` is the same node as `stored`: it has the same URL and kind, and either the same secret (API key
+    or password) or none."""
     urls = {node.url.replace("://localhost:", "://127.0.0.1:", 1) for node in (stored, given)}
     return len(urls) == 1 and stored.kind == given.kind and given.key in {None, stored.key}
 
@@ -243,7 +248,8 @@ def _loaded(load: Callable[[Path], T], file: Path, text: str) -> T:
 
 
 def _local_nodes(settings: Settings) -> list[tuple[str, int]]:
-    """The kind and port of each node API on this host. An IOTA node's gRPC port is listed under its primary kind."""
+    """The kind and port of each node API on this host. An IOTA node's gRPC port is listed with the kind of its JSON-RPC
+    API."""
     own = machine.own_addresses()
     found = []
     for node in settings.nodes:

@@ -16,12 +16,14 @@ from nodegate.tools.host.setup.answers import Answers
 
 
 def leave_former(before: Answers, gateway: DaemonOptions) -> None:
-    with suppress(NotFound):  # it may never have been joined
+    # The gateway may never have joined the pool that the stored answers name.
+    with suppress(NotFound):
         leave(before.pool, options=gateway)
 
 
 def join_chosen(before: Answers, answers: Answers, url: str, gateway: DaemonOptions) -> str | None:
-    """Join the pool, unless the gateway is already a member with these answers. Returns an explanation on failure."""
+    """Join the community pool at `answers.pool`, unless the gateway is already registered there with the same address
+    and email. Returns None on success, and otherwise a message for the user."""
     assert answers.pool is not None
     assert answers.email is not None
     own = [each for each in _memberships(gateway) if _is_at(each, answers.pool)]
@@ -48,7 +50,8 @@ def _is_current(membership: MembershipRow, before: Answers, answers: Answers, ur
         )
     if (before.domain, before.email) != (None, answers.email):
         return False
-    # Without a domain, only the pool knows the registered address. If it is outdated, the pool's health checks fail.
+    # Without a domain, the gateway registered by IP address, and only the remote pool knows which. Take failing health
+    # checks there (status "out") as the sign that the address has changed.
     with suppress(NodegateError):
         return PoolPage(membership.page).member(membership.key).status != "out"
     return True

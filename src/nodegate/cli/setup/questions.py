@@ -48,11 +48,11 @@ def node_or_version(node: str | None, version: str | None, *, may_ask: bool) -> 
 
 
 def other_node(settings: Settings, node: str | None, version: str | None) -> NamedNode | str | None:
-    """The replacement for the configured node: a running node or a version to install, as from `node_or_version`. None
-    if the nodes in `settings` stay."""
+    """Decide whether --node (`node`) or --install-node (`version`) replaces the configured node. Returns the running
+    node to use instead, or the version to install, or None if the nodes in `settings` stay."""
     if node is not None:
         kind, url = node.split("=", 1) if "=" in node.partition("://")[0] else ("", node)
-        # A node that is already configured is not probed, so it may be down.
+        # Skip detection for a node that is already configured, so that `setup` also works while the node is down.
         is_stored = any(
             each.url.rstrip("/") == url.rstrip("/") and kind in {"", each.kind} for each in settings.nodes
         )

@@ -49,11 +49,12 @@ CALL_TIMEOUT = 30.0
 """Seconds to retry the test call through the gateway, which may take ten seconds to load a new certificate."""
 AGAIN = "sudo nodegate setup"
 SETTLED_BY_LOGIN = ("ssh-root-login", "ssh-passwords", "ssh-port", "ssh-tries", "ssh-x11")
-"""The rules of `doctor` that fail until the owner has confirmed the new login."""
+"""The `nodegate doctor` rules about SSH that are expected to fail until the owner has confirmed the new SSH login."""
 
 
 def pending_changes() -> Iterator[str]:
-    """Plan lines about an existing installation: its settings have no service yet, or its gateway is outdated."""
+    """Yield the lines that the plan shown to the user needs for an existing installation. There is a line if
+    nodegate.toml exists without a systemd service, or if the running gateway is an older release."""
     if not CONFIG.exists():
         return
     if not Survey().has_unit(CONTROL):
@@ -63,16 +64,16 @@ def pending_changes() -> Iterator[str]:
 
 
 def carry_out(draft: Draft, stored: Answers | None, answers: Answers) -> bool:
-    """Run the steps that are not done yet, and report the result. Returns False if something is left to do.
+    """Run the setup steps that are not done yet, and print the result. Returns False if something is left to do.
 
-    Errors from `install` and `provision` propagate, because the later steps depend on them.
+    Errors while installing the services or hardening the host propagate, because the later steps depend on both.
     """
     before = stored or answers
     if draft.ends_https:
         _retire_certificates()
     _write_files(draft)
-    # Keep the former pool in the stored answers until the gateway has left it, so that an interrupted run still leaves
-    # it next time.
+    # If the user has chosen another community pool, keep the old one in the stored answers until the gateway has left
+    # it. After an interruption, the next run then still knows which pool to leave.
     leaves_pool = before.pool not in {None, answers.pool}
     _store(
         answers.model_copy(update={"pool": before.pool, "email": before.email}) if leaves_pool else answers
@@ -117,8 +118,8 @@ def _heading(title: str) -> None:
 
 
 def _write_files(draft: Draft) -> None:
-    """Write the files that have changed. nodegate.toml comes last, because a run after an interruption needs the former
-    ports and nodes from it."""
+    """Write the fleet file and nodegate.toml, if they have changed. nodegate.toml is written last: after an
+    interruption, the next run must still find the previous ports and nodes in it."""
     CONFIG.parent.mkdir(exist_ok=True)
     if not has_text(FLEET, draft.fleet_text):
         write(FLEET, draft.fleet_text)
@@ -142,8 +143,8 @@ def _running_version() -> str | None:
 
 
 def _run_services(settings: Settings) -> str | None:
-    """Install or upgrade the services for these settings. Returns an explanation if HTTPS has to use the bundled
-    HAProxy instead of the system's."""
+    """Install or upgrade the gateway's systemd services. Returns None, or a warning for the user if HTTPS has to use
+    nodegate's bundled HAProxy because the system's package cannot be installed."""
     needs_package = settings.gateway.haproxy is None and settings.gateway.tls_certificate is not None
 
     def lacks_package() -> bool:
@@ -168,13 +169,14 @@ def _retire_certificates() -> None:
 
 
 def _check_security() -> None:
-    """Show the findings of `doctor`, for information only. SSH findings are left out while the new login awaits
-    confirmation, which will resolve them."""
+    """Print the findings of `nodegate doctor`, for information only. SSH findings are left out until the owner has
+    confirmed the new SSH login, because that confirmation resolves them."""
     show_findings(skipped=SETTLED_BY_LOGIN if machine.awaits_login() else ())
 
 
 def _harden() -> None:
-    """Provision this host. Raises Unsafe if it is refused, and Unavailable if a step fails."""
+    """Provision this host as its fleet file describes, including the firewall and SSH. Raises Unsafe if a safety check
+    refuses the host, and Unavailable if a step fails."""
     source = read_fleet(FLEET)
     if any(not download.sha256 for download in source.fleet.downloads):
         if not (link := FLEET.with_name(CACHE)).exists():
@@ -254,7 +256,8 @@ def _call(url: str) -> str | None:
 
 
 def _call_api(name: str, url: str, kind: str) -> str | None:
-    # Over loopback, because a host behind NAT often cannot reach its own public address.
+    # Connect to the loopback address instead of the URL's host, because a host behind NAT often cannot reach its own
+    # public address.
     client = Node(id=url, url=url, kind=kind, address=loopback())
     deadline = time.monotonic() + CALL_TIMEOUT
     while isinstance(outcome := _probe(client), Failure) and time.monotonic() < deadline:

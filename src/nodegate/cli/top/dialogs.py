@@ -72,7 +72,8 @@ BAN_SECONDS = 600.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Action:
-    """A change to confirm. `run` blocks and raises as the admin API does; `done` is shown afterwards."""
+    """A change that the user must confirm by answering `question`. `run` makes the change with a blocking admin API
+    call, and may raise that call's errors. `done` is the message shown afterwards."""
 
     question: str
     run: Callable[[AdminClient], object]
@@ -80,7 +81,8 @@ class Action:
 
 
 def action_for(name: str, data: TopData, pane: str, key: str | None) -> Action | str:
-    """The action `name` (drain, serve, ban or unban) for the row `key` of `pane`, or a message why it is not possible."""
+    """Build the action `name` (drain, serve, ban or unban) for the selected row, whose id in `pane` is `key`. If the
+    action is not possible, return a message that says why."""
     if name in {"drain", "serve"}:
         node = None
         if pane == "nodes":

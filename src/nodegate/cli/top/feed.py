@@ -26,8 +26,8 @@ _PREFIX = "nodegate_method_"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MethodRow:
-    """One method of one kind of node. Counts are since HAProxy began to count; `rate` is requests per second since the
-    last reading, None at the first."""
+    """Request statistics for one API method of one kind of node. The counts are HAProxy's running totals. `rate` is the
+    requests per second since the previous poll, and None at the first poll."""
 
     kind: str
     method: str
@@ -39,7 +39,8 @@ class MethodRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopData:
-    """A snapshot of all panes. `rates`: requests per second by node. `errors`: why a pane is missing or stale."""
+    """The data from one poll, for all panes of `nodegate top`. `rates` has the requests per second by node id. `errors`
+    has, by pane, the reason why its data is missing or stale."""
 
     status: StatusDocument
     nodes: tuple[NodeRow, ...] = ()
@@ -70,7 +71,8 @@ class Feed:
         self._last: int | None = None
 
     def read(self) -> TopData:
-        """Read a snapshot; blocks. Raises as AdminClient if status or nodes fail; other failures go into `errors`."""
+        """Poll the admin API; this blocks. Raises NodegateError if the gateway's status or nodes cannot be read. A
+        failure to read methods, clients or events is recorded in the result's `errors` instead."""
         status = self._daemon.status()
         nodes = self._daemon.nodes().nodes
         at = self._now()
@@ -132,7 +134,7 @@ def _record_error(pane: str, errors: dict[str, str]) -> Iterator[None]:
 
 
 def _banned_client(ban: BanRow) -> ClientRow:
-    """A row for a banned client without counters, or with too few requests to be among the top clients."""
+    """Build a row with zero counters for a banned client that is missing from the admin API's list of top clients."""
     counts = dict.fromkeys(("requests", "rate_10s", "concurrent", "cost_10s", "cost_1m", "refusals_1m"), 0)
     return ClientRow(client=ban.client, kind="", key=None, banned_until=ban.until, **counts)
 

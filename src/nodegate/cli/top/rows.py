@@ -30,7 +30,8 @@ _WORST = {Status.DOWN: 0, Status.UNKNOWN: 1, Status.DEGRADED: 2, Status.UP: 3}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Column:
-    """One column. `order` is the sort key, None if it cannot be sorted; `descending` puts the largest first."""
+    """A table column of `nodegate top`. `show` renders a row's cell. `order` returns a row's sort key, and is None if
+    the column cannot be sorted. `descending` puts the largest value first."""
 
     title: str
     show: Callable[[Any, TopData], Text]
@@ -40,9 +41,12 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pane:
-    """One table. `key` identifies a row, and filters match `search_text`. If the screen is too narrow, the columns
-    in `spare` are dropped, in order. With a `detail`, the last column is free text that wraps; the detail is shown
-    below the table if the selected row's text is cut off."""
+    """The definition of one table of `nodegate top`.
+
+    `key` returns a row's id, and `search_text` the text that the filter searches. On a narrow screen, the columns named
+    in `spare` are dropped, in order. If `detail` is set, the last column is free text that wraps. When that text is cut
+    off in the selected row, the result of `detail` is shown below the table.
+    """
 
     id: str
     title: str
@@ -57,7 +61,8 @@ class Pane:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VisibleRows:
-    """A pane's visible keys and cells in order. `hidden` rows are filtered out; `more` exceed MAX_ROWS."""
+    """The ids (`keys`) and cells of the rows that a table shows, in order. `hidden` is the number of rows that the
+    filter removed, and `more` the number that exceeded MAX_ROWS."""
 
     keys: tuple[str, ...]
     cells: tuple[tuple[Text, ...], ...]
@@ -67,7 +72,8 @@ class VisibleRows:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FittedRows:
-    """Rows fitted to the screen: column widths by title, cells, heights in lines, and the keys of truncated rows."""
+    """Table rows fitted to the screen. `keys` are the rows' ids, and `truncated` the ids of rows whose text was cut
+    off. `widths` has each column's width by its title, and `heights` each row's height in lines."""
 
     keys: tuple[str, ...]
     widths: Mapping[str, int]
@@ -81,7 +87,8 @@ def sortable(pane: Pane) -> tuple[int, ...]:
 
 
 def visible_rows(pane: Pane, data: TopData, *, sort: int, reverse: bool, filter_text: str) -> VisibleRows:
-    """The rows that contain `filter_text` in any case, sorted by the column `sort`, then by key."""
+    """Select the rows of `pane` that contain `filter_text`, ignoring case. They are sorted by the column at the index
+    `sort`, and ties by row id."""
     everything = pane.rows(data)
     needle = filter_text.casefold().strip()
     if needle:
