@@ -1,4 +1,5 @@
-"""The policy compiler: turns a policy into the lanes, maps and buffer size with which HAProxy enforces it. Pure."""
+"""Compiles a firewall policy into what HAProxy needs to enforce it: lanes (a request queue for each class of methods),
+map files and a buffer size. Pure."""
 
 from __future__ import annotations
 
@@ -33,14 +34,15 @@ from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.paths import GUARD
 
 BUFFER_RESERVE_BYTES = 2048
-"""Bytes of HAProxy's buffer beyond head and body: its rewrite reserve and the request line."""
+"""Bytes that HAProxy's buffer needs in addition to a request's headers and body. They hold the request line, and the
+space that HAProxy reserves for rewriting headers."""
 
 
 def compile_policy(
     policy: Policy, name: str | None = None, *, keyless_pools: Sequence[str] | None = None
 ) -> EnforcedPolicy:
-    """Compile a policy for HAProxy, which knows it by `name` (by default, its kind). Unless `keyless_pools` is None, all
-    other pools require an API key."""
+    """Compile a policy for HAProxy. `name` identifies it there, and defaults to the policy's kind. If `keyless_pools`
+    is given, only those pools may be used without an API key."""
     name = name or policy.kind
     program = guard_entries(policy, name, keyless_pools)
     return EnforcedPolicy(
@@ -86,7 +88,8 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
         if not method.deny and not method.subscription:
             methods.setdefault(policy.lane(name, method), {})[name] = method
     lane_configs = {name: _lane(policy, each) for name, each in sorted(methods.items())}
-    # History lanes get the concurrency limit of heavy calls, because nodes read old data from disk.
+    # Give the lanes (request queues) for old data the concurrency limit of heavy calls, because nodes read old data
+    # from disk.
     limits = policy.classes.get("heavy", ClassLimits())
     heavy = LaneConfig(concurrency=limits.concurrency, queue_timeout=limits.queue_timeout)
     all_methods = [method for each in methods.values() for method in each.values()]
@@ -119,7 +122,8 @@ def _old_lanes(policy: Policy, methods: Mapping[str, Method], own: LaneConfig) -
 
 def _history_lane(policy: Policy, others: Mapping[str, LaneConfig]) -> LaneConfig:
     main = others.get(HEAVY_LANE, others.get(MAIN_LANE, LaneConfig(concurrency=None, queue_timeout=None)))
-    # IRI nodes do not report their history, so any of them may have the data.
+    # IRI nodes (the form "command") do not report how much history they keep, so requests for old data may go to any of
+    # them.
     reports_history = policy.form != "command"
     return replace(
         main,
@@ -208,7 +212,8 @@ def _maps(policy: Policy, name: str, program: Mapping[str, str]) -> dict[str, di
 
 
 def _networks(policy: Policy) -> dict[str, str]:
-    """The status of each network. With an allowlist, all other networks are closed."""
+    """Map each client network in the policy to "denied", "trusted" or "allowed". If the policy has an allowlist, all
+    other addresses map to "closed"."""
     listed = {network: status for status, networks in policy.client.networks.items() for network in networks}
     if policy.client.allowed:
         return {"0.0.0.0/0": "closed", "::/0": "closed", **listed}
@@ -227,7 +232,8 @@ def _cors_headers(policy: Policy, name: str) -> dict[str, str]:
 
 
 def _cors_origins(cors: Cors | None) -> dict[str, str]:
-    """Origin patterns, each with its Allow-Origin value: `*` for everybody, `\\0` to echo the origin."""
+    """Map a regex for each allowed CORS origin to the value of the Access-Control-Allow-Origin header. The value is `*`
+    if all origins are allowed, and otherwise `\\0`, which echoes the request's origin."""
     if cors is None:
         return {}
     if "*" in cors.origins:

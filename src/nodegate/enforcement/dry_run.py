@@ -19,8 +19,11 @@ from nodegate.haproxy.guard.library import Guard
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuardRequest:
-    """A request as HAProxy sees it. `target` is the path and query as sent; header names may have any case.
-    `peer` is the TCP connection's address (None skips the network rules); `heights` are the pool's."""
+    """A request to validate, as HAProxy would see it.
+
+    `target` is the path and query as sent. Header names may have any case. `peer` is the client's IP address on the TCP
+    connection; None skips the network rules. `heights` are the pool's block heights, for rules about block ranges.
+    """
 
     method: str = "POST"
     target: bytes = b"/"
@@ -32,8 +35,12 @@ class GuardRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Client:
-    """An identified client. `address` is None if it was not checked. `counted_as` is the key of its counters: for
-    IPv6 the /64, which is what one household gets. `key` is the name of its API key."""
+    """The client that sent a request.
+
+    `address` is its IP address, or None if the network rules were skipped. `counted_as` is the address under which its
+    rate limits are counted; for IPv6 that is the /64 network, which is what one household gets. `key` is the name of
+    its API key.
+    """
 
     address: str | None = None
     counted_as: str | None = None
@@ -43,10 +50,11 @@ class Client:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestFacts:
-    """The data plane's view of an allowed request.
+    """How the gateway would handle an allowed request: its method, queue (`lane`), cost and limits.
 
-    In a batch, the heaviest call (by class, then cost) determines method, class, lane and rates; `methods` lists all.
-    `timeout` and `cache` are in seconds; a batch whose calls are all cached has their shortest `cache`.
+    `timeout` and `cache` (the cache lifetime) are in seconds. For a batch, `methods` lists all methods, and the
+    heaviest call (by class, then cost) determines `method`, `class_`, `lane` and the rates. If all calls of a batch are
+    cacheable, `cache` is the shortest of their lifetimes.
     """
 
     method: str
@@ -61,7 +69,8 @@ class RequestFacts:
     rate_overall: Rate
 
     def document(self) -> dict[str, Any]:
-        """A JSON document: cost in units, timeout and cache in seconds, rates per window."""
+        """The fields as JSON. `cost` is in compute units, `timeout` and `cache` are in seconds, and the rate limits are
+        listed by time window."""
         document = {each.name.rstrip("_"): getattr(self, each.name) for each in fields(self)}
         return document | {"rate": _windows(self.rate), "rate_overall": _windows(self.rate_overall)}
 
@@ -72,8 +81,12 @@ def _windows(rate: Rate) -> dict[str, int]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DryRunResult:
-    """The result of a dry run. A refusal has `rule`, `status`, `code` (JSON-RPC's), `reason` and `method` (None if
-    unknown); a request that may go to a node has `facts`; a split batch has one result per call in `calls`."""
+    """The result of validating a request without sending it.
+
+    - Refused: `rule`, the HTTP `status`, the JSON-RPC `code` and `reason` are set, and `method` if it is known.
+    - Allowed to go to a node: `facts` is set.
+    - A batch whose calls are decided one by one: `calls` has a result for each call.
+    """
 
     outcome: Outcome = Outcome.REFUSED
     rule: str = ""
@@ -90,7 +103,8 @@ class DryRunResult:
         return self.outcome is not Outcome.REFUSED
 
     def document(self) -> dict[str, Any]:
-        """A JSON document: the verdict, the client, and the reason for a refusal or the facts of an allowed request."""
+        """The result as JSON: whether the request is allowed, and its client. A refusal adds its reason, and an allowed
+        request adds details such as its method and cost."""
         calls = [{"verdict": call._verdict, **call._details()} for call in self.calls]
         document = {"verdict": self._verdict, "client": asdict(self.client), **self._details()}
         if calls:
@@ -110,7 +124,8 @@ class DryRunResult:
 
 
 def validate_request(policy: Policy, request: GuardRequest) -> DryRunResult:
-    """Validate `request`: network first, then key, head and body. Raises only GuardUnavailable, for any input."""
+    """Validate `request` against `policy`: first the client's network, then the API key, the HTTP head and the body.
+    Invalid input gives a refusal, never an exception. Raises GuardUnavailable if the native library cannot be used."""
     heights = request.heights
     peer = request.peer or ""
     native = _guard_of(policy)
@@ -133,7 +148,8 @@ def validate_request(policy: Policy, request: GuardRequest) -> DryRunResult:
 
 
 def _validate_url_call(policy: Policy, request: GuardRequest, decision: Decision) -> DryRunResult:
-    """Validate the JSON-RPC call that the relay would send for `request`."""
+    """Validate a call that is written as a URL, such as `GET /block?height=5`. It is first translated to JSON-RPC, as
+    the gateway would do before sending it to a node."""
     target = request.target.decode(errors="surrogateescape")
     try:
         call = url_calls.to_json_rpc(target, url_arguments(policy.method(url_calls.method_of(target))))
@@ -143,7 +159,8 @@ def _validate_url_call(policy: Policy, request: GuardRequest, decision: Decision
 
 
 def validate_body(policy: Policy, body: bytes) -> tuple[str | None, str | None, int]:
-    """Return (rule, None, 0) if all calls are refused, else (None, heaviest method, total cost) of the allowed ones."""
+    """Validate only a request's body. If all its calls are refused, returns (refusing rule, None, 0). Otherwise returns
+    (None, heaviest allowed method, total cost of the allowed calls)."""
     native = _guard_of(policy)
     whole = native.validate_body(body)
     calls = [whole]

@@ -1,8 +1,9 @@
-"""The guard's program: a policy compiled into entries of an HAProxy map. Pure.
+"""Compiles a policy into a "program": the entries of an HAProxy map that the guard (the native firewall library) reads.
+Pure.
 
-Each entry is a JSON string, under a key that contains the version (a digest of all entries). A map transaction
-publishes them atomically; a reader that cannot find all entries of a version keeps its current one. Patterns and
-messages are hex-encoded, so that no entry needs escaping.
+Each entry is a JSON string. Its key contains the program's version, which is a digest of all entries. The entries are
+published atomically in one map transaction. If the guard cannot find all entries of a new version, it keeps its current
+version. Patterns and messages are hex-encoded, so that no entry needs escaping.
 """
 
 from __future__ import annotations
@@ -53,13 +54,17 @@ _NEWER_KEYS: dict[str, Any] = {
     "blobs": True,
     "args": {"__all__": {"clamped_at"}},
 }
-"""Method settings that 0.8.0 lacks, and that the digest of the policy's document excludes. They change a policy's
-version only if they change its program, because gateways of 0.8.0 forward clients only between equal versions."""
+"""Method settings that were added after release 0.8.0, and are left out when a policy's settings are hashed into its
+version.
+
+Gateways of 0.8.0 forward clients only to gateways with the same policy version. So these settings change the version
+only if they change the compiled rules.
+"""
 
 
 def request_buffer_bytes(policy: Policy) -> int:
-    """Bytes that HAProxy's buffer must hold: the head and body of a request. It must also hold a REST response that is
-    fetched from a node with more history."""
+    """The size, in bytes, that HAProxy's buffer needs for the head and body of a request. For a REST API, the buffer
+    must also fit a response that is fetched from another node because the first one lacked old data."""
     reads = (method.history and "get" in method.http for method in policy.methods.values())
     history_bytes = MAX_HISTORY_BYTES if policy.form == "rest" and any(reads) else 0
     head = policy.head
@@ -71,9 +76,12 @@ def request_buffer_bytes(policy: Policy) -> int:
 def guard_entries(
     policy: Policy, name: str | None = None, keyless_pools: Sequence[str] | None = None
 ) -> dict[str, str]:
-    """The program: NAME → `VERSION COUNT`, and NAME/VERSION/0 to COUNT-1 → JSON. The version identifies the whole
-    policy: the digest also covers the limits and lists that are not in the program. `keyless_pools` is as in
-    `compile_policy`."""
+    """Compile `policy` into the HAProxy map entries that the guard (the native firewall library) reads.
+
+    The key NAME has the value `VERSION COUNT`. The keys NAME/VERSION/0 to NAME/VERSION/COUNT-1 each have a JSON string.
+    VERSION is a digest of the whole policy, including the limits and lists that are not in these entries. If
+    `keyless_pools` is given, only those pools may be used without an API key.
+    """
     name = name or policy.kind
     parts = program_parts(policy, keyless_pools)
     document = policy.model_dump_json(exclude={"methods": {"__all__": _NEWER_KEYS}, "unlisted": _NEWER_KEYS})
@@ -141,7 +149,8 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "ban_after": policy.budget.ban_after,
         **client.networks,
     }
-    if keyless_pools is not None:  # omitted otherwise, so that the version depends only on the policy
+    # Leave the field out when it is unset, so that it does not affect the policy's version hash.
+    if keyless_pools is not None:
         rules["keyless_pools"] = sorted(keyless_pools)
     yield {"t": "client", **rules, "local": client.local, "numbers": _account_limits(policy, None)}
     for name, key in policy.keys.items():
@@ -170,7 +179,8 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
 
 
 def _error_parts(index: int, entry: ErrorRule) -> Iterable[dict[str, Any]]:
-    """An entry of the error table, as one part for each pattern of its `data`. An empty pattern is no condition."""
+    """Compile a rule that classifies node errors into map entries, one for each pattern in `entry.data`. A rule without
+    such patterns gets one entry with an empty pattern, which matches any data."""
     for data in entry.data or [""]:
         yield {
             "t": "error",
@@ -196,13 +206,15 @@ def _monotonic(policy: Policy) -> dict[str, Any] | None:
 
 
 def _block_fields(policy: Policy, height: str | None, block_hash: str | None) -> str | None:
-    """The location of a response's block height and hash, as the `fields` of the guard's `shown_block.read`."""
+    """Tell the native guard where a response states its block's height and hash. The result is `HEIGHT`, `HEIGHT;`,
+    `HEIGHT;HASH` or `@HEADER`, in the syntax that `read` in shown_block.zig parses. None if the response has no
+    height."""
     if policy.monotonic is not None and policy.monotonic.header is not None:
         return f"@{policy.monotonic.header}"
     if height is None or not policy.describes_blocks:
         return height
-    # Name a hash field only if the head request has one too: once a node has reported a hash, the guard needs one from
-    # every head request to that node.
+    # Leave out the hash field unless the policy can also read a hash when it asks a node for its latest block. Once the
+    # guard has seen a hash from a node, it needs one in every such reply from that node.
     if block_hash is None or policy.monotonic is None or policy.monotonic.hash is None:
         return f"{height};"
     return f"{height};{block_hash}"
@@ -216,7 +228,8 @@ def _block_call(request: BlockRequest | None) -> dict[str, str] | None:
 
 
 def _account_limits(policy: Policy, key: str | None) -> dict[str, int]:
-    """The concurrency limit and both budgets for clients with this key; 0 is no limit."""
+    """The limits for a client with the API key named `key` (None: no key): concurrent requests, and compute units per
+    10 seconds and per minute. 0 means no limit."""
     budget = policy.budget_of(key)
     return {
         "concurrent": policy.client.max_in_flight,
@@ -232,7 +245,8 @@ _ENCODINGS = {
     "string": Encoding.TEXT,
     "text": Encoding.TEXT,
 }
-"""The encoding of a URL argument in JSON-RPC, by the argument's `encoding` or else its `type`."""
+"""How an argument given in a URL is encoded when the call is translated to JSON-RPC. The key is the `encoding` in the
+argument's rule, or its `type` if the rule has no encoding."""
 
 _COPIED_FIELDS = {
     "deny",
@@ -260,7 +274,7 @@ _COPIED_FIELDS = {
     "small",
     "nonce",
 }
-"""Fields of a method that the guard gets unchanged."""
+"""The settings of a method that are copied unchanged into its compiled map entry."""
 
 
 def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
@@ -331,7 +345,8 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
             "say": _hex(describe_range(name, method.range.max)),
         }
     if policy.head.url_calls:
-        part["url_arguments"] = url_arguments(method)  # for the relay
+        # The relay uses this to translate a call in a URL to JSON-RPC.
+        part["url_arguments"] = url_arguments(method)
     if method.transaction_result:
         part["result_template"] = msgspec.json.encode(dict(method.transaction_result)).hex()
     if (
@@ -343,11 +358,14 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         or method.state_index
         or method.blobs
     ):
-        part["result_rules"] = msgspec.json.encode(result_rules(policy, method)).hex()  # for the relay
+        # The relay, not the guard, applies these rules to the method's results.
+        part["result_rules"] = msgspec.json.encode(result_rules(policy, method)).hex()
     if method.subscription:
-        part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}  # for the relay
+        # The relay reads this, because it handles subscriptions.
+        part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}
     if method.subscription and method.class_ == "write":
-        # This is not a field of `subscription`, because the relay of 0.8.0 rejects unknown fields there.
+        # Keep this flag outside `part["subscription"]`, because the relay of release 0.8.0 rejects unknown fields
+        # there.
         part["subscription_writes"] = True
     if method.path is not None:
         part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
@@ -400,7 +418,8 @@ def result_rules(policy: Policy, method: Method) -> ResultRules:
 
 
 def url_arguments(method: Method) -> dict[str, Encoding]:
-    """The names that the method's arguments have in a URL, each with its encoding in JSON-RPC."""
+    """For calls written as a URL, such as `/block?height=5`: map each argument name of `method` to the encoding that
+    its value gets in JSON-RPC."""
     encodings = {name: Encoding.JSON for names in method.params for name in names.split("|")}
     for path, rule in method.args.items():
         if "." not in path:
@@ -410,8 +429,8 @@ def url_arguments(method: Method) -> dict[str, Encoding]:
 
 
 def _argument(method: Method, path: str | None) -> list[str] | None:
-    """Split an argument's dotted `path`. If the method's `params` lists the first segment, `|POSITION|NAME…` is
-    appended to it."""
+    """Split an argument's dotted `path` into segments. If the method's `params` lists the first segment, that segment
+    also gets the argument's position and all its names: `filter.to` may become `["filter|0|filter", "to"]`."""
     if path is None:
         return None
     first, *rest = path.split(".")
@@ -419,7 +438,8 @@ def _argument(method: Method, path: str | None) -> list[str] | None:
 
 
 def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
-    """The paths of the arguments that list transactions, of which a node with little history may lack some."""
+    """The paths of the method's arguments that are lists of transactions. A node with little history may know only some
+    of the listed transactions. Empty unless this is an IRI method that reads old data."""
     if policy.form != "command" or not method.history:
         return []
     return [path for path, rule in method.args.items() if rule.type == "array"]
@@ -448,8 +468,8 @@ def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
 
 
 def _clamp(rule: ArgRule | None) -> dict[str, int]:
-    """The `clamped_at` field of a program entry. It is omitted unless set, so that policies without it keep the version
-    that earlier releases compute."""
+    """The field `clamped_at` for an argument's compiled rule, or {} if the rule does not set it. Omitting the field
+    keeps the policy's version hash equal to the hash that earlier releases compute."""
     return {} if rule is None or rule.clamped_at is None else {"clamped_at": rule.clamped_at}
 
 

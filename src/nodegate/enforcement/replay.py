@@ -1,8 +1,8 @@
-"""Policy replay: evaluates an access log under another policy, to show who would be treated differently.
+"""Policy replay: evaluates an access log under an old and a new policy, to show who would be treated differently.
 
-Both policies evaluate the same lines with their own counters, so a policy replayed against itself changes nothing.
-`agrees` counts the lines on which the old policy reproduces the logged verdict: if that is far below the total, the
-log was written under a third policy.
+Each policy has its own simulated rate limit counters, so comparing a policy with itself shows no differences. The
+result's field `agrees` counts the lines that the old policy allows or refuses just as the log says. If that is far
+below the total, the log was written under some other policy.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from nodegate.core.policy.windows import LimitSimulator
 from nodegate.enforcement.dry_run import DryRunResult, GuardRequest, validate_body, validate_request
 
 SIMULATED_RULES = frozenset({"rate", "rate-overall", "budget-10s", "budget-1m", "cost-over-limit"})
-"""Rules whose counters are simulated."""
+"""The rate limit rules that a replay evaluates by counting the logged requests itself."""
 BODYLESS_RULES = frozenset({
     "network-denied", "network-not-allowed", "key-method", "key-required", "method-denied", "method-unknown", "cost",
 })  # fmt: skip
@@ -63,7 +63,8 @@ class Replay:
         self._has_same_rules = cache(_same_rules)
 
     def feed(self, line: AccessLine) -> None:
-        """Evaluate one line under both policies. Lines of other kinds are only counted."""
+        """Evaluate one line of the access log under the old and the new policy. A line for another kind of node is only
+        counted."""
         if line.kind != self._after.kind:
             self._others += 1
             return
@@ -80,7 +81,8 @@ class Replay:
         self._total.add(old, new)
 
     def document(self, *, top: int = 10) -> dict[str, Any]:
-        """The result. `methods`, `clients` and `keys` hold the `top` entries that differ most."""
+        """The replay's result so far, as JSON. Its lists `methods`, `clients` and `keys` each have the `top` entries
+        that the two policies treat most differently."""
         return {
             "kind": self._after.kind,
             "first": self._first,
@@ -115,11 +117,17 @@ class Replay:
     def _validate(
         self, line: AccessLine, policy: Policy, caveats: set[str]
     ) -> tuple[str | None, str | None, int]:
-        """The guard's rule that refuses the line, the method, and the cost. With no method, the logged verdict stands."""
+        """Evaluate a logged request under `policy`, apart from rate limits. Returns (refusing rule or None, method,
+        cost).
+
+        If the log has too little detail, the logged outcome is returned, with None as the method. Whatever could not be
+        checked is added to `caveats`.
+        """
         if line.key is None and line.pool in self._key_required_pools:
             return "key-required", None, 0
         if line.key is not None and line.key not in self._before.keys and line.key not in self._after.keys:
-            if (line.rule or "").startswith("key-"):  # a stored key, whose restrictions no policy changes
+            if (line.rule or "").startswith("key-"):
+                # This API key is managed outside the policies, so a refusal because of the key applies under both.
                 return line.rule, None, 0
         elif (rule := _key_refusal(policy, line)) is not None:
             return rule, None, 0
@@ -142,9 +150,11 @@ class Replay:
         return ("cost", None, 0) if cost > policy.body.max_cost else (None, name, cost)
 
     def _cost(self, line: AccessLine, name: str, price: Price, caveats: set[str]) -> int:
-        """The call's cost at `price`, derived from its cost under the old policy."""
+        """Estimate what the logged call of the method `name` would cost under the pricing rule `price`. The estimate is
+        derived from the logged cost, and `caveats` gets a note if it may be wrong."""
         former = self._before.method(name).cost
-        if not line.cost:  # it was refused before its price was known
+        if not line.cost:
+            # The log has no cost for a call that was refused before it was priced.
             if variable_terms(price):
                 caveats.add(NO_PRICE)
             return price.base
@@ -171,8 +181,8 @@ def _key_refusal(policy: Policy, line: AccessLine) -> str | None:
 
 
 def _body_decides(line: AccessLine) -> bool:
-    """True if the logged body is enough to re-evaluate the request: it is complete, and any refusal came from a body
-    rule or a simulated limit."""
+    """True if the logged body is enough to evaluate the request again. The body must be complete. If the request was
+    refused, the cause must be its body or a rate limit that the replay simulates."""
     if TRUNCATION_MARK in (line.body or ""):
         return False
     return (
@@ -192,7 +202,8 @@ def _why_not_replayable(line: AccessLine) -> str | None:
 
 
 def _same_rules(before: Policy, after: Policy, name: str) -> bool:
-    """True if both policies have the same rules for heads, bodies and the arguments of `name`."""
+    """True if both policies have the same rules for HTTP heads, for request bodies, and for the arguments of the method
+    `name`."""
     old = before.method(name)
     new = after.method(name)
     return (
@@ -204,7 +215,8 @@ def _same_rules(before: Policy, after: Policy, name: str) -> bool:
 
 
 def convert_cost(cost: int, former: Price, price: Price) -> int | None:
-    """Convert `cost` from the price `former` to `price`. None if the cost alone does not determine the result."""
+    """Compute a call's cost under the pricing rule `price`, given its `cost` under the rule `former`. None if that
+    would require the call's arguments."""
     old = variable_terms(former)
     new = variable_terms(price)
     if not new:
@@ -218,7 +230,8 @@ def convert_cost(cost: int, former: Price, price: Price) -> int | None:
 
 
 def variable_terms(price: Price) -> dict[str, int]:
-    """The terms of a price besides its base, with the units for each."""
+    """The parts of a pricing rule that depend on a call's arguments, each with its factor, such as
+    `{"items of hashes": 2}`."""
     terms = {f"items of {path}": units for path, units in price.per_item.items()}
     terms |= {f"value of {path}": units for path, units in price.per_value.items()}
     return terms | ({"blocks": price.per_blocks} if price.per_blocks is not None else {})
