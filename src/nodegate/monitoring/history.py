@@ -1,10 +1,11 @@
-"""The last hour in memory, for charts: bounded ring buffers, nothing on disk. Use Prometheus for a longer history.
+"""Keeps the last hour's measurements in memory, for charts. Nothing is written to disk; use Prometheus for a longer
+history.
 
-Two resolutions: the last five minutes by the second, the last hour in steps of five seconds. Nodes have one ring
-of steps of 30 seconds each for height and latency. A value that was not known is a gap, never a zero.
+Each series has a value per second for the last five minutes, and a value per five seconds for the last hour. A node's
+height and latency have a value per 30 seconds. An unknown value is a gap, never a zero.
 
-Memory: a series takes 8 kB, and there are some seventy at most, and two dozen more per pool; a node takes 2.1 kB, so
-1,000 nodes take 2.1 MB and `MAX_NODES` 21 MB.
+A series takes 8 kB. There are at most about seventy series, plus two dozen per pool. A node takes 2.1 kB, so 1,000
+nodes take 2.1 MB, and `MAX_NODES` nodes take 21 MB.
 """
 
 from __future__ import annotations
@@ -42,12 +43,14 @@ MAX_EVENTS = 1_000
 REQUESTS = "requests"
 """Requests per second that went to nodes."""
 ERRORS = "errors"
-"""The `REQUESTS` per second that had a failed connection, a broken response, a hedge, or a retry for a node's fault."""
+"""The series of requests per second that went wrong at a node. It counts failed connections, broken responses, hedges
+(duplicates sent to a second node), and retries that were the node's fault."""
 RESCUED = "rescued"
-"""Requests per second that succeeded after a discarded attempt; `rescued/REASON` for each reason."""
+"""The series of requests per second that succeeded after an earlier attempt was discarded. Each reason for a retry also
+has a series `rescued/REASON`."""
 REFUSALS = "refusals"
-"""Requests per second that the policy refused; `refusals/RULE` for each rule. A pool's are estimated from a sample of
-the access log, because HAProxy counts them by policy."""
+"""The series of requests per second that the policy refused. Each rule also has a series `refusals/RULE`. The values
+for a single pool are estimated from a sample of the access log, because HAProxy counts refusals only per policy."""
 SESSIONS = "sessions"
 """Requests in flight at nodes."""
 LATENCY = "latency"
@@ -134,7 +137,8 @@ class Charts:
     def add_state(
         self, snapshot: Snapshot, nodes: Iterable[Node], traffic: Sequence[ServerTraffic], now: Instant
     ) -> None:
-        """Add the statuses of these nodes, and the `traffic` of their servers."""
+        """Add a point to the series of node counts by health status, for `nodes`. Also add points for requests, errors
+        and requests in flight, from HAProxy's counters in `traffic`."""
         self._now = now
         if snapshot.running is not None and snapshot.haproxy_error is None:
             self.add_total(REQUESTS, sum(item.requests for item in traffic), snapshot.at)
@@ -172,7 +176,8 @@ class Charts:
             self.add_total(f"{REFUSALS}/{rule}", total, at)
 
     def add_refusal_rates(self, rates: Mapping[str, float], at: Instant) -> None:
-        """Like `add_refusals`, with refusals per second. A known rule that `rates` lacks has refused nothing."""
+        """Record the refusals per second, in total and for each rule in `rates`. A rule that already has a series but
+        is missing from `rates` gets a zero."""
         prefix = f"{REFUSALS}/"
         known = {name.removeprefix(prefix) for name in self._series if name.startswith(prefix)}
         self.add_point(REFUSALS, sum(rates.values()), at)
@@ -188,8 +193,12 @@ class Charts:
 
 
 class History(Charts):
-    """The gateway's series and events, with those of its `pools`, nodes and API `keys`. `log` is how far the access log
-    has been read for the keys. The daemon writes with the `add_` methods."""
+    """The recent measurements and events of the whole gateway and its nodes. The daemon writes them with the `add_`
+    methods.
+
+    `pools` has each pool's series. `keys` has each API key's recent requests, which come from the access log. `log`
+    tracks how far that log has been read.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -201,18 +210,15 @@ class History(Charts):
         self.traffic = NodeTraffic()
         self._events: deque[Event] = deque(maxlen=MAX_EVENTS)
 
-    # Reading
-
     def node_series(self, node_id: str, name: str, *, since: Instant, points: int) -> tuple[Point, ...]:
-        """Like `series`, for a node's `height` or `latency` (seconds), in steps of 30 seconds."""
+        """At most `points` values of a node's series since the time `since`, oldest first. `name` is "height" or
+        "latency" (in seconds). The values are 30 seconds apart, or are merged if there are too many."""
         ring = self._nodes.get(node_id, {}).get(name)
         return () if ring is None else merged(ring.points(since), points)
 
     def events(self, *, since: Instant = EPOCH) -> tuple[Event, ...]:
         """Events since then, oldest first: the last `MAX_EVENTS` at most."""
         return tuple(event for event in self._events if event.at >= since)
-
-    # Writing
 
     def add_snapshot(self, snapshot: Snapshot, now: Instant) -> None:
         """Add the current state. Call it once a second."""

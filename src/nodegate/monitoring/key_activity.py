@@ -34,16 +34,19 @@ from nodegate.core.views.why import SLOW_MS, UPGRADED
 from nodegate.monitoring.telemetry.access_log import without_repeated_failures
 
 MAX_REQUESTS = 20
-"""The length of each of a record's three lists: refused, failed and slow requests."""
+"""The number of recent requests that are kept for each API key and pool, in each of three lists: refused, failed and
+slow."""
 MAX_RECORDS = 10_000
-"""The maximum number of records. There is one for each pair of key and pool."""
+"""The maximum number of pairs of API key and pool whose recent activity is kept."""
 MIN_IDLE_SECONDS = 3600
-"""With `MAX_RECORDS` in use, a new record replaces only one that has had no request for this long."""
+"""Once `MAX_RECORDS` pairs of API key and pool are tracked, a new pair can replace only a pair that has had no request
+for this many seconds."""
 
 STEPS: dict[Period, tuple[int, int]] = {"hour": (120, 30), "day": (3600, 24)}
 """By period: the seconds of a step, and the number of steps."""
 
-# The columns of a step's counters. A served request counts in a bucket of the latency histogram, unless it is a stream.
+# Indexes into the array of request counters that each time step has. The buckets of the latency histogram start at
+# `_HISTOGRAM`. A served request counts in one of those buckets, or in `_STREAMS` if it was a stream.
 _REFUSED = 0
 _FAILED = 1
 _STREAMS = 2
@@ -51,7 +54,8 @@ _HISTOGRAM = 3
 _COLUMNS = _HISTOGRAM + len(LATENCY_BOUNDS_MS)
 
 _SLOW = _COLUMNS
-"""The id of the list of slow requests. `_REFUSED` and `_FAILED` are the ids of the other two lists."""
+"""The id of an API key's list of recent slow requests. Its lists of refused and failed requests have the ids `_REFUSED`
+and `_FAILED`."""
 
 _MAX_COUNT = 2**32 - 1
 
@@ -83,8 +87,11 @@ _HAS_KEY = re.compile(rb'"key": ?"(?!-")')
 
 @dataclass(slots=True)
 class Digest:
-    """A part of the access log, reduced to what is recorded. `counts` are by key, pool, minute and counter, and
-    `requests` are the last lines by key, pool and list."""
+    """A summary of the requests with API keys in a part of the access log.
+
+    `counts` has request counts by (API key, pool, minute, counter index). `requests` has the latest log lines by (API
+    key, pool, list id), for the lists of refused, failed and slow requests.
+    """
 
     counts: Counter[tuple[bytes, bytes, bytes, int]] = field(default_factory=Counter)
     requests: defaultdict[tuple[bytes, bytes, int], deque[bytes]] = field(
@@ -93,7 +100,8 @@ class Digest:
 
 
 def digest(chunks: Iterable[bytes]) -> Digest:
-    """Summarise the requests with a key in `chunks` of whole lines. It shares no state, so it may run in a thread."""
+    """Summarise the requests that used an API key. `chunks` are parts of the access log that consist of whole lines.
+    This function uses no shared state, so it may run in a thread."""
     found = Digest()
     for chunk in filter(_HAS_KEY.search, chunks):
         for line in without_repeated_failures(chunk.split(b"\n")):

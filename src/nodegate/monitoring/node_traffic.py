@@ -16,8 +16,9 @@ class Traffic(NamedTuple):
 
 
 class _Totals(NamedTuple):
-    """Counters by node id. `http_errors` are HAProxy's, which include retried and hedged requests. `rpc_errors` are the
-    JSON-RPC errors that the node is to blame for."""
+    """Running totals of requests and errors, by node id. `http_errors` are the errors that HAProxy counts, including
+    attempts that were retried or duplicated to another node. `rpc_errors` are the JSON-RPC errors that are the node's
+    fault."""
 
     requests: Counter[str]
     http_errors: Counter[str]
@@ -25,7 +26,8 @@ class _Totals(NamedTuple):
 
 
 class NodeTraffic:
-    """Keeps the last two samples of the counters, so `recent` covers between one and two sampling intervals."""
+    """Computes each node's recent requests and errors from running totals. It keeps the last two samples of the totals,
+    so "recent" covers between one and two sampling intervals."""
 
     def __init__(self) -> None:
         self._samples: deque[_Totals] = deque(maxlen=2)
@@ -49,7 +51,7 @@ class NodeTraffic:
             now - before for now, before in zip(_totals(snapshot), self._samples[0], strict=True)
         )
         # Take the larger error count rather than the sum, because one response can be both an HTTP and an RPC error.
-        # Cap it, because one request can fail at several connection attempts.
+        # Limit the result to the number of requests, because one request can fail at several connection attempts.
         return {
             node_id: Traffic(count, min(count, max(http_errors[node_id], rpc_errors[node_id])))
             for node_id, count in requests.items()

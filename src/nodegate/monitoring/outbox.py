@@ -44,8 +44,11 @@ M = TypeVar("M", bound=Message)
 
 
 class Outbox(ABC, Generic[M]):
-    """One receiver's queue, stored by a subclass. `failing_since` and `error` are set while the receiver accepts
-    nothing; `delivered` and `dropped` count since startup, and `last_at` is the time of the last delivery."""
+    """The base class for a queue of messages to one receiver, with retries. A subclass stores and sends the messages.
+
+    `failing_since` and `error` are set while the receiver accepts nothing. `delivered` and `dropped` are the numbers of
+    messages since startup. `last_at` is the time of the last delivery.
+    """
 
     log = logging.getLogger("nodegate.alerts")
     failure_note = "its alerts wait and are tried again"
@@ -65,8 +68,6 @@ class Outbox(ABC, Generic[M]):
         self.delivered = self.dropped = 0
         self.last_at: Instant | None = None
 
-    # Storage
-
     @abstractmethod
     async def due(self) -> Sequence[M]:
         """The messages to send now, in order. May be a partial batch: the next call returns the rest."""
@@ -82,13 +83,12 @@ class Outbox(ABC, Generic[M]):
 
     @abstractmethod
     async def refused(self, message: M, why: str) -> None:
-        """Record a permanent rejection. Call `works` or `fails` to say what it means for the receiver."""
+        """Record that the receiver has rejected `message` permanently. The implementation should call `works` or
+        `fails`, depending on whether the rejection means that the receiver is broken."""
 
     @abstractmethod
     async def postpone(self, message: M, why: str, until: Instant) -> None:
         """Record a failed attempt; the next is due at `until`."""
-
-    # Sending
 
     def wake(self) -> None:
         self._wake.set()
@@ -121,7 +121,8 @@ class Outbox(ABC, Generic[M]):
         return POLL_INTERVAL
 
     async def _attempt(self, message: M) -> float | None:
-        """Try one message. Returns the seconds until the next attempt if the receiver accepts nothing now."""
+        """Try to send one message. If the receiver seems to accept nothing at present, returns the seconds to wait
+        before the next attempt. Otherwise returns None."""
         retry_after = 0.0
         partly = False
         try:
@@ -163,7 +164,8 @@ class Outbox(ABC, Generic[M]):
         self.error = ""
 
     def fails(self, why: str, since: Instant | None = None) -> None:
-        """Mark the receiver as failing. `since` comes from an earlier run, which already logged it."""
+        """Mark the receiver as failing, and log that once. Pass `since` to restore a failure from before a restart,
+        which is not logged again."""
         if self.failing_since is None and since is None:
             self.log.error("%s fails; %s: %s", self._name, self.failure_note, why)
         self.failing_since = self.failing_since or since or self._clock.now()

@@ -1,8 +1,13 @@
-"""Events, alerts and notification channels.
+"""Events, alerts and notification channels. The modules, in the order in which data flows:
 
-After each reconciliation, `states` and `signals` describe the gateway, its pools and its nodes. A difference from the
-last reported state is an *event* (`events`). *Rules* match signals and events (`rules`; shipped ones in `defaults`). An
-`evaluation` of all rules yields the firing *alerts*, and the *notices* (notifications) that no peer sends (`sharing`).
-A notice is one document for all channels (`notices`), queued for each (`outboxes`, `channels`). `service` runs all this
-and `store` persists it. The problems in `nodegate status` come from the same signals (`condition`).
+- `states` and `signals` describe the gateway, its pools and its nodes after each reconciliation.
+- `events` turns each difference from the last reported state into an *event*.
+- `rules` matches signals and events, and raises *alerts*. The shipped rules are in `defaults`.
+- `evaluation` runs all rules, and yields the *notices* (notifications) to send.
+- `sharing` holds back the notices that another gateway of the cluster sends.
+- `notices` renders a notice as one document for all channels.
+- `outboxes` queues the document for each channel, and `channels` delivers it.
+
+`service` runs all this, and `store` persists it. `condition` derives the problems in `nodegate status` from the same
+signals.
 """

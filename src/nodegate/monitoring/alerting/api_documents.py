@@ -28,7 +28,8 @@ Row = TypeVar("Row", bound=View)
 
 
 def _row(row: type[Row], source: object, **others: Any) -> Row:
-    """Build a row from the same-named attributes of `source`; `others` are overrides."""
+    """Build an instance of the API model `row` by copying the attributes of `source` that have its fields' names.
+    `others` overrides individual fields."""
     shared = {name: getattr(source, name) for name in row.model_fields if name not in others}
     return row.model_validate(shared | others)
 
@@ -77,7 +78,8 @@ def _alert_row(alert: Alert, silences: Iterable[Silence], is_muted: bool, now: I
 
 
 def silence_row(silence: Silence, gateway: str = "") -> SilenceRow:
-    """One silence; `gateway` is the peer on which it was created."""
+    """Convert a silence (a temporary suppression of alerts) to its admin API model. `gateway` names the gateway on
+    which it was created, and is "" for this one."""
     return _row(SilenceRow, silence, until=iso(silence.until) or "", gateway=gateway)
 
 

@@ -1,4 +1,7 @@
-"""Bans and unbans with an audit entry by the current actor. Automatic bans and expiry are found by event detection."""
+"""Writes an audit log entry for each ban or unban that somebody requests.
+
+Automatic bans and expired bans do not pass through here: `events` detects them by comparing states.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from nodegate.monitoring.telemetry.events import Kind
 
 
 class Bans(Protocol):
-    """The part of `nodegate.context.Firewall` that bans."""
+    """The methods of `nodegate.context.Firewall` that look up, add and lift bans of clients."""
 
     async def ban_of(self, client: str) -> Ban | None: ...
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban: ...

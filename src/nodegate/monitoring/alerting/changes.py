@@ -24,7 +24,8 @@ _HIDDEN = "…"
 
 
 def node_events(old: Node | None, new: Node | None, now: Instant) -> Iterator[Event]:
-    """The events, without an actor, that lead from one record to the other. None stands for no record."""
+    """Yield the events that describe how a node's record changed from `old` to `new`. `old` is None for an added node,
+    and `new` for a removed one. The events do not say who made the change."""
     if new is None:
         assert old is not None
         yield removed_event(old.id, old.pool, now, old=_shown(old))
@@ -114,11 +115,14 @@ def ban_event(ban: Ban, now: Instant, *, previous: Ban | None = None, reason: st
 
 
 def attributed(change: Event, node: Node, *, clustered: bool) -> Event:
-    """Add the actor to a change of `node` that this gateway did not make; it stays unknown if nothing explains it."""
+    """Infer who made a change to `node` that this gateway only observed, and return the event with that actor. The
+    actor is the node's source, such as nodegate.toml, or else another gateway if `clustered`. Otherwise it stays
+    None."""
     actor = None
     if clustered:
         actor = peer()
-    # Draining a node or putting it back is a change in the registry, even if the node is declared elsewhere.
+    # Do not attribute a drain or a return to service to the node's source, such as nodegate.toml. Those changes are
+    # always made in the registry.
     if change.kind is not Kind.INTENT or node.intent is Intent.REMOVE:
         actor = _SOURCE_ACTORS.get(node.source, actor)
     return replace(change, actor=actor)
@@ -132,8 +136,11 @@ _SOURCE_ACTORS = {
 
 
 def _changed_fields(old: Node, new: Node) -> list[str]:
-    """The names of the fields that differ, except the intent. Replacing a literal key does not change its reference in
-    `key`, so the secrets are compared too."""
+    """The names of the fields that differ between two records of a node, apart from `intent`.
+
+    `key` is also listed if only the secret behind it was replaced, because the field holds just a reference to that
+    secret.
+    """
     rekeyed = old.version != new.version and old.secret.value != new.secret.value
     return [
         name

@@ -1,5 +1,8 @@
-"""Prevents duplicate events: a change that is reported where it is made would be found again by event detection.
-Pure."""
+"""Prevents duplicate events. Pure.
+
+Code that makes a change may report the event itself, and the periodic comparison of states would then report it again.
+So that code first registers a "claim", which suppresses the second event.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +12,13 @@ from nodegate.common.model import Instant
 from nodegate.monitoring.telemetry.events import Event, Kind
 
 CLAIM_TTL = 30.0
-"""Seconds after which an unused claim expires. A claim stays unused if its change failed, or was undone before
-detection saw it."""
+"""Seconds for which a claim (a request to suppress one duplicate event) stays valid. A claim is never used if its
+change failed, or was undone before the next comparison of states."""
 
 
 class Claims:
-    """Each claim suppresses one detected event of its kind and subject."""
+    """Tracks the events that their originators report themselves. Each such "claim" suppresses one event with the same
+    kind and subject when the periodic comparison of states finds the change again."""
 
     def __init__(self) -> None:
         self._by_age: deque[tuple[Instant, tuple[Kind, str]]] = deque()
@@ -27,7 +31,8 @@ class Claims:
         self._total[kind, subject] += 1
 
     def use(self, detected: Event) -> bool:
-        """Use up the oldest claim on this event; False if there is none."""
+        """Return True if `detected` is a duplicate, because its kind and subject were announced with `add`. Each
+        announcement matches only one event, and the oldest is used first."""
         self._expire(detected.at)
         key = detected.kind, detected.subject
         if self._used[key] == self._total[key]:

@@ -1,9 +1,10 @@
-"""The gateway's condition: one word, plus one sentence per fault. It is the single source for `status`, the dashboard,
-`/readyz`, the metrics and `top`.
+"""The gateway's overall health ("condition"): `starting`, `ok` or `impaired`, plus one sentence per fault.
+`nodegate status`, `nodegate top`, the dashboard, `/readyz` and the metrics all take it from here.
 
-A fault is anything that an alert rule rates a warning or worse. It counts immediately, while alerts wait for their hold
-time, so no alert fires while the gateway is `ok`, except for alerts on events, which have no duration. States that an
-operator requested (a drained node, a gateway without nodes) are not faults."""
+A fault is anything that an alert rule rates as a warning or worse. A fault counts immediately, whereas its alert fires
+only after the rule's hold time. So no alert fires while the gateway is `ok`, apart from alerts about one-off events.
+States that an operator requested, such as a drained node or a gateway without nodes, are not faults.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +27,8 @@ MAX_LISTED_NODES = 3
 """Up to this many unhealthy nodes of a pool are listed with reasons; beyond that, only this many names are."""
 CACHE_FACTOR = 30.0
 CACHE_THRESHOLD_SECONDS = 0.005
-"""A condition that took more than this many seconds to compute is cached for `CACHE_FACTOR` times as long."""
+"""If computing the gateway's overall health takes more CPU seconds than this, the result is cached. It is kept for
+`CACHE_FACTOR` times the computing time."""
 
 
 class State(StrEnum):
@@ -38,8 +40,12 @@ class State(StrEnum):
 
 
 class Fault(NamedTuple):
-    """A sentence for the operator, and a `summary` for anonymous readers that neither names nodes nor quotes responses.
-    `signal` and `subject` identify the cause, if known; `severity` is the highest among the rules that match."""
+    """One problem of the gateway.
+
+    `text` is a sentence for the operator. `summary` is for unauthenticated readers, so it neither names nodes nor
+    quotes responses. `signal` and `subject` identify the cause, if known. `severity` is the highest among the alert
+    rules that match.
+    """
 
     text: str
     summary: str
@@ -59,7 +65,8 @@ class Condition:
 
     @property
     def summary(self) -> tuple[str, ...]:
-        """The summaries for anonymous readers."""
+        """The distinct descriptions of the gateway's faults, in the wording that is safe to show to unauthenticated
+        readers."""
         return tuple(dict.fromkeys(fault.summary for fault in self.found))
 
 
@@ -78,7 +85,8 @@ def condition_of(
     cluster: Iterable[str] = (),
     subscriptions: str | None = None,
 ) -> Condition:
-    """The condition at `now`; `cluster` has the cluster's problems, `subscriptions` the relay's."""
+    """Compute the gateway's overall state and its faults at `now`. `cluster` has messages about problems of the
+    cluster. `subscriptions` is a message about the relay's subscriptions, or None if they work."""
     faults = tuple(_faults(snapshot, facts, now, rules, cluster))
     if subscriptions is not None:
         faults += (Fault(f"subscriptions: {subscriptions}", "subscriptions hang"),)
@@ -118,7 +126,8 @@ _REPORTED_ABOVE = frozenset({"registry-lost", "haproxy-lost"})
 def _faults_of_signals(
     snapshot: Snapshot, facts: AlertFacts, now: Instant, rules: Sequence[Rule]
 ) -> Iterator[Fault]:
-    """The faults that match the rules: pools first, then nodes grouped by pool."""
+    """Yield a fault for each current signal that matches one of the alert `rules`. Faults of single nodes come last,
+    grouped by pool."""
     wanted = frozenset(name for rule in rules for name in rule.on) - _REPORTED_ABOVE
     nodes: dict[tuple[str, str], list[Fault]] = {}
     for signal in signals(snapshot, facts, now, wanted):
@@ -155,8 +164,11 @@ class ConditionCache:
         self._expires_at = 0.0
 
     def now(self, snapshot: Snapshot, find: Callable[[], Condition]) -> Condition:
-        """Return the result of `find`, cached while it is recent. Losing or regaining the registry or HAProxy
-        invalidates it immediately, because readers also see that in the snapshot."""
+        """Return the gateway's overall health, calling `find` to recompute it unless the cached result is recent.
+
+        The result is also recomputed as soon as the connection to the registry or HAProxy is lost or restored. It would
+        otherwise contradict `snapshot`, which callers read too.
+        """
         loss = None
         if snapshot.inventory is not None:
             loss = snapshot.inventory.loss

@@ -1,8 +1,9 @@
-"""The shipped rules, merged with the operator's. Pure.
+"""The alert rules that nodegate ships, and their merging with the operator's rules. Pure.
 
-The thresholds are those that the IRI playbook's monitoring shipped for years (its `alert.rules.yml`), where it has one.
-Its host rules (CPU, memory, disk) belong to the host's own exporter, see docs/guides/monitoring.md. Thresholds in
-milestones and neighbours apply only to IRI: other chains behave differently."""
+Where possible, the thresholds are those in `alert.rules.yml` of the IRI playbook, a long-used installer for IRI nodes.
+The playbook's rules for CPU, memory and disk are left to the host's own exporter; see docs/guides/monitoring.md.
+Thresholds in milestones and neighbours apply only to IRI, because other chains behave differently.
+"""
 
 from __future__ import annotations
 
@@ -35,12 +36,13 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="many-neighbours", on=("node-neighbours",), above=11, hold=_HOUR, node_kinds=("iri",)),
     Rule(name="many-neighbours-critical", on=("node-neighbours",), above=15, hold=_HOUR, node_kinds=("iri",),
          severity=_CRITICAL, mutes=("many-neighbours",)),
-    # IRI playbook: the solid milestone has not risen within 30 minutes, for a minute more.
+    # As in the IRI playbook: alert once a node's height has not risen for 30 minutes, plus a hold time of one minute.
     Rule(name="node-still", on=("node-still",), above=1800, hold=_MINUTE, severity=_CRITICAL),
-    # IRI playbook: no milestone metric for two minutes.
+    # As in the IRI playbook: alert once a node has reported no height for two minutes.
     Rule(name="node-no-height", on=("node-no-height",), hold=Seconds(120.0), node_kinds=("iri", "evm"),
          severity=_CRITICAL),
-    # The remaining rules are nodegate's own. `nodegate render prometheus` has the same conditions.
+    # The rules from here on do not come from the IRI playbook. The Prometheus rules that `nodegate render prometheus`
+    # generates have the same conditions.
     Rule(name="node-quota", on=("node-quota",), above=0.8),
     Rule(name="pool-empty", on=("pool-empty",), hold=Seconds(5.0), severity=_CRITICAL,
          mutes=("node-down", "node-lag", "node-lag-critical", "node-still", "node-no-height", "withheld")),
@@ -87,7 +89,8 @@ DEFAULT_RULES: tuple[Rule, ...] = (
 
 
 _OWN_REPEAT = frozenset({"certificate", "certificate-critical"})
-"""Shipped rules that ignore `alerts.repeat`: a warning two weeks ahead is not urgent."""
+"""The shipped alert rules that keep their own reminder interval instead of the setting `alerts.repeat`. A certificate
+warning comes up to two weeks before the expiry, so it needs no frequent reminders."""
 _FIELDS = tuple(field.name for field in fields(Rule))
 _ONLY_FOR_SIGNALS = ("above", "below", "hold")
 """Settings that make sense only for signals, which have a value and a duration."""

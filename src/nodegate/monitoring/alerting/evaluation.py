@@ -25,8 +25,11 @@ from nodegate.monitoring.telemetry.events import Event, Kind, event
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EvaluationState:
-    """State carried between evaluations: the alerts, since when new ones have waited for higher-ranked peers, and the
-    resolutions that this gateway has notified."""
+    """The state that is carried from one evaluation of the alert rules to the next.
+
+    `waiting` has the time since which each new alert has been held back, so that another gateway can send it first.
+    `ends` has the times at which this gateway sent "resolved" notifications.
+    """
 
     alerts: Alerts = field(default_factory=dict)
     waiting: Mapping[Key, Instant] = field(default_factory=dict)
@@ -53,14 +56,19 @@ def evaluate(
     unknown: Set[str] = frozenset(),
     unmeasured: Set[str] = frozenset(),
 ) -> Evaluation:
-    """Evaluate the `rules` with their `channels`. `unknown` and `unmeasured` are subjects as for `update_alerts`."""
+    """Evaluate all alert rules once, starting from the previous state `memory`.
+
+    `channels` has each rule's channel names, and `others` what the cluster's other gateways have sent. Alerts about the
+    nodes in `unknown` do not resolve, because their status is not known. For the nodes in `unmeasured`, that applies
+    only to alerts on values that nodes report, such as their height.
+    """
     before = memory.alerts
     known = sharing.without_ended(before, others, channels)
     after = update_alerts(rules, known, signals, now, unknown, unmeasured)
     after = sharing.assign_notifiers(after, others, channels, now)
     due = due_notices(rules, after, (*silences, *others.all_silences), now)
     due, waiting = sharing.defer_to_peers(due, memory.waiting, others, now)
-    # An alert without channels is not marked as notified, so that a channel that is configured later gets it.
+    # Do not mark an alert as notified if its rule has no channels, so that a channel configured later still gets it.
     due = tuple(one if channels[one.rule.name] else replace(one, firing=()) for one in due)
     due = sharing.without_notified(due, others, channels)
     after = mark_notified(after, due, now)

@@ -34,7 +34,8 @@ GONE = ""
 
 
 class StateChange(NamedTuple):
-    """A state that differs from the last reported one. `event` None: store the state without reporting an event."""
+    """A subject's new state, which differs from the last reported one. If `event` is None, the state is stored without
+    reporting an event."""
 
     topic: str
     subject: str
@@ -50,10 +51,12 @@ def apply_changes(reported: Reported, changes: Iterable[StateChange]) -> dict[tu
 def detect_changes(
     reported: Reported, snapshot: Snapshot, facts: AlertFacts, now: Instant
 ) -> tuple[StateChange, ...]:
-    """The unreported changes in `snapshot` and `facts`, in reading order.
+    """Compare `snapshot` and `facts` with the last `reported` states, and return the changes in the order in which to
+    log them.
 
     Returns nothing until the gateway is ready: before the first probes finish, every node would be reported as unknown.
-    A good initial state ("up", "reachable") is stored without an event."""
+    If a subject's first state is a good one, such as "up", it is stored without an event.
+    """
     if not snapshot.ready:
         return ()
     new = _ChangeDetector(reported, snapshot, facts, now)
@@ -80,7 +83,8 @@ _END_MESSAGES = {
     Kind.CHANNEL_BACK: "channel {name} works again",
     Kind.UNBANNED: "{name} is no longer banned",
 }
-"""Event messages for the end of states that are only visible while they last."""
+"""The texts of the events that mark the end of a ban, of a channel's failure or of blocked changes. These states have
+no opposite state, so their end is detected by their absence."""
 
 
 class _ChangeDetector(NamedTuple):
@@ -90,8 +94,11 @@ class _ChangeDetector(NamedTuple):
     now: Instant
 
     def states(self, found: Iterable[State], over: Kind | None = None) -> Iterator[StateChange]:
-        """The changes among the `found` states. `over` is the event to report for each earlier state of its topic that
-        has disappeared."""
+        """Yield a change for each state in `found` that differs from the last reported one.
+
+        `over` is an event kind that ends a state, such as "channel works again". It is reported for each subject that
+        had a state on the same topic before, but has none in `found`.
+        """
         present = set()
         for state in found:
             if isinstance(state.name, Kind):
@@ -101,18 +108,20 @@ class _ChangeDetector(NamedTuple):
             yield from self._ended(over, {subject for topic, subject in present if topic == over.topic})
 
     def _ended(self, kind: Kind, present: Collection[str]) -> Iterator[StateChange]:
-        """Report the topic's states that are no longer present as `kind`, and forget them."""
+        """Yield an event of `kind` for each subject that had a state on the topic `kind.topic` and is no longer in
+        `present`. The subject's stored state is removed."""
         for subject in self._others(kind.topic, present):
             new = event(self.now, kind, subject, _END_MESSAGES[kind].format(name=subject.partition("/")[2]))
             if kind is Kind.UNBANNED:
                 new = replace(new, actor=AUTOMATIC)
-            # A state stored by an earlier release may be the end itself, which was reported then.
+            # Earlier releases stored the ending event, such as `released`, as a state. That event has already been
+            # reported, so do not repeat it.
             was_reported = self.reported[kind.topic, subject] == kind.value
             yield StateChange(kind.topic, subject, GONE, None if was_reported else new)
 
     def _state(self, kind: Kind, state: State) -> Iterator[StateChange]:
-        """A change if `kind` is not the last reported one. A good initial state causes no event, unless a peer
-        joins."""
+        """Yield a change if `kind` differs from the state last reported for the subject. If the subject's first state
+        is a good one, the change has no event, except when another gateway joins the cluster."""
         was = self.reported.get((kind.topic, state.subject))
         if was != kind.value:
             new = event(self.now, kind, state.subject, state.text, severity=state.severity, **state.data)
@@ -120,7 +129,8 @@ class _ChangeDetector(NamedTuple):
             yield StateChange(kind.topic, state.subject, kind.value, new if should_report else None)
 
     def _once(self, topic: str, faults: Collection[str], kind: Kind, subject: str) -> Iterator[StateChange]:
-        """Report each fault once, and again only after it has disappeared. The message is the stored key."""
+        """Yield an event for each message in `faults` that has not been reported yet. A fault is identified by its
+        message, and is reported again only if it disappears and returns."""
         for fault in faults:
             if (topic, fault) not in self.reported:
                 yield StateChange(topic, fault, "said", event(self.now, kind, subject, fault))
@@ -128,11 +138,12 @@ class _ChangeDetector(NamedTuple):
             yield StateChange(topic, fault, GONE, None)
 
     def _others(self, topic: str, present: Collection[str]) -> list[str]:
-        """The subjects that were reported and are not present."""
+        """The subjects that have a reported state on `topic`, but are not in `present`."""
         return [subject for known, subject in self.reported if known == topic and subject not in present]
 
     def declared(self) -> Iterator[StateChange]:
-        """Nodes that were added or removed, and changed intents. The first inventory ever causes no events."""
+        """Yield changes for nodes that were added or removed, or whose desired state (intent) has changed. The nodes
+        that exist when the event log is new are not reported as added."""
         inventory = self.snapshot.inventory
         if inventory is None or self.snapshot.registry_error is not None:
             return
@@ -147,7 +158,8 @@ class _ChangeDetector(NamedTuple):
                 new = None
                 if not first:
                     new = added_event(node, self.now)
-                # Only a new node gets an actor, not one that has moved to another pool.
+                # Record who added the node only if it is really new. A node that has moved to another pool also gets an
+                # "added" event.
                 if new is not None and ("declared", subject) not in self.reported:
                     new = attributed(new, node, clustered=clustered)
                 yield StateChange("declared", subject, pool, new)
@@ -170,7 +182,8 @@ class _ChangeDetector(NamedTuple):
     def statuses(self) -> Iterator[StateChange]:
         for node, health in nodes_with_health(self.snapshot):
             if is_unprobed(health):
-                continue  # the last reported status stays
+                # Keep the last reported status until the node has been probed.
+                continue
             kind = Kind(f"node-{health.status.value}")
             subject = f"node/{node.id}"
             was = self.reported.get(("status", subject))

@@ -17,10 +17,14 @@ DAY = 86_400.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AlertFacts:
-    """Inputs besides the snapshot. None means currently unknown, which causes no event.
+    """The inputs of events and alerts that the daemon's snapshot lacks. None means currently unknown, and causes no
+    event.
 
-    `policies` has the active version by kind, `gateways` whether each peer is alive, and `failing` since when and why
-    each failing channel fails. `still_after` is the operator's stall limit in seconds."""
+    - `policies`: the active policy version for each kind of node.
+    - `gateways`: whether each other gateway of the cluster is alive.
+    - `failing`: for each failing alert channel, when the failure began and its reason.
+    - `still_after`: the configured seconds without a new block after which a pool counts as stalled.
+    """
 
     bans: tuple[Ban, ...] | None = None
     certificate_ends: Instant | None = None
@@ -37,10 +41,13 @@ def nodes_with_health(snapshot: Snapshot) -> Iterator[tuple[Node, NodeHealth]]:
 
 
 def serving(snapshot: Snapshot, *, with_down: bool = True) -> dict[str, int] | None:
-    """The number of serving nodes per pool once the latest plan is applied; None while HAProxy is unreachable.
-    An empty pool is omitted if that is expected: all its nodes are drained, or its first ones are not probed yet.
-    Without `with_down`, nodes that are down do not count, even if a safety check keeps them in service. Nodes on
-    standby count only in a pool without other serving nodes, where HAProxy fails over to them by itself."""
+    """The number of serving nodes in each pool, counting HAProxy's pending changes as applied. None while HAProxy is
+    unreachable.
+
+    A pool without serving nodes is omitted if that is expected: its nodes are all drained, or not probed yet. If
+    `with_down` is False, nodes that are down do not count, even if a safety check keeps them in service. Standby nodes
+    count only if their pool has no other serving node, because HAProxy then fails over to them by itself.
+    """
     if snapshot.inventory is None or snapshot.running is None or snapshot.haproxy_error is not None:
         return None
     active = dict.fromkeys((node.pool for node in snapshot.nodes), 0)

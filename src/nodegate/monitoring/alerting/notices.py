@@ -18,8 +18,8 @@ from nodegate.monitoring.telemetry.events import Severity
 MAX_LISTED_ALERTS = 50
 """Maximum alerts per document; `more` counts the others. A mail of 10,000 lines helps nobody."""
 MAX_DETAILED_ALERTS = 5
-"""The number of alerts that a notice shows with a next command, a link and a silence command. The others get only their
-reason."""
+"""The number of alerts in a notification that come with advice, a link, and commands to investigate and silence them.
+Further alerts show only their reason."""
 
 BREAK = "\u200b"
 _ACTIVE = re.compile(r"@(?=\w)|:(?=//)|<(?=\S)|\](?=[(\[:])|\bwww(?=\.)", re.IGNORECASE)
@@ -104,7 +104,8 @@ def payload(document: Document) -> str:
 
 
 def as_text(document: Document) -> str:
-    """The body of a mail: the title, then reasons, next commands, links and silences."""
+    """The notification as plain text, such as for an email: its title, then each alert's reason, advice, link and
+    suggested commands."""
     # A document queued before an upgrade has no `text`.
     return str(document.get("text") or "\n".join([document["title"], *map(_reason, document["alerts"])]))
 
@@ -130,7 +131,8 @@ def _text(document: Document) -> str:
 
 
 def _reason(row: Document) -> str:
-    """One subject's reason and start time (UTC). The title has the duration."""
+    """Format one alert's line in a notification: what is wrong, and since when (in UTC). The duration is left to the
+    notification's title."""
     begin = str(row["since"])[:19].replace("T", " ")
     return f"{_inert(row['text'])} ({'began' if row['ended'] else 'since'} {begin} UTC)"
 
@@ -153,7 +155,8 @@ def for_slack(document: Document) -> dict[str, Any]:
 
 
 def _slack(text: str, *, ours: bool = False) -> str:
-    """Escape for Slack; `ours` marks a line whose link may stay active."""
+    """Escape `text` for Slack, and break up any links and mentions in it. Set `ours` for text that nodegate wrote
+    itself, whose links stay clickable."""
     if not ours:
         text = _inert(text.replace(BREAK, ""))
     return text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")

@@ -20,8 +20,8 @@ DELIVERY_TIMEOUT = 900.0
 
 
 class ChannelOutbox(Outbox[Delivery]):
-    """One channel's queue. `deliveries` has at most `queue` entries, by id, and each is kept for at most `keep`
-    seconds."""
+    """The queue of notifications for one alert channel. It holds at most `queue` notifications, each for at most `keep`
+    seconds. `deliveries` has them by id."""
 
     def __init__(
         self, name: str, channel: Channel, store: EventStore, clock: Clock, *, keep: Seconds, queue: int
@@ -32,7 +32,8 @@ class ChannelOutbox(Outbox[Delivery]):
         self._keep = keep
         self._queue = queue
         self.deliveries: dict[int, Delivery] = {}
-        self._partly: set[int] = set()  # delivered to some recipients
+        # The ids of deliveries that have reached only some of their recipients.
+        self._partly: set[int] = set()
 
     @property
     def waiting(self) -> int:
@@ -54,7 +55,8 @@ class ChannelOutbox(Outbox[Delivery]):
             self.dropped += len(dropped)
             await self._change(dict.fromkeys(dropped))
         due = _due(kept, self._partly)
-        # An impossibly long wait comes from a clock that was wrong: retry now.
+        # A delivery is also due if its time is further ahead than any backoff allows. Such a time was set while the
+        # clock was wrong.
         found = [one for one in kept if not now < due[one.id] <= now + 2 * MAX_RETRY_DELAY]
         return sorted(found, key=lambda delivery: (due[delivery.id], delivery.id))
 
@@ -106,9 +108,12 @@ class Outboxes:
         self._last_id = 0
 
     def put(self, payloads: Iterable[tuple[str, str]]) -> dict[int, Delivery]:
-        """Queue (channel, payload) pairs; return the new deliveries by id, which the caller must store. `wake` sends
-        them. An id is the time in milliseconds, so it cannot collide with an earlier run's, even one that was not
-        loaded."""
+        """Queue (channel, payload) pairs, and return the new deliveries by id. The caller must store them, and then
+        call `wake` to have them sent.
+
+        Ids are based on the time in milliseconds. So they cannot collide with ids from before a restart, even if the
+        stored queue could not be loaded.
+        """
         now = self._clock.now()
         found = {}
         for channel, payload in payloads:
@@ -159,8 +164,12 @@ class Outboxes:
 
 
 def _due(deliveries: Iterable[Delivery], partly: Set[int]) -> dict[int, Instant]:
-    """Each delivery's due time: never before an older one about the same alert, or a receiver could get "firing" after
-    "resolved". Those in `partly` reached some recipients, who need not wait for the others."""
+    """The time at which each delivery is due, by id.
+
+    A delivery is never due before an older one about the same alert, or a receiver could get "firing" after "resolved".
+    The deliveries in `partly` hold back no others: they have reached some recipients, who should not have to wait for
+    the rest.
+    """
     due: dict[int, Instant] = {}
     before: dict[tuple[str, str], Instant] = {}
     for delivery in deliveries:

@@ -67,7 +67,8 @@ REMEDIES: Mapping[str, Remedy] = {
     "banned": Remedy("Lift the ban if the client is yours.", "nodegate clients"),
     "registered": Remedy("Approve or reject the node.", "nodegate registrations list"),
 }  # fmt: skip
-"""Remedies by signal or event. `OTHER` applies to the rest."""
+"""The advice for each alert, by the name of the signal or event that raised it. Names that are not listed get the
+generic advice `OTHER`."""
 OTHER = Remedy("See what happened before.", _EVENTS)
 
 

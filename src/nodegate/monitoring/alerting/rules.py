@@ -1,8 +1,10 @@
-"""Alert rules: when an alert fires, when it resolves, and when notices are sent. Pure: time is passed in.
+"""Alert rules: when an alert fires, when it resolves, and when notifications are sent. Pure: time is passed in.
 
-An alert is created when its rule's condition holds, fires once it has held for `hold` seconds, and resolves once it has
-not held for `clear` seconds. One that fires and resolves within a `group` window sends no notice. The time of the last
-notice is stored with the alert (`told_at`), so a restart neither repeats nor loses notices."""
+An alert is created when its rule's condition holds. It fires once the condition has held for the rule's `hold` seconds,
+and resolves once it has been absent for `clear` seconds. Notifications wait `group` seconds, so an alert that fires and
+resolves within that time sends none. Each alert stores the time of its last notification, so a restart neither repeats
+nor loses any.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,8 @@ RESOLVING_EVENTS: Mapping[str, str] = {"unbanned": "banned"}
 FAULT_EVENTS = frozenset(
     {"storage-fault", "policy-fault", "registry-fault", "key-quota-warning", "key-quota-exhausted"}
 )
-"""Events that report different faults or quotas under one subject: only their messages distinguish them."""
+"""The kinds of events that can report several different problems about one subject, such as the gateway or an API key.
+Only the events' messages tell those problems apart."""
 MAX_FAULT_TEXT_CHARS = 2000
 """The length limit of an alert's text that lists faults. The oldest faults are cut off."""
 
@@ -40,8 +43,11 @@ Key = tuple[str, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """Selects the signals that raise an alert. Without `above` and `below`, presence is the condition. `subjects` are
-    shell patterns; empty `subjects`, `pools`, `node_kinds` and `channels` mean all."""
+    """An alert rule. It matches the signals (observed states and events) whose names are in `on`.
+
+    If `above` or `below` is set, the signal's value must be beyond that threshold; otherwise any such signal matches.
+    `subjects` are shell patterns. An empty `subjects`, `pools`, `node_kinds` or `channels` means all.
+    """
 
     name: str
     on: tuple[str, ...]
@@ -60,12 +66,13 @@ class Rule:
 
     @property
     def momentary(self) -> bool:
-        """True if the rule matches only events, which have no resolution to report."""
+        """True if the rule matches only one-off events, rather than lasting states. Its alerts send no "resolved"
+        notification."""
         return all(name in ALERT_EVENTS for name in self.on)
 
     @property
     def measures(self) -> bool:
-        """True if the rule matches only values that nodes report."""
+        """True if the rule matches only values that nodes report, such as their lag or number of neighbours."""
         return all(name in MEASURED for name in self.on)
 
     def matches(self, signal: Signal) -> bool:
@@ -81,12 +88,16 @@ class Rule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Alert:
-    """One rule's state for one subject.
+    """The state of one alert rule for one subject, such as a node.
 
-    `since` is when the condition began to hold, `seen_at` when it last held. `fired_at` is None during the hold time.
-    `ended_at` is set once it has resolved. `told_at` is when the last firing notice was sent. `signal` is the matched
-    signal, `pool` the subject's pool. `told_by` is the peer that sent the notice and will send the resolution, or ""
-    for this gateway. `elsewhere` lists the channels that peers handle while this gateway handles the rest."""
+    - `since`, `seen_at`: when the rule's condition began to hold, and when it last held.
+    - `fired_at`: when the alert fired; None until the condition has held for long enough.
+    - `ended_at`: when the alert resolved; None before that.
+    - `told_at`: when the last "firing" notification was sent.
+    - `signal`, `pool`: the name of the signal that matched, and the subject's pool.
+    - `told_by`: the other gateway that sent the notification and will report the resolution; "" for this gateway.
+    - `elsewhere`: the channels that other gateways notify, while this gateway notifies the rest.
+    """
 
     rule: str
     subject: str
@@ -139,7 +150,8 @@ class Notice:
     ended: tuple[Alert, ...] = ()
 
     def for_channel(self, channel: str) -> Notice:
-        """The part of the notice for this channel: the alerts that no peer sends there."""
+        """A copy of this notification for `channel`, without the alerts that another gateway of the cluster sends to
+        that channel."""
         firing, ended = (
             tuple(alert for alert in alerts if channel not in alert.elsewhere)
             for alerts in (self.firing, self.ended)
@@ -158,9 +170,11 @@ def update_alerts(
     unknown: Set[str] = frozenset(),
     unmeasured: Set[str] = frozenset(),
 ) -> dict[Key, Alert]:
-    """Update the alerts from the `signals` at `now`; drop those whose rule no longer exists. Alerts of `unknown`
-    subjects continue, because their condition cannot be checked; for `unmeasured` subjects this applies only to rules
-    on values that nodes report."""
+    """Return the alerts, updated from the `signals` at `now`. Alerts whose rule no longer exists are dropped.
+
+    Alerts about the subjects in `unknown` do not resolve, because their condition cannot be checked. For the subjects
+    in `unmeasured`, that applies only to rules on values that nodes report, such as their lag.
+    """
     by_name: dict[str, list[Rule]] = {}
     by_rule = {rule.name: rule for rule in rules}
     for rule in by_rule.values():
@@ -181,8 +195,11 @@ def update_alerts(
 def _with_signals(
     by_name: Mapping[str, Iterable[Rule]], alerts: Alerts, signals: Iterable[Signal], now: Instant
 ) -> tuple[dict[Key, Alert], dict[Key, Alert]]:
-    """Apply the `signals` to the alerts. Returns the earlier alerts, updated for the events that resolve them, and the
-    alerts whose condition holds now. `by_name` has the rules by signal name."""
+    """Match the `signals` against the rules in `by_name`, which is keyed by signal name.
+
+    Returns two mappings. The first is `alerts`, with those resolved that an event ends, as `unbanned` ends `banned`.
+    The second has the alerts whose condition holds now.
+    """
     before = dict(alerts)
     after = dict[Key, Alert]()
     for signal in signals:
@@ -234,22 +251,24 @@ def _with_condition(rule: Rule, alert: Alert | None, signal: Signal, now: Instan
 
 
 def _with_fault(alert: Alert, fault: str) -> Alert:
-    """Add a fault to the alert. A new fault is notified even if the alert already was."""
+    """Add the message `fault` to the alert's text, unless it is already there. A new message also marks the alert as
+    not yet notified, so that it is sent again."""
     if fault[:MAX_FAULT_TEXT_CHARS] in alert.text:
         return alert
     return replace(alert, text=f"{fault}; {alert.text}"[:MAX_FAULT_TEXT_CHARS], told_at=None)
 
 
 def _condition_began(rule: Rule, signal: Signal, now: Instant) -> Instant:
-    """When the rule's condition began to hold. The signal's own start counts only for rules without a threshold,
-    because the time at which a threshold was crossed is unknown."""
+    """The time at which the rule's condition began to hold: `signal.since` if that is known, and otherwise `now`. A
+    rule with a threshold always gets `now`, because `signal.since` does not say when the threshold was crossed."""
     if signal.since is None or rule.above is not None or rule.below is not None:
         return now
     return min(now, signal.since)
 
 
 def _without_condition(rule: Rule, alert: Alert, now: Instant) -> Alert | None:
-    """The alert while its condition does not hold; None when it can be dropped without a notice."""
+    """Update an alert whose condition no longer holds: it resolves after `rule.clear` seconds. Returns None if the
+    alert can be dropped without a "resolved" notification."""
     if alert.fired_at is None:
         return None
     if alert.ended_at is None and now - alert.seen_at >= rule.clear:
@@ -259,7 +278,8 @@ def _without_condition(rule: Rule, alert: Alert, now: Instant) -> Alert | None:
 
 
 def resumed(alert: Alert, now: Instant) -> Alert:
-    """Restore an alert after a restart, assuming its condition held. Future times (a wrong clock) become `now`."""
+    """Adjust a stored alert after a restart, assuming that its condition held while nodegate was stopped. Timestamps in
+    the future, which a wrong clock leaves behind, are set to `now`."""
     if alert.ended_at is None and alert.signal not in ALERT_EVENTS:
         alert = replace(alert, seen_at=now)
     times = {name: getattr(alert, name) for name in ("since", "seen_at", "fired_at", "ended_at", "told_at")}
@@ -267,8 +287,12 @@ def resumed(alert: Alert, now: Instant) -> Alert:
 
 
 def muted(rules: Iterable[Rule], alerts: Alerts, *, notified_only: bool = False) -> frozenset[Key]:
-    """Alerts muted (inhibited) by another with the same cause: one that fires or has an unsent resolution, and is about
-    the same subject, the node's pool, or a node of the pool. With `notified_only`, only notified alerts mute."""
+    """The keys of the alerts that are suppressed because another alert reports the same cause.
+
+    An alert suppresses the rules in its own rule's `mutes`, from when it fires until its resolution is sent. This
+    covers alerts about the same subject, about its pool and, if the subject is a pool, about that pool's nodes. With
+    `notified_only`, only alerts that have been sent suppress others.
+    """
     by_rule = {rule.name: rule for rule in rules}
     present = {alert.rule for alert in alerts.values()}
     of_pool: dict[tuple[str, str | None], list[Key]] = {}
@@ -288,7 +312,8 @@ def muted(rules: Iterable[Rule], alerts: Alerts, *, notified_only: bool = False)
 
 
 def _muting_only_covered(rule: Rule, rules: Mapping[str, Rule]) -> Rule:
-    """A copy of `rule` that mutes only the rules whose channels are a subset of its own."""
+    """A copy of `rule` whose `mutes` (the rules that it suppresses) is narrowed. A rule stays in the list only if
+    `rule` notifies all of that rule's channels."""
 
     def covers(name: str) -> bool:
         other = rules.get(name)
@@ -298,8 +323,9 @@ def _muting_only_covered(rule: Rule, rules: Mapping[str, Rule]) -> Rule:
 
 
 def _without_covered(rules: Mapping[str, Rule], alerts: dict[Key, Alert]) -> dict[Key, Alert]:
-    """Drop resolved alerts that are muted, because the muting alert reports the resolution on all their channels. This
-    applies only if the muting alert was notified, not if it was silenced or resolved before being sent."""
+    """Drop the resolved alerts that need no "resolved" notification, because an alert that suppresses them will send
+    one to all their channels. The suppressing alert must have been sent: one that was silenced or resolved too early
+    does not count."""
     quiet = muted([_muting_only_covered(rule, rules) for rule in rules.values()], alerts, notified_only=True)
     return {
         key: alert
@@ -329,7 +355,9 @@ def due_notices(
             elif alert.fired_at is None or alert.key in quiet or any(s.covers(alert, now) for s in silences):
                 continue
             elif alert.told_at is None and alert.seen_at < now and not rule.momentary:
-                continue  # it may have resolved: notify only while the condition holds
+                # Hold back the first notification while the condition is absent, because the alert may be about to
+                # resolve.
+                continue
             elif alert.told_at is None:
                 fresh.append(alert)
             elif now - alert.told_at >= rule.repeat and not alert.told_by:
@@ -343,7 +371,8 @@ def due_notices(
 
 
 def mark_notified(alerts: Alerts, notices: Iterable[Notice], now: Instant) -> dict[Key, Alert]:
-    """The alerts after `notices` were sent: firing ones get the time, ended ones are dropped."""
+    """Return `alerts` updated for the `notices` that were sent. Firing alerts record `now` as the time of their last
+    notification, and resolved alerts are removed."""
     after = dict(alerts)
     for notice in notices:
         for alert in notice.firing:

@@ -45,13 +45,18 @@ IDLE_FACTOR = 30.0
 """After an evaluation, wait at least this many times its CPU time, so that even 10,000 nodes cost only a few percent of
 a core."""
 MAX_PENDING_EVENTS = 10_000
-"""Maximum events buffered while the event log is unwritable; see `_most_important`."""
+"""The maximum number of events that are kept in memory while the event log is unwritable. The oldest are dropped first,
+but audit entries of manual changes are dropped last."""
 
 
 class Alerting:
-    """One daemon's events and alerts. `listeners` receive each event once it is stored, for charts and metrics. `pages`
-    is the dashboard's URL for links, or "". `outcomes` supplies the client impact in notices. In a cluster, `others`
-    returns the peers' alert records."""
+    """Records one daemon's events, evaluates its alert rules, and sends the notifications.
+
+    - `listeners` receive each event once it is stored, for charts and metrics.
+    - `pages` is the dashboard's URL for links in notifications, or "".
+    - `outcomes` counts client requests, so that a notification can say how many have failed.
+    - `others` returns what the cluster's other gateways have already sent.
+    """
 
     def __init__(
         self,
@@ -104,8 +109,6 @@ class Alerting:
         self._wake = asyncio.Event()
         self._next_detection = 0.0
 
-    # Input
-
     def update_snapshot(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self._detect_changes(forced=False)
@@ -117,15 +120,19 @@ class Alerting:
         self._wake.set()
 
     def _in_system_time(self, event: Event) -> Event:
-        """Convert an event's time to system time. Events are dated by the daemon's clock or by the system's; while the
-        two differ, the one nearer to the event's time is assumed."""
+        """Return the event with its time on the system clock.
+
+        The caller may have dated it by the system clock or by the daemon's own clock, and the two can differ. The clock
+        whose current time is nearer to the event's time is assumed to be the source.
+        """
         error = clock_error(self._clock)
         if abs(event.at - self._clock.now()) < abs(error) / 2:
             return replace(event, at=Instant(event.at - error))
         return event
 
     def claim(self, kind: Kind, subject: str) -> None:
-        """Call before making a change that the caller will `emit` itself, so that detection does not report it too."""
+        """Announce that the caller is about to make a change, and will `emit` its event itself. The periodic comparison
+        of states then does not report the same change a second time."""
         self._claims.add(kind, subject, self._clock.now())
 
     def update_facts(self, facts: AlertFacts) -> None:
@@ -138,8 +145,8 @@ class Alerting:
         return replace(self.facts, failing=self.outboxes.failing())
 
     def _detect_changes(self, *, forced: bool) -> None:
-        """Find new events. Unless `forced`, this is skipped if the last run was too recent for its CPU cost
-        (`IDLE_FACTOR`)."""
+        """Compare the current state with the last reported one, and emit an event for each change. To limit CPU use,
+        runs are spaced by `IDLE_FACTOR` times the previous run's CPU time, unless `forced` is set."""
         if self._reported is None or self._snapshot is None:
             return
         if time.monotonic() < self._next_detection and not forced:
@@ -151,8 +158,6 @@ class Alerting:
             self._changed.update({(item.topic, item.subject): item for item in changes})
             self.emit(*(item.event for item in changes if item.event and not self._claims.use(item.event)))
         self._next_detection = time.monotonic() + IDLE_FACTOR * (time.thread_time() - began)
-
-    # Work
 
     async def run(self, pace: Pace | None = None) -> None:
         """Store events, evaluate rules and queue notices until cancelled. While the file is unusable, `fault` is set
@@ -175,7 +180,8 @@ class Alerting:
                 await self._wake.wait()
 
     async def _resume(self) -> None:
-        """Restore the previous run's state. Alerts notified before it was loaded are not notified again."""
+        """Load the states, alerts and queued notifications that were stored before the restart. If an alert has already
+        been sent since the restart, its state in memory is kept, so that it is not sent twice."""
         reported = await self._store.last_reported()
         now = self._clock.now()
         alerts = {key: resumed(one, now) for key, one in (await self._store.alerts()).items()}
@@ -202,7 +208,8 @@ class Alerting:
             await self._save_events()
 
     async def end(self, *last: Event) -> None:
-        """Store all events and `last`, then close the file; called when the daemon ends or is replaced."""
+        """Store all pending events and the final events `last`, then close the event database. Called when the daemon
+        stops or is replaced."""
         for each in last:
             self.emit(each)
         await self._save_events()
@@ -211,7 +218,8 @@ class Alerting:
         await self._store.close()
 
     async def _save_events(self) -> None:
-        """Bring the file up to date, or set `fault`."""
+        """Write pending events and unsaved alerts to the event database. If that fails, they stay in memory and
+        `self.fault` gets the reason."""
         try:
             if not self._resumed:
                 await self._resume()
@@ -274,7 +282,8 @@ class Alerting:
             if _state(after.get(key)) != _state(before.get(key))
         }
         spent = time.thread_time() - began
-        with suppress(Unavailable):  # retried with the next events
+        # After a failure, the store keeps these changes and retries them when the next events are saved.
+        with suppress(Unavailable):
             await self._store.save(changed, deliveries)
         del self._occurred[:occurred]
         if deliveries:
@@ -283,7 +292,8 @@ class Alerting:
         return spent
 
     async def _silences_at(self, now: Instant) -> tuple[Silence, ...]:
-        with suppress(Unavailable):  # fall back to the last known ones
+        # If the database cannot be read, keep using the silences that were read last.
+        with suppress(Unavailable):
             self._silences = await self._store.silences(now)
         return tuple(silence for silence in self._silences if now < silence.until)
 
@@ -302,11 +312,10 @@ class Alerting:
                     found.append((name, notices.payload(document)))
         return found
 
-    # Queries and commands
-
     async def events(self, query: Query, within: Seconds = Seconds(0.0)) -> EventsDocument:  # noqa: B008 -- a number
         """Events as a document; waits up to `within` seconds for the first one. Raises Unavailable."""
-        # Read before the query, so that no event is missed in between.
+        # Read the newest id before the query. The client continues after that id, so reading it later could skip an
+        # event that was stored in between.
         newest = 0 if query.first else await self._store.newest()
         found = await self._store.wait(query, within)
         return api_documents.events_document(found, last=max(newest, found[-1].id if found else query.after))
@@ -334,11 +343,12 @@ class Alerting:
         )
 
     def record(self) -> bytes | None:
-        """This gateway's alert record for its peers; None until the previous run's alerts are loaded."""
+        """Serialise which alerts this gateway has sent, and its silences, for the cluster's other gateways. None until
+        the alerts from before the restart are loaded."""
         if not self._resumed:
             return None
         channels = self._channels_of
-        # After a restart, do not claim alerts that peers resolved in the meantime.
+        # Do not publish alerts that other gateways have resolved while this gateway was stopped.
         alerts = sharing.without_ended(self._memory.alerts, self.others(), channels)
         return sharing.write_record(
             sharing.record_of(
@@ -383,7 +393,9 @@ class Alerting:
         results = tuple(await asyncio.gather(*tests))
         for result in results:
             outbox = self.outboxes.by_channel[result.channel]
-            if result.ok and not outbox.waiting:  # nothing is queued whose delivery would clear the failure
+            # A successful test clears the channel's failure if its queue is empty. Otherwise the next real delivery
+            # does.
+            if result.ok and not outbox.waiting:
                 outbox.works()
         return TestsDocument(results=results)
 
@@ -402,7 +414,8 @@ _stored = attrgetter(*({field.name for field in fields(Alert)} - {"text", "signa
 
 
 def _state(alert: Alert | None) -> object:
-    """The fields whose changes must be stored immediately; the current value need not survive a restart."""
+    """The alert's fields that must be written to disk as soon as they change. Fields such as the measured value are
+    left out, because they need not survive a restart."""
     return alert and _stored(alert)
 
 

@@ -1,8 +1,10 @@
-"""Alert deduplication across a cluster: one cause produces one notice. Pure.
+"""Deduplicates alerts across a cluster, so that one cause produces one notification. Pure.
 
-Each gateway publishes a mark for every alert and channel that it has notified. Gateways are ranked, differently for
-each rule, and each waits for the marks of those ahead of it. So an alert that the first one does not see, or cannot
-deliver on one channel, is sent later by the next, on that channel only."""
+Each gateway publishes a "mark" (a short hash) for every alert and channel that it has notified. The gateways take
+turns, in a different order for each rule. A gateway sends an alert only if the gateways before it have published no
+mark in time. So if the first gateway misses an alert, or one of its channels fails, the next gateway sends the alert
+later, to the missing channels only.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +23,16 @@ from nodegate.common.settings.alerts import ALERT_EVENTS
 from nodegate.monitoring.alerting.rules import Alert, Alerts, Key, Notice, Silence
 
 FAILOVER_DELAY = Seconds(20.0)
-"""Seconds that each gateway gets to notify an alert before the next one does. Its next probe may be 10 s away, and its
-mark takes 4 s to reach the peers."""
+"""Seconds that each gateway of a cluster gets to send an alert before the next gateway sends it instead. A gateway may
+need 10 s to notice the problem, and 4 s to tell the others that it has sent the alert."""
 RESOLUTION_TTL = Seconds(86_400.0)
-"""Seconds that a notified resolution stays published. A gateway that was away longer may notify it again."""
+"""Seconds for which a gateway keeps telling the cluster that it has sent an alert's "resolved" notification. A gateway
+that was offline for longer may send that notification again."""
 MAX_RESOLUTIONS = 1000
 """Maximum published resolutions; the oldest are dropped first."""
 SHARED_SUBJECTS = ("node/", "pool/", "peer/", "registry")
-"""Prefixes of the subjects that are the same for all gateways."""
+"""Prefixes of the alert subjects that all gateways of a cluster observe alike. Only alerts about these subjects are
+deduplicated."""
 NO_CHANNELS = ("",)
 """Placeholder channel for a rule without channels, whose alerts are only listed."""
 
@@ -41,8 +45,11 @@ Resolutions = Mapping[tuple[Key, str], Instant]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """A gateway's published record: marks of notified alerts (`told`), marks of notified resolutions with their times
-    (`over`), and its silences. The field names are the wire format."""
+    """What a gateway publishes to its cluster about alerts. The field names are the wire format.
+
+    `told` has a hash for each pair of alert and channel that the gateway has notified as firing. `over` maps such a
+    hash to the time at which the gateway notified the resolution.
+    """
 
     told: frozenset[str] = frozenset()
     over: Mapping[str, Instant] = field(default_factory=dict)
@@ -60,9 +67,15 @@ class Record:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerAlerts:
-    """The peers' records. `notified` has the live peers' marks by name, `resolved` the latest resolution time by mark,
-    and `silences` those of all peers by name. `me` is this gateway's name, and `rank` returns how many gateways are
-    ahead of it for a rule."""
+    """What the cluster's other gateways (peers) have published about alerts. A "mark" is a hash of an alert and a
+    channel.
+
+    - `me`: this gateway's name.
+    - `notified`: the marks of the alerts that each live peer has sent, by peer name.
+    - `resolved`: the latest time at which a peer sent a resolution, by mark.
+    - `silences`: the silences of each peer, live or dead, by peer name.
+    - `rank`: returns how many gateways get to send a rule's alerts before this one.
+    """
 
     me: str = ""
     notified: Mapping[str, Set[str]] = field(default_factory=dict)
@@ -95,7 +108,9 @@ def peer_alerts_of(
     turn: Callable[[str], int],
     clock_error: float = 0.0,
 ) -> PeerAlerts:
-    """Combine the peers' records. This gateway takes over the alerts of dead peers; their silences still apply."""
+    """Parse and combine the alert `records` that the other gateways have published, by gateway name. Alerts sent by
+    gateways that are not in `living` are ignored, so that this gateway takes them over. The silences of those gateways
+    still apply."""
     read = {name: read_record(text).shifted(clock_error) for name, text in records.items()}
     over = dict[str, Instant]()
     for record in read.values():
@@ -116,14 +131,19 @@ def record_of(
     is_delivered: Callable[[str, Instant], bool],
     ends: Resolutions,
 ) -> Record:
-    """Build this gateway's record. `is_delivered` reports whether a channel has delivered everything queued up to a
-    time; peers must send what it cannot. `ends` are the notified resolutions."""
+    """Build the record that tells the other gateways which notifications this gateway has sent. `ends` are the
+    resolutions that it has sent.
+
+    `is_delivered` says whether a channel has delivered everything queued up to a given time. Undelivered notifications
+    are left out of the record, so that another gateway sends them.
+    """
     notified = (
         mark(alert.key, name)
         for alert in alerts.values()
         if (at := alert.told_at) is not None
         and not alert.told_by
-        and alert.rule in channels  # otherwise it is from an earlier run, and about to be dropped
+        # An alert of an unknown rule was stored before a restart, and is about to be dropped.
+        and alert.rule in channels
         and _is_shared(alert)
         for name in _own(alert, channels)
         if is_delivered(name, at)
@@ -135,7 +155,8 @@ def record_of(
 def with_resolutions(
     ends: Resolutions, notices: Iterable[Notice], channels: Channels, now: Instant
 ) -> Resolutions:
-    """The notified resolutions after these notices were sent."""
+    """Add the resolved alerts in `notices` to `ends`, which holds the time of each "resolved" notification that this
+    gateway has sent. Expired and excess entries are dropped."""
     resolved = {
         (alert.key, name): now
         for notice in notices
@@ -157,7 +178,8 @@ _RECORD = TypeAdapter(Record)
 
 @lru_cache(maxsize=64)
 def read_record(text: bytes) -> Record:
-    """The inverse of `write_record`; an empty record if another version wrote an incompatible one."""
+    """Parse the JSON that another gateway has published about its alerts. Returns an empty record if the format is
+    incompatible, as it may be from another release."""
     try:
         return _RECORD.validate_json(text)
     except ValidationError:
@@ -165,7 +187,8 @@ def read_record(text: bytes) -> Record:
 
 
 def without_ended(alerts: Alerts, others: PeerAlerts, channels: Channels) -> Alerts:
-    """Drop alerts notified before this gateway's absence and since resolved by a peer: a recurrence is a new alert."""
+    """Drop the alerts that this gateway sent, but whose resolution another gateway sent later, such as while this one
+    was offline. If the problem recurs, it is then notified as a new alert."""
 
     def is_over(alert: Alert) -> bool:
         if alert.told_at is None or alert.told_by or alert.rule not in channels or not _is_shared(alert):
@@ -181,7 +204,8 @@ def without_ended(alerts: Alerts, others: PeerAlerts, channels: Channels) -> Ale
 def assign_notifiers(
     alerts: Alerts, others: PeerAlerts, channels: Channels, now: Instant
 ) -> dict[Key, Alert]:
-    """Assign the alerts that peers have notified to those peers (`told_by`)."""
+    """Return the alerts, with `told_by` set to the other gateway that has already sent each one, if any. Resolved
+    alerts that another gateway reports are dropped."""
     if not others.notified and not any(alert.told_by or alert.elsewhere for alert in alerts.values()):
         return dict(alerts)
     after = {}
@@ -195,16 +219,19 @@ def assign_notifiers(
 
 
 def _assign_notifier(alert: Alert, others: PeerAlerts, channels: Sequence[str], now: Instant) -> Alert | None:
-    """Assign the alert to its notifier; None if it has resolved and a peer reports that."""
+    """Decide which gateway of the cluster is responsible for notifying `alert`, and record that in `told_by`. Returns
+    None if the alert has resolved and another gateway sends the resolution."""
     by_channel = {name: others.notifiers(alert.key, name) for name in channels or NO_CHANNELS}
     notifiers = set.intersection(*map(set, by_channel.values()))
     notifier = alert.told_by if alert.told_by in notifiers else min(notifiers, default="")
     if not notifier:
         if not alert.told_by:
             return _without_peer_channels(alert, by_channel, others.me, now)
-        if alert.told_by not in others.notified:  # that peer is gone: we send the resolution
+        if alert.told_by not in others.notified:
+            # The gateway that sent the alert is gone, so this gateway must send the resolution.
             return replace(alert, told_by="")
-        # The peer has withdrawn its mark, so the alert resolved there. If it still fires here, notify it again.
+        # The gateway that sent the alert no longer publishes it, so it has resolved there. If it still fires here, send
+        # it again.
         if alert.ended_at is not None:
             return None
         return replace(alert, told_by="", told_at=None)
@@ -217,8 +244,11 @@ def _assign_notifier(alert: Alert, others: PeerAlerts, channels: Sequence[str], 
 
 
 def _without_peer_channels(alert: Alert, by_channel: Channels, me: str, now: Instant) -> Alert:
-    """Exclude the channels that a peer handles from an alert that this gateway notifies. This is decided while the
-    condition holds, because the peers' marks disappear when it resolves."""
+    """Record in `alert.elsewhere` the channels that other gateways notify, for an alert that this gateway has sent.
+
+    The list is updated only while the alert's condition holds. Once it resolves, the other gateways stop publishing
+    which channels they have notified.
+    """
     if alert.told_at is None or alert.seen_at < now:
         return alert
     elsewhere = (
@@ -230,7 +260,7 @@ def _without_peer_channels(alert: Alert, by_channel: Channels, me: str, now: Ins
 
 
 def without_notified(notices: Iterable[Notice], others: PeerAlerts, channels: Channels) -> tuple[Notice, ...]:
-    """Exclude from new alerts the channels on which peers have already notified them."""
+    """Mark each new alert in `notices` so that it skips the channels to which another gateway has already sent it."""
 
     def spared(alert: Alert) -> Alert:
         if alert.told_at is not None or not _is_shared(alert):
@@ -244,8 +274,11 @@ def without_notified(notices: Iterable[Notice], others: PeerAlerts, channels: Ch
 def defer_to_peers(
     notices: Iterable[Notice], waiting: Mapping[Key, Instant], others: PeerAlerts, now: Instant
 ) -> tuple[tuple[Notice, ...], dict[Key, Instant]]:
-    """Hold back the alerts that higher-ranked peers still have time to notify. Return the remaining notices, and since
-    when each held alert has waited; pass that as `waiting` in the next call."""
+    """Hold back new alerts while the gateways that rank before this one still have time to send them.
+
+    Returns the notices to send now, and the time since which each held alert has waited. Pass those times as `waiting`
+    in the next call.
+    """
     found = []
     left = dict[Key, Instant]()
     for notice in notices:

@@ -153,7 +153,8 @@ def _no_height(state: _NodeState) -> Measured:
 
 
 def _quota(state: _NodeState) -> Measured:
-    """The most-used quota among those that will run out early at the current rate."""
+    """The used share of the node's provider quota, with a phrase that describes it. Only quotas that will run out
+    before they renew at the current rate count, and the most used one is chosen. None if there is no such quota."""
     found = []
     for quota in quotas_of(state.node.provider, state.usage, state.now):
         days = datetime.fromtimestamp(quota.renews_at - 1, UTC).day if quota.period == "month" else 1
@@ -181,7 +182,7 @@ MEASURED = frozenset(_MEASURES) - {"node-quota"}
 
 def signal_of(one: Event) -> Signal:
     pool = one.data.get("pool")
-    # A restart event says what nodegate did, but a notice must begin with what was wrong.
+    # Put the cause in front of a restart event's text, because a notification must begin with what was wrong.
     if one.kind is Kind.HAPROXY_RESTARTED:
         text = f"HAProxy did not respond: {one.text}"
     else:

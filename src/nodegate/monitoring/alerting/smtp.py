@@ -102,7 +102,9 @@ async def send(
         is_final = after_data and is_permanent(error.code, error.message, after_data=True)
         raise _smtp_error(settings, error.code, error.message, to, is_final=is_final) from error
     except aiosmtplib.SMTPNotSupported as error:
-        failure = Unavailable if to.isascii() else Refused  # only a non-ASCII sender can be corrected
+        # Retry if only the sender's address is non-ASCII, because the operator can change it. A non-ASCII recipient is
+        # a permanent failure.
+        failure = Unavailable if to.isascii() else Refused
         raise failure(
             f"mail server {settings.server} accepts no addresses with characters beyond ASCII (SMTPUTF8)"
         ) from error
@@ -123,10 +125,12 @@ def helo_name(address: str) -> str:
 
 
 def is_permanent(code: int, output: str, *, after_data: bool = False) -> bool:
-    """Return True if the reply is known to reject this mail's recipient or size, whatever is changed in the setup.
+    """True if the SMTP reply permanently rejects the mail's recipient or size, so that no change of settings can help.
 
     Any other reply may be about relay access, a login, the sender or its account. Those can be fixed, so the mail must
-    not be dropped. `after_data`: the server had accepted the recipient."""
+    not be dropped. Set `after_data` if the reply is to the DATA command, when the server has already accepted the
+    recipient.
+    """
     words = _ADDRESS.sub("", output.lower())
     if code < 500 or _ABOUT_SENDER.search(words):
         return False
@@ -135,7 +139,8 @@ def is_permanent(code: int, output: str, *, after_data: bool = False) -> bool:
     if status in _BAD_RECIPIENT_CODES | _SIZE_CODES:
         return True
     if status in _MAILBOX_CODES:
-        return not after_data  # after DATA, the reply may be about the sender's mailbox
+        # A mailbox error in reply to DATA may concern the sender's mailbox, which can be fixed.
+        return not after_data
     if status == (4, 1):  # Exchange Online's reply for an unknown mailbox
         return "recipient address rejected" in words
     return status in _VAGUE_CODES and not _ABOUT_SETUP.search(words) and bool(_ABOUT_RECIPIENT.search(words))

@@ -28,8 +28,8 @@ from nodegate.monitoring.alerting.facts import DAY, AlertFacts, is_new, nodes_wi
 from nodegate.monitoring.telemetry.events import Kind, Severity
 
 STALL_BLOCK_TIMES = 20
-"""A pool is stalled after this many block times. Single nodes are flagged earlier (health/quorum.py); a short pause of
-the whole network should not page anybody."""
+"""A pool counts as stalled when its height has not risen for this many block intervals. The limit is higher than for
+single nodes (health/quorum.py), because a short pause of the whole network should not page anybody."""
 MIN_STALL_SECONDS = 60.0
 MAX_STALL_SECONDS = 1800.0
 """The upper bound of a pool's stall limit, and the limit while its block time is unknown. The IRI playbook calls a node
@@ -40,9 +40,13 @@ has failed."""
 
 
 class Signal(NamedTuple):
-    """One value for alert rules. `name` is a key of `nodegate.common.settings.alerts.SIGNALS`, or an event's kind;
-    `since` is when the state began, if known. `recovers` means that it is about to end, and that `text` describes the
-    recovery. `summary` replaces `text` for anonymous readers if `text` quotes a node or another server."""
+    """One observation that alert rules can match, such as a node's lag.
+
+    - `name`: a key of `nodegate.common.settings.alerts.SIGNALS`, or an event's kind.
+    - `since`: when the observed state began, if known.
+    - `recovers`: the state is about to end, and `text` describes the recovery.
+    - `summary`: replaces `text` for unauthenticated readers, if `text` quotes a node or another server.
+    """
 
     name: str
     subject: str
@@ -56,9 +60,14 @@ class Signal(NamedTuple):
 
 
 class State(NamedTuple):
-    """A subject's current state. `name` is the kind of event logged on entering it, or just a signal name. `value` is
-    the signal's value; None means no signal, as nothing is wrong. `alert` overrides the signal's text; `data` and
-    `severity` belong to the event."""
+    """The current state of a subject, such as a pool. It can produce an event for the log, and a signal for alert
+    rules.
+
+    - `name`: the signal's name. If it is a `Kind`, an event of that kind is logged when the state begins.
+    - `value`: the signal's value, or None if nothing is wrong and there is no signal.
+    - `alert`: the signal's text, if it differs from `text`.
+    - `data`, `severity`: used only for the event.
+    """
 
     name: Kind | str
     subject: str
@@ -151,7 +160,8 @@ def _age(since: Instant | None, now: Instant) -> float:
 
 
 def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State]:
-    """Pool states: serving or empty, advancing or stalled, nodes out, and withheld changes."""
+    """Yield the states of all pools: whether each has serving nodes, whether its height rises, and how many of its
+    nodes are out of service. Problems with its data and changes blocked by safety checks are included."""
     for pool, count in (serving(snapshot) or {}).items():
         subject = f"pool/{pool}"
         data = {"pool": pool}
@@ -189,7 +199,7 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
 
 
 def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
-    """The pools with nodes that should serve, and are out because of their chain."""
+    """Yield a state for each pool that keeps nodes out of service because they are on another chain."""
     found: dict[str, list[NodeHealth]] = {}
     for node, health in nodes_with_health(snapshot):
         if node.intent is Intent.SERVE and CHAIN in health.rules and health.chain is not None:
@@ -208,7 +218,8 @@ def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
 
 
 def _splits(snapshot: Snapshot) -> Iterator[State]:
-    """The pools with serving nodes whose data is disputed. A node that is known to be wrong is down instead."""
+    """Yield a state for each pool with nodes that are degraded, but still serve, because they may have wrong data.
+    Nodes that are known to have wrong data are down, and do not count here."""
     found: dict[str, list[NodeHealth]] = {}
     for node, health in nodes_with_health(snapshot):
         is_disputed = health.status is Status.DEGRADED and not WRONG_DATA_RULES.isdisjoint(health.rules)
@@ -222,7 +233,8 @@ def _splits(snapshot: Snapshot) -> Iterator[State]:
 
 
 def _doubts(snapshot: Snapshot) -> Iterator[State]:
-    """The pools with serving nodes that differ from the others, and are not ejected for it."""
+    """Yield a state for each pool in which a serving node's data differs from that of the other nodes, but the node is
+    not taken out of service for it."""
     serving = {node.id for node in snapshot.nodes if node.intent is Intent.SERVE}
     for pool, view in snapshot.health.pools.items():
         if names := [name for name in view.consensus.doubts if name in serving]:
@@ -232,7 +244,8 @@ def _doubts(snapshot: Snapshot) -> Iterator[State]:
 
 
 def _without_trusted_nodes(snapshot: Snapshot) -> Iterator[State]:
-    """The pools that are left to their third parties, because the operator's nodes have stalled or died."""
+    """Yield a state for each pool that relies on third parties' nodes alone, because all its trusted nodes are stalled
+    or down."""
     healthy = {node.id for node, health in nodes_with_health(snapshot) if health.status.is_healthy}
     for pool, view in snapshot.health.pools.items():
         trusted = view.trust.trusted
@@ -247,7 +260,8 @@ def _without_trusted_nodes(snapshot: Snapshot) -> Iterator[State]:
 
 
 def _lost_preferences(snapshot: Snapshot) -> Iterator[State]:
-    """The pools in which a trusted node fails the calls that prefer it, so that other nodes get them."""
+    """Yield a state for each pool in which calls that should go to a trusted node go to other nodes, because the
+    trusted node keeps failing them."""
     found: dict[str, list[LostPreference]] = {}
     for loss in snapshot.lost_preferences:
         if loss.regained_at is None:
@@ -260,7 +274,8 @@ def _lost_preferences(snapshot: Snapshot) -> Iterator[State]:
 
 
 def _shortfalls(snapshot: Snapshot) -> Iterator[State]:
-    """The pools that refuse calls for old data, or return wrong balances."""
+    """Yield a state for each pool that lacks data. Either its nodes with old data are down, so that such calls are
+    refused, or no node has complete indexes, so that balances are incomplete."""
     for pool, own in snapshot.shortfalls.items():
         if own.down:
             summary = f"pool {pool} refuses calls for old data"
@@ -286,7 +301,8 @@ def _progress(view: PoolView, height: int, stalled_for: float | None) -> State:
 
 
 def _stalled_for(view: PoolView, still_after: float | None) -> float | None:
-    """Seconds for which the pool's height was observed not to rise (unprobed time excluded); None within the limit."""
+    """The seconds for which the pool's height has not risen, up to the last probe. None unless this exceeds the stall
+    limit, which is `still_after` or else is derived from the block time."""
     if view.height_at is None or view.stood_at is None:
         return None
     limit = MAX_STALL_SECONDS
@@ -303,7 +319,8 @@ def _stalled_for(view: PoolView, still_after: float | None) -> float | None:
 
 
 def _outs(snapshot: Snapshot, now: Instant) -> dict[str, list[bool]]:
-    """By pool, for each node that should serve: True if it is down or unknown."""
+    """For each pool, a list with one flag per node that should serve. The flag is True if the node is down or its
+    status is unknown."""
     found: dict[str, list[bool]] = {}
     for node, health in nodes_with_health(snapshot):
         if node.intent is Intent.SERVE and not is_new(health, now):

@@ -53,8 +53,8 @@ _TABLES = """
 # With `synchronous="NORMAL"`, a power failure may lose the last events, but cannot damage the file.
 _FORM = DatabaseSpec(name="event log", application=0x6E6F6465, schema=1, tables=_TABLES, synchronous="NORMAL")
 
-# Columns and an index that extend schema 1. The schema's number is unchanged, so that older releases can still use the
-# file after a downgrade.
+# The columns and the index that record who made a change. They are added to existing files without raising the schema
+# number, so that older releases can still use the file after a downgrade.
 _ACTOR_COLUMNS = ("actor", "actor_name", "actor_via", "actor_address")
 _ACTOR_INDEX = "CREATE INDEX events_by_actor ON events (actor, id);"
 ANY_ACTOR = "any"
@@ -79,7 +79,8 @@ class EventFile(SqliteFile):
     def __init__(self, path: Path) -> None:
         super().__init__(path, _FORM)
         self.put_aside: str | None = None
-        """Why the previous file was renamed, and its new name."""
+        """A message for the operator if an unusable database file was renamed and replaced. It has the reason and the
+        file's new name."""
 
     def _connect(self) -> sqlite3.Connection:
         try:
@@ -150,9 +151,12 @@ MAX_ROWS = 10_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """An event filter: ids greater than `after`, at or after `since` and before `until`, of these kinds and this
-    subject; the newest `limit` of them, or with `first` the oldest. `actor` is a type of actor, `ANY_ACTOR`, or else an
-    actor's name."""
+    """A filter for stored events.
+
+    It selects events with an id greater than `after`, and a time from `since` up to but excluding `until`. `actor` is a
+    type of actor, an actor's name, or `ANY_ACTOR` for all audit entries. The newest `limit` matches are returned, or
+    the oldest if `first` is set.
+    """
 
     after: int = 0
     since: Instant | None = None
@@ -194,7 +198,8 @@ class EventStore(SqliteStore):
 
     @property
     def put_aside(self) -> str | None:
-        """Why the previous file was renamed, and its new name."""
+        """A message for the operator if an unusable database file was renamed and replaced, and otherwise None. It has
+        the reason and the file's new name."""
         return self._file.put_aside
 
     async def append(self, events: Iterable[Event], changes: Iterable[StateChange] = ()) -> tuple[Event, ...]:
@@ -216,7 +221,8 @@ class EventStore(SqliteStore):
         return await self.transact(work)
 
     async def events(self, query: Query) -> tuple[Event, ...]:
-        """Matching events, oldest first. An `after` beyond the newest id (a replaced log) means from the start."""
+        """The events that match `query`, oldest first. If `query.after` is beyond the newest id, the log must have been
+        replaced, so that filter is ignored."""
 
         def work(db: sqlite3.Connection) -> tuple[Event, ...]:
             ahead = query.after > _newest(db)
@@ -233,7 +239,7 @@ class EventStore(SqliteStore):
         return await self.transact(_newest, write=False)
 
     async def wait(self, query: Query, within: Seconds) -> tuple[Event, ...]:
-        """As `events`, but wait up to `within` seconds for the first one."""
+        """The events that match `query`, oldest first. If there are none yet, wait up to `within` seconds for one."""
         deadline = asyncio.get_running_loop().time() + within
         while True:
             written = self._written
@@ -251,8 +257,11 @@ class EventStore(SqliteStore):
         return {(topic, subject): word for topic, subject, word in rows}
 
     async def last_statuses(self) -> dict[str, tuple[Status, Instant]]:
-        """Each node's last reported status by id, and its start time: that of the newest status event, else of the
-        node's declaration if it has been up ever since, else of the start of the log."""
+        """Each node's last reported status and the time at which that status began, by node id.
+
+        The time is that of the node's newest event about its status or about being added. If the log has no such event,
+        it is the time of the log's oldest event.
+        """
         text = """
             SELECT subject, word, COALESCE(
                 (SELECT at FROM events WHERE subject = said.subject AND kind IN
@@ -274,8 +283,11 @@ class EventStore(SqliteStore):
     async def save(
         self, alerts: Mapping[Key, Alert | None], deliveries: Mapping[int, Delivery | None]
     ) -> None:
-        """Store alerts and deliveries (None deletes) in one transaction, so that an alert marked as sent is queued
-        exactly once. A failed write is retried by the next call."""
+        """Store alerts and queued notifications; a value of None deletes the entry. A failed write is retried by the
+        next call.
+
+        Both are written in one transaction, so that an alert that is marked as sent is queued exactly once.
+        """
         self._unsaved_alerts |= alerts
         self._unsaved_deliveries |= deliveries
         alerts = dict(self._unsaved_alerts)

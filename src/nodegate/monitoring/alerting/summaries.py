@@ -37,8 +37,11 @@ class RequestCounts:
         self._buckets[-1][2].update(failed)
 
     def since(self, begin: Instant, pools: Iterable[str]) -> dict[str, RequestCount]:
-        """Counts by pool for the buckets that end after `begin`. If that predates the oldest bucket, only pools with
-        failures are returned: the others may have had failures that are no longer recorded."""
+        """Count the finished and the failed requests of each of the `pools` since `begin`.
+
+        If the records do not reach back to `begin`, pools without recorded failures are omitted, because they may have
+        had earlier ones.
+        """
         ended: Counter[str] = Counter()
         failed: Counter[str] = Counter()
         for at, all_, bad in self._buckets:
@@ -54,7 +57,8 @@ MAX_NAMED_SUBJECTS = 3
 MAX_TEXT_CHARS = 160
 """Maximum length of an alert's text in a title; quoted responses may be much longer."""
 _STATUSES = ("node-down", "node-degraded", "node-unknown")
-"""The signals of a node's status. A title shows only the status for them, without the reason in the alert's text."""
+"""The names of the alert signals about a node's health status. For these, a notification's title gives only the status,
+such as "eu-1 down", and omits the reason."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,7 +86,8 @@ def pool_states(snapshot: Snapshot, outcomes: RequestCounts, began: Instant) -> 
 
 
 def summary(alerts: Sequence[Alert], pools: Mapping[str, PoolState]) -> str:
-    """The title for one rule's alerts, sorted worst first: either all firing or all resolved."""
+    """Build the one-line title of a notification. `alerts` belong to one rule and are sorted worst first. They must be
+    either all firing or all resolved."""
     affected = sorted({alert.pool for alert in alerts if alert.pool is not None} & pools.keys())
     effects = [
         text
@@ -126,7 +131,8 @@ def _effects(pool: str, state: PoolState, *, alone: bool) -> list[str]:
             found.append(f"{state.serving} of {state.nodes} in {pool} serve")
     if state.standby:
         found.append(f"{state.standby} on standby")
-    # A dead pool without requests so far must not be reported as harmless.
+    # Omit the impact on clients if the pool has no serving node and has had no requests yet. "Clients unharmed" would
+    # be misleading there.
     if state.outcome is not None and (state.outcome.ended or state.serving != 0):
         found.append(_client_impact(state.outcome))
     return found

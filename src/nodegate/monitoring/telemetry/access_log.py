@@ -31,7 +31,7 @@ _ID = re.compile(rb'"id": ?"([^"]*)"')
 MAX_LINE_BYTES = 262_144
 """Maximum line length; the gateway writes no longer ones."""
 FIRST_LINES = 3
-"""Lines at the start of a file among which its first valid one is expected."""
+"""The number of lines at the start of a log file that are searched for its first valid line."""
 MAX_TRACE_LINES = 1000
 """Lines that are read for one trace. All calls of a WebSocket belong to the trace of its handshake."""
 
@@ -50,7 +50,8 @@ def find_lines(directory: Path, wanted: str) -> tuple[AccessLine, ...]:
     files = _existing(directory)
     for lines in _lines_with(files, wanted):
         if found := tuple(line for line in lines if line.id == wanted):
-            return found  # a batch's lines are close together
+            # Stop at the first chunk with a match, because the lines of one request are close together in the log.
+            return found
     if trace := trace_id_of(wanted):
         traced = (line for lines in _lines_with(files, trace) for line in lines if line.trace == trace)
         if found := tuple(islice(traced, MAX_TRACE_LINES)):
@@ -76,9 +77,11 @@ def newest(
     errors_only: bool = False,
     all_attempts: bool = False,
 ) -> Iterator[AccessLine]:
-    """The lines with `text` in the last `size` bytes of the log, newest first; with `errors_only`, only requests that
-    were refused, failed, or got a status of 400 or above. Failed attempts that were retried are included only with
-    `all_attempts`. Raises Unavailable."""
+    """Yield the access log's lines that contain `text`, newest first. Only the last `size` bytes are searched.
+
+    `errors_only` selects the requests that were refused, failed, or got a status of 400 or above. `all_attempts`
+    includes failed attempts that were retried. Raises Unavailable.
+    """
     needle = text.encode("utf-8", "replace")
     chunks = max(1, size // CHUNK_BYTES)
     for path in _existing(directory):
@@ -92,9 +95,8 @@ def newest(
 
 
 def without_repeated_failures(lines: Sequence[bytes]) -> Sequence[bytes]:
-    """Drop the lines of failed attempts that were retried in another of the `lines`, because no client saw them.
-
-    Parsing is slow, so only the lines of retried requests are parsed."""
+    """Drop the access log lines of failed attempts whose retry is also in `lines`, because no client saw those
+    failures. Parsing is slow, so only the lines of retried requests are parsed."""
     retried = {index for index, raw in enumerate(lines) if _HAS_TRIED.search(raw)}
     if not retried:
         return lines
@@ -137,7 +139,8 @@ def oldest_line(directory: Path) -> AccessLine | None:
 
 
 def raw_lines(path: Path) -> Iterator[bytes]:
-    """A file's lines without endings. Overlong ones are truncated, and counted as unparsable. Raises Unavailable."""
+    """Yield a file's lines without their line endings. A line longer than MAX_LINE_BYTES is truncated, so the caller
+    will fail to parse it. Raises Unavailable."""
     try:
         with path.open("rb") as file:
             while line := file.readline(MAX_LINE_BYTES):
@@ -194,7 +197,8 @@ class LogFollower:
         self._offsets: dict[bytes, int] = {}
 
     def read(self, directory: Path) -> Iterator[bytes]:
-        """The next chunks of whole lines. A file that is being renamed is read by the next call. Blocks."""
+        """Read the part of the access log that earlier calls have not returned, in chunks of whole lines. This blocks.
+        A file that is being renamed by log rotation is left for the next call."""
         chunks = (chunk for path in reversed(log_files(directory)) for chunk in self._unread(path))
         return islice(chunks, self.MAX_CHUNKS)
 

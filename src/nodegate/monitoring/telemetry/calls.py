@@ -12,7 +12,8 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.monitoring.telemetry.catalog import Family, family
 
 MAX_NODES_BY_METHOD = 100
-"""With more nodes than this, all methods have the label `*`, which bounds the number of series."""
+"""The maximum number of nodes for which call metrics are broken down by method. With more nodes, the `method` label is
+always `*`, which bounds the number of series."""
 
 
 class CallCollector(Collector):

@@ -155,7 +155,8 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
         "nodegate_alerts_waiting": _gauge("Alerts that are queued for a channel.", "channel"),
     },
 }
-"""The definitions by their heading in the manual, and by their exported name."""
+"""The definitions of all metrics. The outer key is a heading in the manual, and the inner key is the metric's exported
+name."""
 # fmt: on
 
 METRICS = {name: definition for group in GROUPS.values() for name, definition in group.items()}

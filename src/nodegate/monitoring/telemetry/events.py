@@ -33,7 +33,11 @@ _C = Severity.CRITICAL
 
 
 class Kind(StrEnum):
-    """An event type, with its severity and the topic within which kinds supersede each other ("" if stateless)."""
+    """A kind of event, with its default severity and its topic.
+
+    Kinds with the same topic are alternative states of one subject, such as `node-up` and `node-down`. The topic is ""
+    for one-off events.
+    """
 
     _value_: str
     severity: Severity
@@ -70,11 +74,11 @@ class Kind(StrEnum):
     NEIGHBOUR_DEAD = "neighbour-dead", _W
     """[`nodegate neighbours watch`](tools/provision.md#iri-neighbours-and-hornet-peers) reported a dead neighbour of a node."""
     NEIGHBOUR_BACK = "neighbour-back"
-    """That neighbour is active again."""
+    """A node's neighbour that was reported dead is active again."""
     NEIGHBOUR_ADDED = "neighbour-added"
     """An operator added a neighbour to a node in the [dashboard](guides/dashboard.md#manage-neighbours)."""
     NEIGHBOUR_REMOVED = "neighbour-removed"
-    """An operator removed one."""
+    """An operator removed a neighbour from a node."""
     POOL_EMPTY = "pool-empty", _C, "service"
     """A pool has no node that can take requests."""
     POOL_SERVING = "pool-serving", _I, "service"
@@ -96,7 +100,7 @@ class Kind(StrEnum):
     WITHHELD = "withheld", _W, "safety"
     """A [safety check](concepts/health-checks.md#safety-checks) is blocking changes to a pool."""
     RELEASED = "released", _I, "safety"
-    """No change to that pool is blocked any more."""
+    """Safety checks no longer block any change to a pool."""
     REFUSED = "refused", _W
     """HAProxy rejected a change."""
     REGISTRY_LOST = "registry-lost", _W, "link"
@@ -109,12 +113,12 @@ class Kind(StrEnum):
     """[Nodes are missing from the registry](troubleshooting.md#nodes-are-missing-from-the-registry). They keep
     serving until an operator decides."""
     NODES_SETTLED = "nodes-settled", _I, "loss"
-    """No missing node is waiting for a decision any more."""
+    """No node that is missing from the registry still awaits an operator's decision."""
     DATA_LOST = "data-lost", _C, "data"
     """Consul or Kubernetes has lost data or gone back in time, and the gateways have
     [written their changes back](concepts/clustering.md#recovery-from-registry-data-loss)."""
     DATA_SETTLED = "data-settled", _I, "data"
-    """No data loss is waiting for a decision any more."""
+    """No data loss in Consul or Kubernetes still awaits an operator's decision."""
     LOSS_RESOLVED = "loss-resolved"
     """An operator restored the missing nodes, confirmed their removal, or rolled the registry back."""
     HAPROXY_LOST = "haproxy-lost", _C, "link"
@@ -178,7 +182,7 @@ class Kind(StrEnum):
     PEER_LOST = "peer-lost", _W, "peer"
     """Another gateway of the cluster is unreachable."""
     PEER_BACK = "peer-back", _I, "peer"
-    """That gateway is reachable again."""
+    """Another gateway of the cluster has joined, or is reachable again."""
     CHANGE_AT_RISK = "change-at-risk", _W
     """Other gateways have [not confirmed](guides/high-availability.md#restrict-access-on-every-gateway) a change of a key, ban or policy,
     or were unreachable during a change to a [`gateways://` registry](concepts/clustering.md#the-replicated-registry)."""
@@ -203,7 +207,7 @@ class Kind(StrEnum):
     CHANNEL_FAILED = "channel-failed", _W, "channel"
     """An alert channel is failing. Its alerts are queued and retried."""
     CHANNEL_BACK = "channel-back", _I, "channel"
-    """That channel works again."""
+    """An alert channel that was failing works again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,7 +17,8 @@ OTHER_KEYS = "(other)"
 
 
 class KeyCollector(Collector):
-    """Collects from `rows`, which are set before each scrape. Without keys there are no metrics."""
+    """Exports Prometheus metrics about API keys. The caller must set `rows` to the current keys before each scrape. If
+    there are no keys, nothing is exported."""
 
     def __init__(self) -> None:
         self.rows: Sequence[KeyRow] = ()

@@ -26,20 +26,21 @@ MAX_SMALL_POOL_NODES = 20
 """In pools with more nodes than this, each node's first status is logged only at debug level, because the pool's
 summary has the counts."""
 MAX_FIRST_FAILURES = 3
-"""Per reconciliation, this many unhealthy first results in a large pool are still logged, to show their reasons."""
+"""In a large pool, a node's first status is normally logged at debug level. As an exception, this many unhealthy nodes
+per pool and reconciliation are logged at the normal level, to show their reasons."""
 
 
 log = logging.getLogger("nodegate.daemon")
 
 
 class LogEvent(StrEnum):
-    """Every event that nodegate logs with fields; other log lines are plain sentences. A member's comment lists its
-    fields after the colon."""
+    """The values of the field `event` in structured log lines. Log lines without this field are plain sentences. In
+    each member's comment, the names after the colon are the line's other fields."""
 
     VERDICT = "verdict"  # a node's status changed: node, pool, was, now, reasons
     POOL = "pool"  # a summary at startup, and after a pool's nodes have changed: pool
     CHANGE = "change"  # a change was handed to HAProxy (debug level): why
-    WITHHELD = "withheld"  # a safety check withholds changes to a backend: count, rule, why
+    WITHHELD = "withheld"  # a safety check blocks changes to an HAProxy backend: count, rule, why
     REFUSED = "refused"  # HAProxy rejected a change
     REGISTRY = "registry"  # the registry was lost or came back
     HAPROXY = "haproxy"  # the link to HAProxy was lost or came back
@@ -149,8 +150,8 @@ def status_changes(before: Snapshot, after: Snapshot) -> Iterator[tuple[str, Sta
 
 
 def log_reconciliation(before: Snapshot, after: Snapshot) -> None:
-    """Log the differences in `after`: node health, changes, withheld changes, and connections lost or restored.
-    A continuing state is logged once, not at every reconciliation."""
+    """Log what has changed between two snapshots: node health, changes to HAProxy (applied or blocked), and lost or
+    restored connections. A lasting state is logged once, not at every reconciliation."""
     changed = list(status_changes(before, after))
     _log_statuses(changed, after)
     # A change that HAProxy refused is planned again in every reconciliation.
@@ -196,7 +197,8 @@ def _log_statuses(changed: list[tuple[str, Status, NodeHealth]], after: Snapshot
 
 
 def _log_pools(before: Snapshot, after: Snapshot, with_new_statuses: set[str]) -> None:
-    """Summarise each pool after startup, and after its nodes have changed, once HAProxy has caught up."""
+    """Log a summary line for each pool at startup, and whenever its nodes have changed. The line is delayed until
+    HAProxy has applied the pool's pending changes."""
     if not after.ready or after.running is None or after.refused:
         return
     changed = with_new_statuses | _pools_changed_by(before.plan)
@@ -231,8 +233,12 @@ def _summarise(row: PoolRow) -> str:
 
 
 def _log_withheld(before: Snapshot, after: Snapshot) -> None:
-    """Log withheld changes with one line per backend and rule, whenever that set of changes differs. One line per
-    change would be too many: they may cover all nodes of a large pool, and differ at every reconciliation."""
+    """Log the changes to HAProxy that safety checks block, with one line per backend and safety rule. A line is logged
+    again only when its set of changes differs.
+
+    One line per change would flood the log: the changes may cover all nodes of a large pool, and differ at every
+    reconciliation.
+    """
     known = _withheld(before.plan)
     for group, items in _withheld(after.plan).items():
         if items.keys() == known.get(group, {}).keys():

@@ -28,10 +28,13 @@ M = TypeVar("M", Counter, Gauge, Histogram)
 
 
 class Telemetry:
-    """One daemon's metrics. There are no globals: two daemons in a process do not mix.
+    """One daemon's Prometheus metrics. They are not global, so two daemons in one process keep separate metrics.
 
-    `state` collects the rest at each scrape. `lateness` is the probes' start delay in seconds, `in_flight` the number of
-    running probes; `haproxy_starts` and `task_restarts` (by task) count restarts after a failure."""
+    - `state`: collects the metrics that are computed from the daemon's snapshot at each scrape.
+    - `lateness`: how many seconds late the probes start.
+    - `in_flight`: the number of running probes.
+    - `haproxy_starts`, `task_restarts`: the restarts of HAProxy and of each daemon task after a failure.
+    """
 
     def __init__(self, *, clock: Clock, version: str) -> None:
         self.registry = own = CollectorRegistry()

@@ -1,5 +1,8 @@
-"""Metrics collected at scrape time, so that ages keep growing while the reconciler hangs, and the labels of removed
-pools disappear. Absent components, such as a cluster, have no metrics."""
+"""Metrics that are computed from the daemon's state at each scrape.
+
+Computing them that late keeps age metrics growing while the reconciler hangs, and makes the labels of removed pools
+disappear. A component that is not in use, such as clustering, has no metrics.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,8 @@ _SERVING = {Standing.SERVES, Standing.REPLACES}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabelValues:
-    """The allowed label values: methods by kind, rules, and the active version by kind."""
+    """The values that the active policies allow in metric labels. `methods` has the method names for each kind of node,
+    and `rules` the names of firewall rules. `versions` has the active policy version for each kind."""
 
     methods: Mapping[str, frozenset[str]] = field(default_factory=dict)
     rules: frozenset[str] = frozenset()
@@ -37,20 +41,24 @@ class LabelValues:
 
 
 NO_CLUSTER = GatewaysDocument(me=None)
-"""No cluster."""
+"""The empty list of gateways that stands for a gateway outside any cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures:
-    """Scrape-time inputs besides the latest snapshot.
+    """The inputs of the metrics that the daemon's snapshot lacks. They are gathered for each scrape.
 
-    `lost_lines` counts lost access log lines; `firing` has the severities of the firing alerts, and `waiting` the queued
-    alerts per channel; `certificate_ends` is the listener certificate's expiry, None without one. `names` and `counts`
-    belong to the policies; `counts` are HAProxy's tables, None while they are unreadable."""
+    - `lost_lines`: the number of access log lines that were lost.
+    - `firing`: the severity of each firing alert.
+    - `waiting`: the number of queued alerts, by channel.
+    - `certificate_ends`: when the listener's TLS certificate expires; None without a certificate.
+    - `names`: the label values that the policies allow.
+    - `counts`: the policies' counters from HAProxy's tables; None while they are unreadable.
+    """
 
     faults: Sequence[str] = ()
     lost_lines: int = 0
-    dropped_lines: int = 0  # of the daemon's own log
+    dropped_lines: int = 0  # lines dropped from the daemon's own log, as opposed to the access log
     gateways: GatewaysDocument = NO_CLUSTER
     subscriptions: SubscriptionsView | None = None
     firing: Sequence[Severity] = ()
@@ -101,7 +109,8 @@ def _alerts(figures: Figures) -> Iterator[Family]:
 
 
 def _links(snapshot: Snapshot, now: Instant) -> Iterator[Family]:
-    """The registry, its sources, and HAProxy."""
+    """Yield the metrics that show whether the registry and HAProxy are reachable, and how old the data from the
+    registry and from service discovery is."""
     yield family("nodegate_pass_age_seconds", max(0.0, now - snapshot.at))
     yield family("nodegate_registry_up", snapshot.registry_error is None)
     yield family("nodegate_haproxy_up", snapshot.haproxy_error is None)
@@ -226,7 +235,7 @@ def _cluster(document: GatewaysDocument) -> Iterator[Family]:
 
 
 def _subscriptions(view: SubscriptionsView) -> Iterator[Family]:
-    """By pool, for those that accept subscriptions."""
+    """Yield the metrics about WebSockets, subscriptions and filters, for each pool that accepts subscriptions."""
     pools = view.pools
     websockets = {pool: counts.websockets for pool, counts in pools.items()}
     yield family("nodegate_websockets", websockets)

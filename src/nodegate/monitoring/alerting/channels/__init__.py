@@ -23,7 +23,8 @@ from nodegate.core.views.events import TestRow
 from nodegate.monitoring.alerting.notices import Document, test_document
 
 Environment = Callable[[], Mapping[str, str]]
-"""Returns the current environment for child processes: nodes may name new key variables at any time."""
+"""A function that returns the environment for child processes. It is called each time, because variables with nodes'
+API keys are left out, and nodes can be added at any time."""
 
 
 def _inherited() -> Mapping[str, str]:
@@ -31,14 +32,21 @@ def _inherited() -> Mapping[str, str]:
 
 
 class Channel(ABC):
-    """Sends documents to one receiver. Settings that violate `needs`, `takes`, `url_fault` or `missing` are rejected
-    with their line number before a channel is created."""
+    """The base class of alert channels. An instance sends notifications to one receiver, such as a webhook.
+
+    A subclass describes its settings with `needs`, `takes`, `url_fault` and `missing`. Invalid settings are rejected
+    with their line number before a channel is created.
+    """
 
     needs: ClassVar[tuple[str, ...]] = ("url", "url_file")
-    """Settings of which exactly one is required: `url` (any scheme that `url_fault` accepts), `url_file`, `to`,
-    `command`. A kind that needs another one adds it to `nodegate.common.settings.alerts.ChannelSettings`."""
+    """The settings that can name this channel's receiver; the operator must set exactly one of them.
+
+    Choose from `url`, `url_file`, `to` and `command`. A `url` may have any scheme that `url_fault` accepts. Any other
+    setting must first be added to `nodegate.common.settings.alerts.ChannelSettings`.
+    """
     takes: ClassVar[tuple[str, ...]] = ()
-    """Optional settings; all kinds also have `timeout`, `severity` and `resolved`."""
+    """The optional settings that this kind of channel accepts, besides `timeout`, `severity` and `resolved`, which all
+    channels accept."""
 
     def __init__(
         self,
@@ -46,7 +54,8 @@ class Channel(ABC):
         mail: MailSettings = MailSettings(),  # noqa: B008 -- frozen
         environ: Environment = _inherited,
     ) -> None:
-        """`mail` is for channels that send mail, `environ` for those that run programs."""
+        """Create a channel from its `settings`. Channels that send email use the server in `mail`. Channels that run a
+        program get its environment from `environ`."""
         self.settings = settings
         self.mail = mail
         self.environ = environ
@@ -63,9 +72,15 @@ class Channel(ABC):
 
     @abstractmethod
     async def deliver(self, document: Document, number: str) -> None:
-        """Send one document, which covers many alerts, or none in a test (docs/reference/alerts.md lists its fields;
-        `title` is one line, `text` the full message). `number` is the same for every attempt. Raises NodegateError if
-        it was not accepted; it is then retried, except after Refused."""
+        """Send one notification to the receiver.
+
+        `document` describes several alerts, or none if it is a test. Its `title` is one line and its `text` is the full
+        message; docs/reference/alerts.md lists all fields. `number` identifies the delivery, and is the same for every
+        attempt.
+
+        Raises NodegateError if the receiver does not accept it. The delivery is then retried, unless the error is
+        Refused.
+        """
 
     def url(self) -> str:
         """The URL, read at each use, so that a changed file needs no restart. Raises Unavailable."""

@@ -37,7 +37,8 @@ class AppriseChannel(Channel):
         return f"a channel of kind 'apprise' needs the extra `alerts`: {install_command('apprise>=2.4,<3')}"
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Raises Unavailable, with apprise's message, unless the service accepts it within `timeout` seconds."""
+        """Send the notification through apprise. Raises Unavailable, with apprise's message, unless the service accepts
+        it within the channel's configured timeout."""
         url = self.url()
         apprise = await asyncio.to_thread(_load, url)
         title, _, text = as_text(document).partition("\n")

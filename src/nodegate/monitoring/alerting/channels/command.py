@@ -17,7 +17,8 @@ class CommandChannel(Channel):
     needs = ("command",)
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Raises Unavailable if it cannot start, times out, or exits with a non-zero status."""
+        """Run the operator's program with `document` as JSON on its standard input. Raises Unavailable if the program
+        cannot start, times out, or exits with a non-zero status."""
         command = self.settings.command
         timeout = self.settings.timeout
         variables = {"STATUS": document["status"], "RULE": document["rule"], "SEVERITY": document["severity"]}

@@ -16,8 +16,8 @@ log = logging.getLogger("nodegate.alerts")
 
 
 class EmailChannel(Channel):
-    """Mails through the server of `[mail]`, one to each recipient, so that one bad address does not affect the
-    others."""
+    """Sends alerts by email, through the server in the `[mail]` settings. Each recipient gets a separate mail, so that
+    one bad address does not affect the others."""
 
     needs = ("to",)
 
@@ -32,8 +32,8 @@ class EmailChannel(Channel):
         return "a channel of kind 'email' needs a mail server: set mail.server"
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Send the mails that were not accepted yet. Raises Refused when the remaining recipients will never be
-        accepted, TryLater while some recipients can be tried again."""
+        """Mail the notification to each recipient who did not get it in an earlier attempt. Raises TryLater if a mail
+        failed temporarily. Otherwise, raises Refused if a mail was rejected permanently."""
         done = self._done.get(number, frozenset())
         failure: NodegateError | None = None
         refusal: Refused | None = None

@@ -1,4 +1,4 @@
-"""Webhook channels: POST the document itself, or in Slack's format."""
+"""Alert channels that POST each notification to a URL, either in nodegate's JSON format or in Slack's."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ from nodegate.monitoring.outbox import TryLater
 SIGNATURE = "X-Nodegate-Signature"
 """`t=SECONDS,v1=HEX`: HMAC-SHA256 of `SECONDS.BODY`. The time is signed too, to prevent replays."""
 DELIVERY = "X-Nodegate-Delivery"
-"""The delivery's number: the same for every attempt, so that a receiver can deduplicate."""
+"""The HTTP header with a notification's id. The id is the same for every attempt, so that a receiver can drop
+duplicates."""
 MAX_QUOTED_BYTES = 300
 """Bytes of a response that messages quote."""
 
@@ -37,8 +38,11 @@ class WebhookChannel(Channel):
         return document
 
     async def deliver(self, document: Document, number: str) -> None:
-        """Raises TryLater, with the receiver's `Retry-After`, for a non-2xx response, and Unavailable for none.
-        Redirects are not followed: whoever can redirect could read the alerts."""
+        """POST the notification to the webhook.
+
+        Raises TryLater, with the receiver's `Retry-After`, for a non-2xx response. Raises Unavailable if there is no
+        response. Redirects are not followed, because they could send the alerts to somebody else.
+        """
         url = self.url()
         key = read_secret(self.settings.secret, self.settings.secret_file)
         body = payload(self.body(document)).encode()
@@ -49,13 +53,14 @@ class WebhookChannel(Channel):
         try:
             await self._post(url, body, headers, proxy)
         except Unavailable as error:
-            # Without a TLS tunnel, an error status may come from the proxy. One with `Retry-After` is taken to be the
-            # receiver's, because a proxy that refuses a request sends none.
+            # Decide whether the error came from the receiver or from the proxy. Over plain HTTP, either can send an
+            # error status. A status with `Retry-After` counts as the receiver's, because a proxy that refuses a request
+            # does not send that header.
             is_tunnelled = urlsplit(url).scheme == "https"
             is_from_receiver = isinstance(error, TryLater) and (is_tunnelled or error.retry_after > 0)
             if proxy is None or is_from_receiver:
                 raise
-            # Try without the proxy, because the proxy variable may be meant for other programs.
+            # Retry with a direct connection, because the proxy in the environment may be meant for other programs.
             try:
                 await self._post(url, body, headers, None)
             except TryLater:
