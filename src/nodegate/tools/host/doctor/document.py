@@ -88,7 +88,7 @@ def load_document(path: Path) -> tuple[DoctorDocument, Document]:
 
 
 def silenced(audit: Audit, silences: tuple[Silence, ...], *, today: date) -> Audit:
-    """Mark the audit's results with the reasons of the host's active silences."""
+    """Return `audit` with each result marked as silenced, with the reason, if an unexpired silence covers it."""
     reasons = {
         item.rule: f"{item.reason} (until {item.until})"
         for item in silences

@@ -56,7 +56,7 @@ def first_requests() -> dict[str, dict[str, object]]:
     found = {}
     for kind, adapter in adapters().items():
         requests = adapter.ask(Node(id="audited", url="http://audited", kind=kind), ())
-        if requests and not requests[0].http2:  # an adapter that failed to load returns no requests
+        if requests and not requests[0].http2:  # the list is empty if the code for this kind failed to load
             found[kind] = as_json(requests[0])
     return found
 

@@ -26,9 +26,10 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """The result of one rule on one host.
+    """The result of one audit rule on one host.
 
-    `text` is the finding, or the reason why there is none. A `silenced` result is shown but not counted."""
+    `text` says what was observed, or why the rule could not be checked. `silenced` holds the operator's reason for
+    ignoring the result, which is then shown but not counted."""
 
     rule: Rule
     state: State
@@ -70,7 +71,9 @@ class Expect:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostFacts:
-    """The script's output, `{"name": {"value": …} | {"unknown": reason}}`, and the time of the audit."""
+    """The facts gathered on one host, and the time of the audit (`now`).
+
+    `values` maps each fact's name to `{"value": …}`, or to `{"unknown": reason}` if it could not be gathered."""
 
     values: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     now: Instant

@@ -33,9 +33,9 @@ class Firewall:
         return self.action_for(PUBLIC_SOURCES, port=port)
 
     def action_for(self, sources: tuple[str, ...], *, protocol: int = TCP, port: int = 0) -> FirewallAction:
-        """The most permissive action for packets from any of `sources`.
+        """Decide what the firewall does with packets from `sources`. The result is ACCEPT if any of them gets through.
 
-        The kernel's ruleset decides. If it is inconclusive (iptables modules), the front ends are consulted.
+        The kernel's ruleset decides. If it uses unsupported iptables modules, the rules of ufw or firewalld decide.
         """
         packets = [
             Packet(source=source, interface=interface, protocol=protocol, port=port)
@@ -106,7 +106,7 @@ def listens(facts: HostFacts, port: int) -> bool:
 
 
 def external_state(facts: HostFacts, port: int) -> Any:
-    """The port's state from outside: `open`, `refused` or `filtered`; None if it was not tested."""
+    """The result of connecting to `port` from another machine: `open`, `refused`, `filtered`, or None if not tried."""
     tried = facts.maybe("outside")
     if tried is None:
         return None

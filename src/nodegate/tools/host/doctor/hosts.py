@@ -25,10 +25,11 @@ CLOSED = "kex_exchange_identification"
 PENALTY_HINT = (
     "the connection is closed at once. After failed logins a host does so for half a minute: try again then"
 )
-"""OpenSSH penalises failed logins since 9.8, as in Debian 13 (`PerSourcePenalties` in sshd_config(5))."""
+"""The advice if sshd closes the connection at once. OpenSSH 9.8 and newer, as in Debian 13, briefly blocks an address
+after failed logins (`PerSourcePenalties` in sshd_config(5))."""
 
 CONNECT_TIMEOUT = 10
-"""Seconds."""
+"""Seconds that ssh may take to connect to a host."""
 GATHER_TIMEOUT = 60.0
 """Seconds allowed for gathering all facts of a host, which typically takes two."""
 MAX_OUTPUT = 32_000_000
@@ -159,7 +160,8 @@ def _last_line(text: str) -> str:
 
 
 _EXTRA_MODULES = ("nodegate.common.errors", "nodegate.tools.host.sockets.inetdiag")
-"""nodegate modules that need a newer Python; their facts are omitted if the import fails."""
+"""Modules from outside the `gather` package that are sent to the audited host too. If its Python is too old to import
+them, only the facts that need them are omitted."""
 
 _SCRIPT_TEMPLATE = """\
 import sys

@@ -21,7 +21,7 @@ _TARGETS = {
     "NFQUEUE": "queue",
 }
 _IGNORED = {"-m", "--comment", "--limit", "--limit-burst"}
-"""Options that do not affect the verdict for a single packet. Rate limits are assumed not to be reached."""
+"""iptables options that do not decide whether a single packet passes. Rate limits are assumed not to be reached."""
 
 
 def translate(family: str, text: str) -> Iterator[Json]:
@@ -59,7 +59,7 @@ def _statements(family: str, options: str, chains: set[str]) -> Iterator[Json]:
                 yield {verdict: {"target": value}}
             elif value in _TARGETS:
                 yield {_TARGETS[value]: None}
-            return  # the remaining options are the target's
+            return  # any further options configure the `-j` or `-g` target, and are not matches
         if option not in _IGNORED:
             left, right = _match(family, option, value)
             operator = "!=" if negated else "=="

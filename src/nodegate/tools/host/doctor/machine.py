@@ -69,7 +69,7 @@ def time_service(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 
 def time_synchronized(facts: HostFacts, expect: Expect) -> CheckResult:
-    """Check the kernel's status, and the offset from the checking machine's clock."""
+    """Check that the kernel reports a synchronised clock, and that the time is close to the auditing machine's."""
     ahead = facts.maybe("clock_ahead") or 0.0
     if abs(ahead) > expect.wanted.clock_difference:
         direction = "ahead of" if ahead > 0 else "behind"
@@ -97,7 +97,8 @@ _UPGRADES = {
     "origins": "security is not among its origins",
     "source": "apt has no source of security upgrades",
 }
-"""The problem to report for each fact that is false. Hosts with dnf do not report the last three facts."""
+"""Messages about automatic security upgrades, keyed by the gathered flag whose being false causes them. Only hosts with
+apt report `lists`, `origins` and `source`."""
 
 
 def upgrades(facts: HostFacts, _expect: Expect) -> CheckResult:

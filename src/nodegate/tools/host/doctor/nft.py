@@ -50,8 +50,8 @@ _LIMITS = {"limit", "quota", "ct count"}
 _BY_ADDRESS = {"set", "meter"}
 """Statements that keep per-address counters."""
 _NO_VERDICT = {"counter", "log", "comment", "mangle", "notrack", "flow"} | _LIMITS | _BY_ADDRESS
-"""Statements without a verdict. Limits are assumed not to be reached: an occasional packet passes, and `over`
-rules do not apply to it."""
+"""nftables statements that neither accept nor drop a packet. Rate limits are among them, because the simulated packet
+is assumed to be within every limit."""
 _TRACKED = {"state": "new", "status": "none"}
 """The conntrack values of a first packet."""
 _MAX_DEPTH = 64
@@ -127,7 +127,8 @@ class Ruleset:
     def _rule(
         self, key: Key, statements: Iterable[Mapping[str, Any]], packet: Packet, depth: int
     ) -> set[End]:
-        otherwise: set[End] = set()  # the outcome if an uncertain match fails: Step.NEXT
+        # Step.NEXT (go on to the next rule) is added to this set once it is uncertain whether this rule matches.
+        otherwise: set[End] = set()
         for item in statements:
             name, value = next(iter(item.items()))
             if name == "match":
@@ -148,7 +149,8 @@ class Ruleset:
             elif name == "vmap":
                 return otherwise | self._vmap(key, value, packet, depth)
             elif name not in _NO_VERDICT:
-                otherwise = {Step.NEXT}  # an unsupported statement, such as xt, may or may not match
+                # An unsupported statement, such as an iptables module, may skip this rule.
+                otherwise = {Step.NEXT}
         return {Step.NEXT}
 
     def _vmap(self, key: Key, value: Mapping[str, Any], packet: Packet, depth: int) -> set[End]:
@@ -185,7 +187,8 @@ class Ruleset:
 
 def _skips_rule(name: str, value: Any, packet: Packet) -> bool:
     """True if the statement skips the rest of its rule for this packet."""
-    if name == "reject":  # nft's listing omits the family if the reject type implies it
+    # A reject type such as icmpv6 implies a match on the protocol, which nft does not list.
+    if name == "reject":
         applicable = {
             "icmp": packet.version == 4,
             "icmpv6": packet.version == 6,
@@ -229,7 +232,8 @@ def _value(left: Any, packet: Packet) -> str | int | None:
         return "ip6" if packet.version == 6 else "ip"
     if meta in {"iif", "iifname"}:
         return packet.interface
-    if "fib" in left:  # assume a return route and a local destination
+    # For a routing lookup (`fib`), assume that the packet is for this host and passes the reverse path check.
+    if "fib" in left:
         if left["fib"].get("result") == "type":
             return "local"
         return packet.interface

@@ -50,7 +50,9 @@ def firewall_persistent(facts: HostFacts, _expect: Expect) -> CheckResult:
 
 
 def firewall_published(facts: HostFacts, expect: Expect) -> CheckResult | None:
-    """No published port but the gateway's is reachable. An unanswered external probe overrides the rules."""
+    """Check that no port forwarded past the firewall, as by Docker, is reachable, except the gateway's client port.
+
+    A port counts as unreachable if a connection attempt from another machine got no reply."""
     ruleset = kernel_rules(facts)
     if ruleset is None:
         facts.get("nftables")  # raises Inconclusive with the reason why the fact is unknown
@@ -77,10 +79,10 @@ def firewall_node_closed(facts: HostFacts, expect: Expect) -> CheckResult:
 
 
 def _closed(facts: HostFacts, port: int) -> CheckResult:
-    """Check that a port is closed, combining listeners, firewall rules and the external probe.
+    """Check that the public cannot reach `port`, using listeners, firewall rules and a connection test from outside.
 
-    A successful connection from the operator's own address proves nothing if the rules drop public sources.
-    A failed connection is stronger evidence than the rules.
+    If the rules drop public sources, the check passes even if the test connected: its address may be allowlisted. If
+    the test could not connect, the check passes whatever the rules say.
     """
     external = external_state(facts, port)
     published = is_published(kernel_rules(facts), port)
@@ -104,7 +106,10 @@ def _closed(facts: HostFacts, port: int) -> CheckResult:
 
 
 def firewall_clients_open(facts: HostFacts, expect: Expect) -> CheckResult | None:
-    """Clients can reach the gateway's port. Applies only if a gateway listens on it or has it mapped."""
+    """Check that clients can reach the gateway's port.
+
+    Skipped if nothing listens on it, unless this is a gateway host on which the port is open through port forwarding.
+    """
     port = expect.wanted.client_port
     external = external_state(facts, port)
     nobody_listens = all(item["port"] != port for item in facts.get("listeners"))
@@ -159,7 +164,7 @@ def ssh_root_login(facts: HostFacts, expect: Expect) -> CheckResult:
 
 
 def ssh_passwords(facts: HostFacts, expect: Expect) -> CheckResult:
-    """Check the configuration, and the methods that the running daemon offers."""
+    """Check that SSH refuses passwords, both in its configuration and in the methods that the running sshd offers."""
     offers = facts.maybe("ssh_offers") or ()
     if weak := [word for word in offers if word in {"password", "keyboard-interactive"}]:
         return bad(f"the daemon offers {format_list(weak)}")
@@ -218,7 +223,9 @@ def ssh_daemon(facts: HostFacts, _expect: Expect) -> CheckResult:
 
 
 def selinux_ssh_port(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """SSH's ports have the SELinux label. This applies in permissive mode too, which a reboot may end."""
+    """Check that SELinux labels all of SSH's ports `ssh_port_t`, without which sshd may not listen on them.
+
+    Permissive mode is checked too, because the host may be enforcing after a reboot."""
     state = facts.get("selinux")
     if state is None or state["mode"] == "disabled":
         return None

@@ -14,14 +14,17 @@ OK = 0
 WARNING = 1
 CRITICAL = 2
 UNKNOWN = 3
-"""Nagios exit codes. A host that could not be audited yields `Unavailable` (4)."""
+"""The Nagios exit code for a result that could not be determined. If a whole host could not be audited, the exit code
+is 4 instead."""
 
 SARIF = "https://json.schemastore.org/sarif-2.1.0.json"
 _LEVELS = {Severity.INFO: "note", Severity.WARNING: "warning", Severity.CRITICAL: "error"}
 
 
 def exit_code(audits: Iterable[Audit]) -> int:
-    """By precedence: critical 2, host not audited 4, warning 1, unknown 3, else 0. Ignores info and silenced results."""
+    """Return the exit code for all audits. Silenced results and failures of severity `info` are ignored.
+
+    The first that applies wins: 2 (critical failure), 4 (host not audited), 1 (warning), 3 (unknown result), 0."""
     found = list(audits)
     counted = [result for audit in found for result in audit.results if result.silenced is None]
     broken = {result.rule.severity for result in counted if result.state is State.FAIL}
@@ -117,7 +120,7 @@ def _sarif_rule(rule: Rule) -> dict[str, Any]:
 
 
 def _sarif_result(host: str, result: Result, index: int) -> dict[str, Any]:
-    """Only the kind `fail` has a severity `level`; all others must use `none` (SARIF 3.27.10)."""
+    """Convert a rule's result to SARIF. Only a failure may have a `level` other than `none` (SARIF 3.27.10)."""
     result_kind = "review" if result.state is State.UNKNOWN else result.state.value
     level = "none"
     if result.state is State.FAIL:

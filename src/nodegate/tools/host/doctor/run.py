@@ -25,7 +25,7 @@ from nodegate.tools.host.doctor.hosts import Host, address_of, offered_methods, 
 from nodegate.tools.host.doctor.published import published_ports
 
 MAX_CONCURRENT_HOSTS = 16
-"""Each host costs one ssh process and a few seconds of waiting."""
+"""The most hosts to audit at once. Each needs one ssh process and takes a few seconds."""
 MAX_PUBLISHED_PROBES = 32
 """Maximum published ports to probe from outside. Any further ones are judged by the firewall rules alone."""
 MAX_ROUNDS = 4
@@ -103,7 +103,9 @@ async def _facts(host: Host, prober: Host | None, expect: Expect) -> Values:
 
 
 async def _outside(host: Host, prober: Host | None, expect: Expect, values: Mapping[str, Any]) -> Values:
-    """Probe the host from outside. The local machine can only be probed by another host."""
+    """Test the ports and the API of `host` from the machine `prober` (None: this one), and return the facts found.
+
+    If `host` is this machine and there is no `prober`, the facts are unknown."""
     if prober is None and host.is_local:
         unknown = {"unknown": "a host cannot see itself from outside: name another one with --from HOST"}
         return {"outside": unknown, "exposed": unknown}
@@ -129,7 +131,7 @@ async def _outside(host: Host, prober: Host | None, expect: Expect, values: Mapp
     statuses = {
         str(port): found[0][0]
         if isinstance(found[0], list)
-        else str(found[0])  # a status or an error message
+        else str(found[0])  # the first request failed, so report its error message instead of a status
         for port, found in responses.items()
         if found
     }
@@ -155,7 +157,9 @@ async def _probe(prober: Host, params: Mapping[str, object]) -> dict[str, Any]:
 
 
 async def _collect_responses(prober: Host, target: str, port: int, kind: str) -> list[Any]:
-    """Send the kind's exposure requests to a port. Returns `probe_target`'s responses; failures are strings."""
+    """Send the requests that reveal which commands a node of this `kind` accepts, from `prober` to `target`'s `port`.
+
+    Returns one entry per request: `[status, base64 body]`, or an error message."""
     found: list[Any] = []
     rounds = MAX_ROUNDS if has_exposure_check(kind) else 0
     for _ in range(rounds):
@@ -171,7 +175,9 @@ async def _collect_responses(prober: Host, target: str, port: int, kind: str) ->
 
 
 async def _exposed(responses: Mapping[int, Sequence[Any]], kind: str) -> dict[str, Any]:
-    """The commands that any open port accepts. Raises NodegateError if that is inconclusive."""
+    """Work out which commands are publicly accepted, from each port's `responses` to the test requests.
+
+    Returns the ports (`asked`) and the `commands`. Raises NodegateError if the responses are inconclusive."""
     commands = [
         command
         for port, found in responses.items()
@@ -196,9 +202,10 @@ async def _fact(pending: Awaitable[Any]) -> dict[str, Any]:
 
 
 def clock_ahead(values: Mapping[str, Any], began: float, ended: float) -> dict[str, Any]:
-    """The host's clock offset in seconds (positive: ahead).
+    """Compute how many seconds the host's clock is ahead of this machine's (negative: behind), from the host's facts.
 
-    The offset is 0 if the host's time lies between `began` and `ended`, the local times of the query."""
+    `began` and `ended` are the local times around the gathering of those facts. Any host time between them counts as 0.
+    """
     try:
         remote_time = float(values["identity"]["value"]["now"])
     except (KeyError, TypeError, ValueError):

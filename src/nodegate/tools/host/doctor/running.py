@@ -59,8 +59,9 @@ def gateway_runs(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 
 def gateway_answers(facts: HostFacts, expect: Expect) -> CheckResult | None:
-    """The gateway responds locally and, if probed, from outside (a mapped port responds only from outside).
-    The firewall is checked by `firewall_clients_open`."""
+    """Check that the gateway responds to a request from its own host and, if one was sent, from another machine.
+
+    A response to the other machine is enough if nothing listens locally, as with a forwarded port."""
     probe = facts.get("answers")["gateway"]
     port = expect.wanted.client_port
     if probe is None and not facts.get("units")["gateway"]:
@@ -82,7 +83,7 @@ def gateway_clients(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 
 def _has_node(facts: HostFacts) -> bool:
-    """True if a node is expected here. Only a gateway host may have none."""
+    """True if the host should run a node: it has no gateway, or its gateway's settings list a local node."""
     return bool(facts.get("expected")["node"] or not facts.get("units")["gateway"])
 
 
@@ -108,8 +109,10 @@ def _unit_problem(unit: Mapping[str, Any]) -> str:
 
 
 def _check_local_probe(facts: HostFacts, probe: Any, port: int) -> CheckResult:
-    """Evaluate a local probe. Raises Inconclusive if nothing listens on a default port and the gateway's settings,
-    which may name another, are unreadable."""
+    """Judge `probe`, the result of a request that the host sent to its own `port` (None: nothing listens there).
+
+    Raises Inconclusive if nothing listens on a default port and nodegate.toml is unreadable: it may set another port.
+    """
     unread = (facts.maybe("expected") or {}).get("unread")
     if probe is None and unread and port in {WANTED.client_port, WANTED.node_port}:
         raise Inconclusive(unread)
@@ -265,7 +268,8 @@ def haproxy_fixes(facts: HostFacts, _expect: Expect) -> CheckResult | None:
         return None
     if versions["haproxy_fault"] is not None:
         return bad(versions["haproxy_fault"])
-    # Raises Inconclusive if it is unknown whether HAProxy is packaged: nodegate never warns about a package's age.
+    # Raise Inconclusive if it is unknown whether HAProxy is from a package. nodegate never warns about the age of a
+    # packaged HAProxy, so the absence of a warning would prove nothing.
     facts.get("haproxy_package")
     return good(versions["haproxy"])
 
@@ -297,7 +301,9 @@ def haproxy_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 
 def haproxy_node_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """TLS to nodes does not use the bundled HAProxy. Skipped if the fact is unknown, which `haproxy_tls` reports."""
+    """Check that the HAProxy bundled with nodegate is not used for TLS connections to nodes.
+
+    Skipped if the TLS settings could not be gathered, because the check `haproxy_tls` already reports that."""
     servers = [server for server in facts.maybe("tls_servers") or () if server.get("node_hosts")]
     if not servers:
         return None

@@ -86,7 +86,7 @@ def _among(ports: str, port: int) -> bool:
 
 
 def _from(source: str, packet: Packet) -> bool:
-    # A rule without ports appends its protocol to the source.
+    # Strip a protocol suffix such as `/tcp`, which ufw appends to the source address if a rule has no ports.
     network = re.sub(r"/[a-z]+$", "", source.split(maxsplit=1)[0])
     try:
         return network == "Anywhere" or ip_address(packet.source) in ip_network(network, strict=False)
@@ -120,7 +120,7 @@ class Firewalld:
             return FirewallAction.DROP
         ports = [word.removesuffix("/tcp") for word in zone["ports"].split() if word.endswith("/tcp")]
         ports += [str(_SERVICES[name]) for name in services if name in _SERVICES]
-        # Rules with a source do not apply to public addresses.
+        # Add the ports of rich rules, except rules limited to a source address: those do not open a port to the public.
         ports += [port for rule in rich.splitlines() if "source " not in rule for port in _RICH.findall(rule)]
         if zone["target"] == "ACCEPT" or any(_among(port, packet.port) for port in ports):
             return FirewallAction.ACCEPT

@@ -58,7 +58,7 @@ def keepalived(_params: Mapping[str, Any]) -> dict[str, Any] | None:
 
 
 def _block(text: str, name: str) -> list[str]:
-    """The first word of each line in the `name` blocks, without prefix length."""
+    """List the IP addresses in all `name { … }` blocks of a keepalived.conf, without suffixes such as `/24`."""
     blocks = re.findall(name + r"\s*\{([^}]*)\}", re.sub(r"[#!].*", "", text))
     words = (line.split() for block in blocks for line in block.splitlines())
     return [line[0].partition("/")[0] for line in words if line]
@@ -89,7 +89,9 @@ def _optional_output(*command: str) -> str:
 
 
 def sockets(params: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Control sockets of HAProxy and nodegate: path, mode, and whether a parent directory is closed to others."""
+    """List the Unix control sockets of HAProxy and nodegate, with their paths and permission bits.
+
+    Each entry also says whether a parent directory keeps other users away from the socket."""
     states = [*_STATES, *params.get("states", ())]
     found: list[dict[str, Any]] = []
     for line in read("/proc/net/unix").splitlines()[1:]:
@@ -112,14 +114,17 @@ def dominant_client(params: Mapping[str, Any]) -> list[str] | None:
 
 
 def tls_servers(params: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """The `program` of each gateway's running HAProxy, the `addresses` on which it serves TLS to clients, and the
-    `node_hosts` to which it connects with TLS."""
+    """Describe the TLS use of each HAProxy that runs for a gateway on this host.
+
+    Each entry has HAProxy's executable (`program`), its TLS listeners (`addresses`), and the nodes that it reaches over
+    TLS (`node_hosts`)."""
     configs = {os.path.join(state, "haproxy/haproxy.cfg") for state in (*_STATES, *params.get("states", ()))}
     running: set[tuple[str, str]] = set()
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with suppress(OSError):  # the process has exited
             program, *arguments = read(f"/proc/{pid}/cmdline").split("\0")
-            if "-W" in arguments:  # HAProxy's master-worker mode; an editor may name the file too
+            # Require HAProxy's -W flag, to exclude other programs that name the config file, such as an editor.
+            if "-W" in arguments:
                 running.update((program, config) for config in configs.intersection(arguments))
     return [
         {"program": program, "addresses": _TLS_BIND.findall(read(config)), "node_hosts": _tls_nodes(config)}
@@ -165,7 +170,7 @@ def _socket(path: Path) -> dict[str, Any]:
 
 
 def secrets(params: Mapping[str, Any]) -> dict[str, Any]:
-    """Path and mode of files with secrets, and the files that this user cannot read (`closed`)."""
+    """Find files with secrets. `files` has the path and mode of each; `closed` lists those this user cannot read."""
     patterns = [*_SECRETS, *params.get("secrets", ())]
     for state in (*_STATES, *params.get("states", ())):
         patterns += [f"{state}/{name}" for name in _STATE_SECRETS]

@@ -41,9 +41,10 @@ def ssh_listeners(_params: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def ssh_daemon(_params: Mapping[str, Any]) -> dict[str, Any]:
-    """When sshd last read its configuration files, and when each of them changed, in seconds since the epoch.
+    """Return when sshd last read its configuration (`read_at`), and each config file's mtime (`changed`).
 
-    A reload keeps the process and its start time, but counts as a state change of the unit, as a start does.
+    Times are in seconds since the epoch. `read_at` is the last state change of sshd's systemd unit, because the
+    process's start time would miss a reload.
     """
     files = [Path("/etc/ssh/sshd_config"), *sorted(Path("/etc/ssh/sshd_config.d").glob("*.conf"))]
     changed = {str(path): path.stat().st_mtime for path in files if path.exists()}
@@ -52,7 +53,7 @@ def ssh_daemon(_params: Mapping[str, Any]) -> dict[str, Any]:
     for unit in ("ssh.service", "sshd.service"):
         facts = show(unit, "MainPID", "StateChangeTimestampMonotonic")
         if int(facts.get("MainPID") or 0):
-            # ExecReload's start time would work too, but `systemctl daemon-reload` clears it.
+            # Use the unit's last state change. systemd also records the last reload, but `daemon-reload` erases that.
             since_boot = int(facts.get("StateChangeTimestampMonotonic") or 0) / 1e6
             read_at = time.time() - time.clock_gettime(time.CLOCK_MONOTONIC) + since_boot
             return {"read_at": read_at, "changed": changed}

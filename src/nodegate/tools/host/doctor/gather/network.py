@@ -135,7 +135,7 @@ def firewalld(_params: Mapping[str, Any]) -> dict[str, str]:
 def firewall_at_boot(_params: Mapping[str, Any]) -> dict[str, bool]:
     on = enabled(tuple(unit for units in _FIREWALLS.values() for unit in units))
     found = {name: any(unit in on for unit in units) for name, units in _FIREWALLS.items()}
-    # ufw's package enables the unit, which loads nothing until `ufw enable`.
+    # Check ufw.conf too: ufw's unit is enabled on installation, but loads no rules until `ufw enable` is run.
     try:
         found["ufw"] = found["ufw"] and bool(re.search(r"(?im)^ENABLED=[\"']?yes", read("/etc/ufw/ufw.conf")))
     except FileNotFoundError:
@@ -144,7 +144,9 @@ def firewall_at_boot(_params: Mapping[str, Any]) -> dict[str, bool]:
 
 
 def firewall_files_open(_params: Mapping[str, Any]) -> dict[str, str]:
-    """The rule files that would leave the host open after a reboot, by firewall: they drop and include nothing."""
+    """Map each firewall to the rule file that it loads at boot, if that file would leave the host open.
+
+    A file counts as open if it has no `drop`, `reject` or `include`."""
     found = {}
     for name, paths in _RULE_FILES.items():
         for path in paths:

@@ -55,7 +55,8 @@ def _apt_updates(package: str) -> dict[str, Any]:
     text = run("apt-cache", *_APT_READ_ONLY, "policy", package)
     policy = pairs(text, ":")
     pending = policy["Candidate"] not in {policy["Installed"], "(none)"}
-    # Asterisks mark the installed version. Its repositories follow, before dpkg's own status file.
+    # Find out whether a repository offers the installed version. `apt-cache policy` marks that version with `***`, and
+    # lists its repositories on the next lines, before dpkg's status file.
     repository = re.search(r"(?m)^ \*\*\* .*\n.* Packages$", text)
     return {
         "update": policy["Candidate"] if pending else None,

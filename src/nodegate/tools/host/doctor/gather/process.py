@@ -100,8 +100,9 @@ def descriptors_of(process: str) -> dict[str, int | None]:
 
 
 def node_sockets(params: Mapping[str, Any]) -> dict[str, int | None]:
-    """Count connections on the node's API port, in its network namespace: established, in CLOSE_WAIT, and with an
-    unread request. `owed` counts those unanswered for OWED_AFTER or longer (None if inet_diag is unavailable)."""
+    """Count the connections to the node's API port: `established`, in `close_wait`, and with an `unread` request.
+
+    `owed` counts those whose request has had no response for OWED_AFTER seconds; None if the kernel cannot tell."""
     pid = find(params)["pid"]
     rows = [row for row in tcp_table(pid) if row["port"] == params["node_port"]]
     established, left = (
@@ -110,14 +111,16 @@ def node_sockets(params: Mapping[str, Any]) -> dict[str, int | None]:
     return {
         "established": len(established),
         "close_wait": len(left),
-        # The client's FIN counts as one byte.
+        # In CLOSE_WAIT, the client's FIN counts as one unread byte, so a request needs more than one.
         "unread": sum(count > 0 for count in established) + sum(count > 1 for count in left),
         "owed": _owed(pid, params["node_port"]),
     }
 
 
 def _owed(pid: int, port: int) -> int | None:
-    """Query inet_diag in the node's network namespace. Entering another namespace needs root."""
+    """Count the connections to `port` whose request has had no response for OWED_AFTER seconds; None if unknown.
+
+    Only root can look into the network namespace of the process `pid` if that differs from this process's."""
     try:
         from nodegate.tools.host.sockets.inetdiag import InetDiag
 

@@ -28,16 +28,19 @@ _LOOPBACKS_OF = {
 
 
 def resolved(params: Mapping[str, Any]) -> dict[str, Any]:
-    """Return `params` with the ports and the kind from this host's nodegate.toml.
+    """Return the audit's `params` with the ports and the node kind that this host's nodegate.toml specifies.
 
-    A value that the operator has changed from its default in `params["usual"]` is kept."""
+    `params["usual"]` holds the defaults. A parameter that differs from its default is the operator's choice, and stays.
+    """
     usual = params.get("usual", {})
     found = {name: value for name, value in _configured().items() if params.get(name) == usual.get(name)}
     return {**params, **found}
 
 
 def _configured() -> dict[str, Any]:
-    """Read nodegate.toml. Empty without a gateway; `unread` holds the reason if the file is unreadable."""
+    """Read the gateway's port, and its local node's port, path and kind, from this host's nodegate.toml.
+
+    Returns an empty dict if there is no such file, and `{"unread": reason}` if it cannot be read."""
     try:
         text = read(SETTINGS).lstrip("\ufeff")
         import tomllib
@@ -67,13 +70,15 @@ def _configured() -> dict[str, Any]:
 
 
 def expected(params: Mapping[str, Any]) -> dict[str, Any]:
-    """The ports and the kind that the rules should expect. `node` is true if the gateway has a node on this host."""
+    """Report the ports and the node kind that the audit should expect on this host.
+
+    The result's key `node` is true if nodegate.toml lists a node on this same host."""
     names = ("client_port", "node_port", "kind", "no_certificate", "unread")
     return {**{name: params[name] for name in names if name in params}, "node": "node_path" in params}
 
 
 def units(params: Mapping[str, Any]) -> dict[str, Any]:
-    """The states of the `node` unit (None if unknown) and of the existing `gateway` units."""
+    """Report systemd unit states: the node's under the key `node` (None if not found), nodegate's under `gateway`."""
     named_unit = params.get("unit")
     names = [named_unit] if named_unit else list(UNITS)
     if not named_unit:
