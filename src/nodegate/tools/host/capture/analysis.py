@@ -88,7 +88,9 @@ class Analysis:
 
     @staticmethod
     def _is_new(connection: Conversation, seq: int) -> bool:
-        """A SYN with a different sequence number starts a new connection; one merely captured late does not."""
+        """True if a SYN with the sequence number `seq` starts a new connection between the same addresses and ports.
+
+        That is the case if `connection` has closed, or if it began with another sequence number."""
         return connection.closed is not None or (connection.started is not None and connection.started != seq)
 
     def _start(self, key: Key, before: Conversation | None) -> Conversation:

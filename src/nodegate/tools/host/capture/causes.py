@@ -18,15 +18,16 @@ from nodegate.tools.host.capture.tally import OTHERS, UnansweredGroup
 
 APPROVE = "getTransactionsToApprove"
 LOCKED = frozenset({"attachToTangle", "findTransactions", "getTips", "getTrytes"})
-"""Commands that share a lock with APPROVE: the synchronized methods of IRI's API."""
+"""IRI commands that wait for the same lock as getTransactionsToApprove, because they are synchronized methods."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cause:
-    """A reason why requests hang.
+    """A reason why requests hang, with advice for the operator.
 
-    `rule` is the policy rule that refuses such requests (as in X-Nodegate-Rule), and `key` is its setting in the
-    shipped policy of `kind`. Both may be empty. `{see}` in the advice expands to a reference to them."""
+    `rule` names the firewall rule that refuses such requests, as in the header X-Nodegate-Rule. `key` is that rule's
+    setting in the default policy for the node kind `kind`. Both may be empty. The placeholder `{see}` in `advice` is
+    replaced with a reference to the rule and its setting."""
 
     name: str
     summary: str = ""
@@ -90,11 +91,13 @@ CLOSED = Cause(
 )
 
 MIN_HANG_SECONDS = 5.0
-"""A request that waited this long before the node closed its connection was hanging anyway."""
+"""If the node closes a connection after a request has waited this long, the diagnosis is a hang, not the close."""
 
 
 def findings_of(groups: list[UnansweredGroup], commands: Collection[str] = ()) -> tuple[CaptureFinding, ...]:
-    """One finding per unanswered command, most frequent first. `commands` (all seen) identify the node's kind."""
+    """Diagnose each group of unanswered requests. A stall of IRI's lock comes first, then the largest groups.
+
+    `commands` are all command names in the capture, from which the node's kind is guessed."""
     stalled = any(_cause(group, False, ()) is STALL for group in groups)
     found = [_finding(group, _cause(group, stalled, commands)) for group in groups]
     return tuple(sorted(found, key=lambda finding: (finding.cause != STALL.name, -finding.count)))
@@ -135,9 +138,9 @@ def _finding(group: UnansweredGroup, cause: Cause) -> CaptureFinding:
 
 
 def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
-    """Derive the cause of a hanging `command` from the shipped policy that lists the most of `commands`.
+    """Explain why `command` hangs, if a default firewall policy denies it or classes it as expensive; else None.
 
-    Returns None if no policy lists any of them, or if the method is neither denied nor expensive."""
+    `commands` are all command names in the capture. The policy that knows the most of them is used."""
     known = {
         policy.kind: sum(_method(policy, name) is not None for name in commands) for policy in _policies()
     }
@@ -146,7 +149,8 @@ def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
         return None
     name = _method(policy, command)
     if name is None and (command == OTHERS or (" " in command) != (policy.form == "rest")):
-        return None  # a path or the overflow bucket, not a method name
+        # The policy cannot judge "(others)", or a name in another style (path or method) than its own.
+        return None
     if name is None:
         method = policy.unlisted
     else:

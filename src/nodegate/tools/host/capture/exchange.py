@@ -1,8 +1,9 @@
 """Request/response pairing on one connection, and detection of unanswered requests.
 
-Detection does not rely on parsed responses, because a capture with 1 % packet loss lacks thousands of them. Each
-request records a mark: the client's acknowledgement number when it began. It is unanswered if and only if the
-server sent no byte beyond that mark. Acknowledgements are cumulative, so lost packets cannot hide a response.
+Detection does not rely on parsed responses, because a capture with 1 % packet loss lacks thousands of them. Instead,
+each request records a mark: the TCP acknowledgement number that the client sent with the request's start. A request is
+unanswered if and only if the server sent no byte beyond that mark. Acknowledgements are cumulative, so lost packets
+cannot hide a response.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class Conversation:
             acked = other.unwrap(ack)
             other.acknowledged(acked, now)
             other.catch_up(now)
-        # Even an empty server packet proves, by its sequence number, that the preceding bytes exist.
+        # Track the server's empty packets too: their sequence numbers show how much it has sent, even if data was lost.
         if size if is_client else not flags & RST:
             own.segment(own.unwrap(seq), data, size, acked, now)
         if flags & (FIN | RST):
@@ -82,7 +83,7 @@ class Conversation:
             self._book.unfinished += 1
 
     def settle(self, now: float) -> None:
-        """Flush both streams, then record the remaining requests as unanswered."""
+        """Parse all buffered data in both directions, then record the requests without a response as unanswered."""
         self.finish()
         outcome, when = self._outcome(now)
         for request in self.open:
@@ -147,13 +148,15 @@ class Conversation:
         self.open.append(request)
 
     def _on_response(self, status: int, position: int, time: float) -> None:
-        """Pair a response that began at `position`. In a complete capture it belongs to the oldest request. After
-        loss it belongs to the latest possible one, and the responses to earlier requests were lost."""
+        """Match the response that starts at `position` in the server's byte stream with a pending request.
+
+        Without packet loss, that is the oldest request. After loss, it is the newest request sent before the response,
+        and the responses to older requests count as missing from the capture."""
         if not self._exact:
             while len(self.open) > 1 and self.open[1].mark <= position:
                 self._book.record_unpaired(self.open.popleft())
         if not self.open or self.open[0].mark > position:
-            # Captures reorder packets, so the request may follow its response.
+            # Keep the response for later: captures reorder packets, so its request may still appear.
             self._exact = False
             self._early.append((position, status, time))
             self._book.answers_alone += 1
@@ -171,9 +174,9 @@ class Conversation:
             self._latest = None
 
     def _has_response(self, request: Request) -> bool:
-        """True if the server has sent data beyond the request's mark, although no response was parsed.
+        """True if the server has sent data since the request, which implies a response that the capture missed.
 
-        A single sequence number is not enough: it may be the server's FIN, if the capture lost that packet."""
+        The server's sequence number must have advanced by more than one, because a FIN alone advances it by one."""
         responses = self._streams.get("server")
         if responses is None or (self._exact and responses.whole):
             return False

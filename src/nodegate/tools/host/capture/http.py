@@ -18,8 +18,8 @@ RESPONSE_START = re.compile(rb"HTTP/1\.[01] [1-5]\d\d")
 LENGTH = re.compile(rb"\r\ncontent-length:[ \t]*(\d{1,10})[ \t]*\r\n", re.IGNORECASE)
 OFFER = re.compile(rb"\r\nupgrade(?=:[ \t]*h2c)", re.IGNORECASE)
 IGNORED = b"\r\nx-grade"
-"""Replacement for the `Upgrade: h2c` header name, which Java's client sends in its first request. Nodes decline the
-upgrade, but the parser would treat the body as HTTP/2."""
+"""Overwrites the name of an `Upgrade: h2c` header, so that the parser does not treat the request's body as HTTP/2.
+Java's client sends that header in its first request, but nodes decline the upgrade."""
 EXPECT = re.compile(rb"\r\nexpect:[ \t]*100-continue", re.IGNORECASE)
 HEAD_END = b"\r\n\r\n"
 MAX_HEAD = 65536
@@ -54,7 +54,9 @@ class Parser(ABC):
 
     @abstractmethod
     def feed(self, data: bytes, start: int, ack: int, time: float) -> None:
-        """Parse the segment at position `start` and timestamp `time`; `ack` is a position in the other direction."""
+        """Parse the payload of one TCP segment, which begins at position `start` of this direction's byte stream.
+
+        `ack` is the position that the segment acknowledges in the opposite direction, and `time` is its timestamp."""
 
     @property
     def unfinished(self) -> bool:
@@ -109,7 +111,7 @@ class Parser(ABC):
             self._lost = False
 
     def _upgraded(self, remainder: bytes) -> None:
-        """Handle a switch to an unsupported protocol; `remainder` follows the upgrade message."""
+        """Stop parsing, because the connection has left HTTP/1. `remainder` is the data after the upgrade message."""
         self._deaf = True
         self.loss()
 
@@ -119,9 +121,10 @@ class Parser(ABC):
 
 
 class RequestParser(Parser):
-    """Calls `complete(method, target, body, body size, mark, time)` for each request.
+    """Parses the client's bytes, and calls `complete(method, target, body, body size, mark, time)` for each request.
 
-    `mark` is the client's acknowledged position at the start of the request, or at its end with `100 Continue`.
+    `mark` is the earliest position in the server's byte stream at which the response can begin. It is the client's TCP
+    acknowledgement at the start of the request, or at the end of a request that expects `100 Continue`.
     """
 
     _begins = REQUEST_START

@@ -73,7 +73,7 @@ class FileSource(_Source):
 
     def stop(self) -> None:
         """Stop after the data received so far. Safe to call from a signal handler."""
-        # Ctrl-C also stops tcpdump, which then flushes its buffer.
+        # Keep reading briefly: Ctrl-C also stops tcpdump, which then writes out the packets in its buffer.
         self._end = time.monotonic() + STOP_GRACE_SECONDS
 
     def _open(self) -> int:
@@ -127,7 +127,7 @@ class InterfaceSource(_Source):
         """Yield batches of frames, and an empty one after `wait` idle seconds.
 
         Raises Refused without CAP_NET_RAW, NotFound for an unknown interface, and Unavailable for other errors."""
-        # The socket is opened here, not in `__init__`, because only by now is Ctrl-C handled cleanly.
+        # Open the socket here, not in `__init__`: the caller's Ctrl-C handler must be in place before capturing starts.
         with _open(self._interface, self._ports) as sock:
             sock.setblocking(False)
             while self._end is None or time.monotonic() < self._end:

@@ -128,7 +128,7 @@ def _cooked2(data: bytes) -> int | None:
         return None
     (kind,) = _SHORT(data, 0)
     if kind in TAGS:
-        # The inner EtherType follows the 20-byte header and the 2-byte tag.
+        # A VLAN-tagged frame has its real EtherType at offset 22, after the 20-byte header and the 2-byte tag.
         return _tagged(22, data)
     return 20 if kind in {IPV4, IPV6} else None
 

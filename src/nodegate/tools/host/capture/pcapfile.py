@@ -110,7 +110,7 @@ class _Pcap:
         """Yield each complete frame with its end offset. Raises _DamageError."""
         position = 0
         if self._link is None:
-            # The upper bits indicate whether frames end with a checksum, which does no harm here.
+            # Mask out the link type's upper bits. They say whether frames end with a checksum, which is ignored anyway.
             self._link = Struct(self._order + "I").unpack_from(data, 20)[0] & 0x0FFFFFFF
             position = 24
             yield None, position

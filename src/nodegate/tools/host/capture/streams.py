@@ -8,10 +8,10 @@ from __future__ import annotations
 from nodegate.tools.host.capture.http import Parser
 
 GRACE = 0.05
-"""Seconds to wait for bytes that are already acknowledged. Captures reorder packets that were handled on different
-cores, by far less than this."""
+"""Seconds to wait for bytes that were acknowledged but are not in the capture yet, before they count as lost. A capture
+reorders packets that different cores have handled, but by far less than this time."""
 MAX_HELD = 256
-"""Buffered out-of-order segments; a 64 KB window holds 45."""
+"""The most out-of-order segments to buffer before a gap counts as lost. A full 64 KB window is only 45 segments."""
 MAX_HELD_BYTES = 1 << 20
 WRAP = 1 << 32
 HALF = 1 << 31

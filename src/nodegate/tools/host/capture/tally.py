@@ -11,11 +11,11 @@ from itertools import accumulate, count
 from typing import NamedTuple
 
 MAX_COMMANDS = 500
-"""Commands with their own row; the others count as OTHERS. A hostile client can invent names."""
+"""The most command names to count separately, since a hostile client can invent names. The rest share one row."""
 MAX_CLIENTS = 20_000
 """Clients tracked individually."""
 MAX_SENDERS = 200_000
-"""Tracked (client, command) pairs."""
+"""The most (client, command) pairs to remember, which bounds the memory for counting each command's clients."""
 CLOSED_BY_NODE = "the node closed the connection"
 OTHERS = "(others)"
 STEPS = 32
@@ -65,7 +65,7 @@ class Request:
 
 
 class Ended(NamedTuple):
-    """A finished request for the top lists; `seconds` comes first so that the tuple sorts by it."""
+    """An entry in a ranking of finished requests by duration. `seconds` is the first field, so tuples sort by it."""
 
     seconds: float
     number: int
@@ -117,7 +117,7 @@ class CaptureStats:
         self._numbers = count()
 
     def copy(self) -> CaptureStats:
-        """A copy in which pending requests can be recorded without affecting later results."""
+        """Copy the statistics, so that an interim report can count pending requests without changing the original."""
         found = copy(self)
         found.commands = {name: copy(tally) for name, tally in self.commands.items()}
         found.silent = {key: copy(silence) for key, silence in self.silent.items()}
@@ -188,7 +188,7 @@ class CaptureStats:
         self._keep(self.given_up, seconds, request, outcome)
 
     def record_pending(self, request: Request, seconds: float, after: float) -> None:
-        """Record a pending request, as unanswered if it has waited `after` seconds."""
+        """Count a request that has waited `seconds` so far: as unanswered from `after` seconds on, else as pending."""
         if seconds >= after:
             self.record_unanswered(request, "it waits", seconds)
             return
