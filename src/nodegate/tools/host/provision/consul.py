@@ -72,8 +72,8 @@ def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str
         build.file(path, text, owner="consul", mode="0600")
     old_ca = rotation.old_ca if rotation and step is not Step.REVOKE else ""
     build.file(CA_FILE, old_ca + secrets.ca.certificate, owner="consul", mode="0600")
-    # Consul reads join.json only at startup, but a change does not restart it: while a lost server is being replaced,
-    # restarting another one would lose the quorum.
+    # A change of the server list in join.json deliberately does not restart Consul, which reads it only at startup. The
+    # list changes when a lost server is replaced, and restarting another server then would lose the quorum.
     servers = {"retry_join": [_join_address(required_address(each)) for each in fleet.servers]}
     build.file(f"{FOLDER}/join.json", _json(servers), owner="consul", mode="0640")
     cluster: dict[str, object] = {
@@ -93,7 +93,8 @@ def _add_membership(build: Build, secrets: Secrets, *, modern: bool) -> list[str
     build.variables["nodehost_consul"] = cluster
     if step is not Step.TRUST:
         return [CA_FILE, *files]
-    # In the first step of a rotation, the host keeps its current secrets, and a reload adds the new CA.
+    # In the first step of a secret rotation, the host keeps its current secret files. It only learns to trust the new
+    # CA, for which a reload of Consul is enough.
     for file in build.variables["nodehost_part_files"]:
         if file["path"] in {GOSSIP_FILE, TOKEN_PATH, *files}:
             file["keep"] = True
@@ -115,13 +116,14 @@ def _secret_files(build: Build, secrets: Secrets, *, modern: bool) -> dict[str, 
         files[f"{TLS}/cert.pem"] = secrets.servers[host.name].certificate
         files[f"{TLS}/key.pem"] = secrets.servers[host.name].key
     files[TOKENS_FILE] = _json({"acl": {"tokens": tokens}})
-    # Written even without a node, so that removing the node changes the file, and Consul restarts and deregisters it.
+    # Write node.json even on a host without a node. Removing the node then changes the file, which restarts Consul and
+    # so deregisters the node.
     files[f"{FOLDER}/node.json"] = _json({"services": _node_services(build, secrets)})
     return files
 
 
 def _server(build: Build, secrets: Secrets) -> dict[str, object]:
-    """The variables with which a server reconciles the cluster's gossip key, ACL policies and tokens."""
+    """The Ansible variables for a Consul server: the gossip key, ACL policies and tokens that the cluster must have."""
     return {
         "name": acl.member_name(build.host),
         "count": len(build.fleet.servers),
@@ -136,9 +138,9 @@ def _server(build: Build, secrets: Secrets) -> dict[str, object]:
 
 
 def _gateway(build: Build, secrets: Secrets) -> dict[str, str] | None:
-    """The variables that identify the gateway's services in Consul, and its token.
+    """The Ansible variables that name the gateway's Consul token and identify the services that it registers.
 
-    None if the host has no gateway, or if the gateway does not use the provisioned token."""
+    None if the host has no gateway, or if the gateway uses a token that provisioning did not make."""
     settings = build.inputs.settings
     if settings is None or "gateway" not in build.fleet.parts(build.host):
         return None
@@ -175,9 +177,9 @@ def _json(document: object) -> str:
     return json.dumps(document, indent=2) + "\n"
 
 
-# Consul's manual advises deleting server_metadata.json to let a server rejoin after server_rejoin_age_max. Raising that
-# setting instead would restart every server, and releases that predate it would reject it. See
-# https://developer.hashicorp.com/consul/docs/reference/agent/configuration-file/general
+# Lets a Consul server rejoin after it was down for longer than server_rejoin_age_max, by deleting server_metadata.json
+# as the manual advises. Raising that setting instead would restart every server, and older releases would reject it.
+# See https://developer.hashicorp.com/consul/docs/reference/agent/configuration-file/general
 REJOIN_DROP_IN = """\
 # Written by `nodegate provision`. A server that was off for longer than server_rejoin_age_max, a week, starts only
 # without this file. The limit keeps retired servers out, which the other hosts' firewalls do here.

@@ -22,7 +22,8 @@ from nodegate.tools.host.rules import WANTED
 
 Port = Annotated[int, Field(ge=1, le=65535)]
 _OWN = re.compile(r"nodegate\s*(\[[a-z, ]+\])?")
-"""Matches `nodegate` with optional extras. That means the running nodegate, since no package index has one."""
+"""Matches the pip requirement `nodegate` with optional extras. No package index has nodegate, so this requirement
+stands for the nodegate that runs the provisioning."""
 
 IRI_PEER_PORT = 15600
 
@@ -79,7 +80,7 @@ _FILE_NAME = r"[A-Za-z0-9_][A-Za-z0-9._+-]{0,200}"
 FileName = Annotated[str, _matching(_FILE_NAME, "a file name without a folder")]
 Checksum = Annotated[
     str,
-    # GitHub shows checksums with this prefix.
+    # Accept a checksum copied from GitHub, which shows it with the prefix `sha256:`.
     AfterValidator(lambda text: text.lower().removeprefix("sha256:")),
     _matching(r"([0-9a-f]{64})?", "a SHA-256 checksum of 64 hexadecimal digits"),
 ]
@@ -144,12 +145,14 @@ class Opening(Section):
 
 
 class Firewall(Section):
-    """The host's ufw or firewalld, otherwise nftables, with the ports allowed here and by the other tables.
+    """The fleet file's `[firewall]`. Rules go into the host's ufw or firewalld if it uses one, else into nftables.
 
-    Empty `ssh_from` allows SSH from anywhere. `tor_exits` is a file with one address per line, from which new
-    connections other than SSH are dropped. `rollback` is the number of seconds after which a host that its new rules
-    lock out restores the old ones: enough for a login over a slow link, and short enough to wait for.
-    What arrives on `trusted_interfaces`, such as the bridges of containers, reaches every port.
+    `open` lists ports besides those that the host's services need. Empty `ssh_from` allows SSH from anywhere.
+    `tor_exits` is a file with one address per line; those addresses may open only SSH connections. Traffic on
+    `trusted_interfaces`, such as container bridges, reaches every port.
+
+    If the new rules lock provisioning out, the host restores the old ones after `rollback` seconds. The default is long
+    enough for a login over a slow link, and short enough to wait for.
     """
 
     ssh_from: tuple[Network, ...] = ()
@@ -170,14 +173,16 @@ class System(Section):
 
 
 class Node(Section):
-    """The node: IRI from a jar, one of KINDS, or any command. It runs as the user `name`, with data in /var/lib/NAME.
+    """The fleet file's `[node]`: the node software to run, as the user `name`, with data in /var/lib/NAME.
 
-    `jar` is a local file, run by `java`, which `java_package` installs (empty: already installed). `command` is an
-    absolute program path with arguments; `program` is a local file uploaded to that path. `files` maps names in the
-    data directory to local files. `api_from` lists the hosts (gateways) that may reach the API and `grpc_port`; if
-    it is empty, the API listens on loopback only. `peer_ports` are public. `memory` limits the whole unit.
-    `snapshot` is the network whose latest snapshot an IOTA Rebased node restores if it has no database. With
-    `archive`, it prunes nothing.
+    - `jar`: IRI's local jar file, which `java` runs. `java_package` installs Java (empty: already installed).
+    - `command`: an absolute program path with arguments. `program` is a local file to upload to that path.
+    - `files`: maps names in the data directory to local files.
+    - `api_from`: the gateways that may reach the API and `grpc_port`. If empty, the API listens on loopback only.
+    - `peer_ports`: ports that are open to everybody.
+    - `memory`: the memory limit of the whole systemd unit.
+    - `snapshot`: the network whose latest snapshot an IOTA Rebased node restores if it has no database.
+    - `archive`: turns off an IOTA Rebased node's pruning.
     """
 
     name: User = "iri"
@@ -240,12 +245,14 @@ class Download(Section):
 
 
 class Gateway(Section):
-    """nodegate and its HAProxy, as two units. `config` is a local nodegate.toml, and `files` maps further names in
-    /etc/nodegate (certificates, tokens) to local files. Hosts get the running nodegate, unless `package` names
-    another for pip (a local wheel, a URL or a path on the host) or `program` names an installed one.
+    """The fleet file's `[gateway]`: nodegate and its HAProxy, installed as two systemd units.
 
-    With `domain`, each gateway gets a certificate for that name; `email` is the contact for the CA. With
-    `consul.servers`, `config` is optional."""
+    `config` is a local nodegate.toml; it is optional if `consul.servers` is set. `files` maps further names in
+    /etc/nodegate, such as certificates, to local files. With `domain`, each gateway gets a certificate for that name,
+    and `email` is the contact for the CA.
+
+    By default, hosts get a copy of the nodegate that runs the provisioning. `package` names another for pip: a local
+    wheel, a URL or a path on the host. `program` names a nodegate that is already installed on the host."""
 
     config: str | None = None
     domain: Domain | None = None
@@ -256,7 +263,7 @@ class Gateway(Section):
 
     @property
     def own_extras(self) -> str | None:
-        """The extras, such as `[dashboard]`, to install with the running nodegate; None if hosts get another one."""
+        """The pip extras to install, such as `[dashboard]`; None unless hosts get a copy of this nodegate."""
         found = None
         if not self.program:
             found = _OWN.fullmatch(self.package or "nodegate")
@@ -266,7 +273,7 @@ class Gateway(Section):
 
     @property
     def wheel(self) -> str | None:
-        """`package`, if it is a local wheel."""
+        """The path in the setting `package` if it names a local wheel file; otherwise None."""
         package = self.package or ""
         if package.endswith(".whl") and "://" not in package:
             return package
@@ -274,8 +281,9 @@ class Gateway(Section):
 
 
 class Keepalived(Section):
-    """A virtual IP for the hosts that run `keepalived`; the first one listed has the highest priority. `config` of
-    [gateway] must set gateway.health."""
+    """The fleet file's `[keepalived]`: a virtual IP that is shared by the hosts that run keepalived.
+
+    The host listed first has the highest priority. The gateways' nodegate.toml must set `gateway.health`."""
 
     addresses: tuple[str, ...]
     interface: str
@@ -286,11 +294,13 @@ class Keepalived(Section):
 
 
 class Consul(Section):
-    """Consul. `servers` names the hosts that become its servers, and provisioning then makes all secrets. For an
-    existing cluster, give `join` instead, with the local files `gossip_key` and `ca`.
+    """The fleet file's `[consul]`: either a new Consul cluster, or an existing one to join.
 
-    `binary` is uploaded to `program`; without it, `package` is installed (empty: nothing). `modern` selects the syntax
-    of Consul 1.15 and newer."""
+    For a new cluster, `servers` names the hosts that become its servers, and provisioning generates all secrets. For an
+    existing one, set `join` and the local files `gossip_key` and `ca`.
+
+    `binary` is a local Consul executable to upload to the path `program`. Without it, the Debian package `package` is
+    installed, unless that is empty. `modern` selects the configuration syntax of Consul 1.15 and newer."""
 
     servers: tuple[str, ...] = ()
     join: tuple[str, ...] | None = None
@@ -304,11 +314,12 @@ class Consul(Section):
 
 
 class Host(Section):
-    """One host; `runs` None means all configured parts. Values here override [ssh] and [node].
+    """One `[[hosts]]` entry of the fleet file. Its values override those in `[ssh]` and `[node]`.
 
-    `keep`, `adopt` and `give_up` say what happens to ports and paths that provisioning finds there and did not make.
-    `own` is the IP address on the host's interface at which the others reach it, if `address` is a name or behind NAT.
-    A `local` host is the machine that runs the command. Its SSH is hardened only from a new login with a key.
+    - `runs`: which of node, gateway, keepalived and consul to install (None: all that the fleet file configures).
+    - `keep`, `adopt`, `give_up`: existing ports and paths for provisioning to leave alone, take over or replace.
+    - `own`: the interface address at which other hosts reach this one, if `address` is a name or is behind NAT.
+    - `local`: this is the machine that runs the command. Its SSH is hardened only after a new login with a key.
     """
 
     name: Annotated[str, _matching(r"[A-Za-z0-9][A-Za-z0-9.-]{0,62}", "a host's name")]
@@ -330,7 +341,7 @@ class Host(Section):
 
 
 class Fleet(Section):
-    """The whole document."""
+    """A whole fleet file: the hosts to provision, and the software and settings that they get."""
 
     hosts: Annotated[tuple[Host, ...], Field(min_length=1)]
     ssh: Ssh
@@ -378,9 +389,11 @@ def draft(
     release: Release | None = None,
     keeps_node: bool = False,
 ) -> Mapping[str, str]:
-    """Generate fleet.toml and nodegate.toml, keyed by file name. `key` is the private SSH key, with KEY.pub beside
-    it; `first_user` is a user who can log in now. With `release`, an IOTA Rebased node's files are downloaded.
-    With `keeps_node`, the host's own node stays, and only its peer ports are opened."""
+    """Generate a starter fleet.toml and nodegate.toml for one host, and return their texts by file name.
+
+    `key` is the path of the private SSH key, with KEY.pub beside it. `first_user` is a user who can log in now. With
+    `release`, the fleet file downloads that release of the IOTA Rebased node. With `keeps_node`, it installs no node,
+    and only opens the peer ports of the node that the host already has."""
     text = json.dumps  # a JSON string is valid TOML
     known = KINDS.get(kind)
     if keeps_node:

@@ -113,7 +113,7 @@ def _fetch(download: Download, cache: Path, report: Report) -> Path:
 
 def _receive(download: Download, stream: IO[bytes]) -> None:
     def require_authentic(request: httpx.Request) -> None:
-        # Without a checksum only TLS protects the content, so this also applies to each redirect.
+        # Without a checksum, only TLS protects the download. Require HTTPS for every request, including redirects.
         if not download.sha256 and request.url.scheme != "https" and not is_loopback(request.url.host):
             raise UnusableFile(
                 f"--pin needs https, but {request.url.host} is plain HTTP: enter sha256 yourself"

@@ -34,7 +34,7 @@ ROLLBACK_TASK = "Say so"
 SELF_EXPLAINING = (ROLLBACK_TASK, "Wait for Consul")
 """Tasks whose message is written for the operator. It is shown as it is, without the task's name."""
 UNDONE = ("SSH and firewall", "Remove keys")
-"""Name fragments of the tasks whose changes are rolled back unless the rollback timer is stopped."""
+"""Parts of the names of the Ansible tasks that the host undoes by timer, unless the new SSH login is confirmed."""
 COMMIT_TASK = "Stop the timer"
 """The task that makes the SSH change permanent."""
 QUIET = ("Take the new way in", "Remember the way in", "Note what went wrong")
@@ -62,9 +62,11 @@ _CAUSES: tuple[tuple[str, str], ...] = (
 
 @dataclass(slots=True)
 class HostReport:
-    """One host's report. `changes` lists the tasks that changed something, in order. `login` is the ssh command for
-    the provisioned host, `moving` is true if it differs from the previous one, and `kept` if the rollback timer was
-    stopped."""
+    """The result of provisioning one host.
+
+    `changes` lists the Ansible tasks that changed something, in order. `login` is the ssh command for the provisioned
+    host, and `moving` is true if SSH's port changes. `kept` is true once the SSH and firewall changes are confirmed, so
+    that the host will not roll them back."""
 
     name: str
     outcome: HostOutcome = HostOutcome.SAME
@@ -76,9 +78,9 @@ class HostReport:
     moving: bool = False
     kept: bool = False
     is_local: bool = False
-    """True if the host is this machine. Its owner then confirms the new `login` by logging in with it."""
+    """True if the host is the machine that runs the command. The operator must then test the new SSH login by hand."""
     pending_steps: tuple[str, ...] = ()
-    """The names of the steps that the role's inspection has found necessary (`differences` in its `state.py`)."""
+    """The kinds of work, such as `packages`, that the Ansible role found necessary when it inspected the host."""
 
     @property
     def is_well(self) -> bool:

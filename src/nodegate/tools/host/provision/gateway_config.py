@@ -20,7 +20,8 @@ TOKEN_FILE = "consul-token"  # noqa: S105  # a file's name
 TOKEN_PATH = f"/etc/nodegate/{TOKEN_FILE}"
 CERTIFICATE_FILE = "certificate.pem"
 NAMED = "# cluster.name is this host's name in the fleet file.\n"
-"""Marks a nodegate.toml whose `cluster.name` provisioning has set. Hosts look for this text, so it must not change."""
+"""The comment added to a nodegate.toml in which provisioning has set `cluster.name`. Later runs search the host's file
+for this exact text, so it must not change."""
 
 
 def is_completed(fleet: Fleet) -> bool:
@@ -29,7 +30,7 @@ def is_completed(fleet: Fleet) -> bool:
 
 
 def completed(text: str, fleet: Fleet, host: Host) -> str:
-    """Add one host's settings for the cluster and for HTTPS to the valid TOML `text`."""
+    """Return the nodegate.toml `text` with the cluster and HTTPS settings that the fleet file implies for `host`."""
     assert fleet.gateway is not None
     if fleet.gateway.domain is not None:
         text = with_https(text)
@@ -43,7 +44,9 @@ def completed(text: str, fleet: Fleet, host: Host) -> str:
 
 
 def with_name(text: str, host: Host) -> str:
-    """Set `cluster.name` to the host's name in the fleet file. The default is not unique if hosts share a hostname."""
+    """Set `cluster.name` in the nodegate.toml `text` to the host's name in the fleet file, unless it is already set.
+
+    The setting's default is the machine's hostname, which several hosts may share."""
     if "name" in tomlkit.parse(text).get("cluster", {}):
         return text
     named = with_defaults(text, "cluster", {"name": host.name})

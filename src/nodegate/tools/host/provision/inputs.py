@@ -71,7 +71,7 @@ class Inputs:
     secrets: Secrets | None = None
     """The secrets of the Consul cluster, if provisioning builds one."""
     rotation: Rotation | None = None
-    """The state of the rotation, while `secrets` are replacing those that the hosts have."""
+    """The progress of replacing the hosts' Consul secrets with `secrets`; None if no such rotation is running."""
 
 
 def read_inputs(
@@ -79,10 +79,10 @@ def read_inputs(
 ) -> Inputs:
     """Load all files that the fleet file references.
 
-    `folder` receives generated files and must outlive the upload. `report` announces each download. Newly generated
-    secrets are not stored. With `rotates`, the secrets include their replacements.
+    `folder` receives generated files and must outlive the upload. `report` announces each download. Missing Consul
+    secrets are generated but not saved. With `rotates`, replacements for all Consul secrets are generated too.
 
-    Raises BadDocument with every missing or invalid file, and Unavailable like `own_wheel`."""
+    Raises BadDocument with every missing or invalid file, and Unavailable if nodegate's own wheel cannot be built."""
     fleet = source.fleet
     gateway = source.fleet.gateway
     consul = source.fleet.consul
@@ -139,7 +139,9 @@ def read_inputs(
 
 
 def _completed_settings(source: FleetFile, text: str, folder: Path) -> Settings:
-    """The settings of the first gateway, with paths as on its host. The others differ only in addresses."""
+    """Parse the nodegate.toml `text` as the fleet's first gateway will get it, with paths as on that host.
+
+    The result stands for all gateways, because their settings differ only in addresses."""
     fleet = source.fleet
     host = next(iter(fleet.running("gateway")), fleet.hosts[0])
     file = folder / "nodegate.toml"

@@ -38,7 +38,9 @@ class NodeKind:
     """The usual ports, apart from `port` and `grpc`, through which clients could bypass the gateway."""
 
     def defaults(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """Fill in defaults for [node]. A `command` means that the program is already on the host."""
+        """Return the `given` values of the fleet file's `[node]`, completed with this kind's defaults.
+
+        If `command` is given, there is no default `program` to upload, because the program is already on the host."""
         return {
             "name": self.name,
             "port": self.port,
@@ -71,4 +73,4 @@ KINDS: Mapping[str, NodeKind] = {
     ),
 }  # fmt: skip
 STOP_TIMEOUT = 60
-"""Shutdown timeout in seconds for other nodes."""
+"""Seconds that a node may take to shut down if its kind is not in KINDS: IRI, or a plain command."""

@@ -110,7 +110,8 @@ async def _find(fleet: Fleet, host: Host) -> SshLogin | str:
     problems = []
     for login, probe in zip(logins, probes, strict=True):
         if (problem := await probe) is None:
-            for other in probes:  # a hardened host drops packets to its old port, so do not wait for that
+            # Cancel the other probe: a hardened host drops packets to its old port, so it would only time out.
+            for other in probes:
                 other.cancel()
             return login
         problems.append(f"{host.address} port {login.port}: {problem}")

@@ -49,15 +49,18 @@ class Build:
         return self.source.fleet
 
     def begin(self, part: str) -> None:
-        """Start the record of a part of the host, such as the node. The role's `existing.py` describes its lists."""
+        """Start a new record of what one component of the host uses, such as the node or the gateway.
+
+        The record lists its units, paths, data folders, folders hidden by mounts, and ports, to detect conflicts on the
+        host."""
         self.add("parts", name=part, units=[], paths=[], data=[], hides=[], binds=[])
 
     def claim(self, kind: str, *values: object) -> None:
-        """Append `values` to the list `kind` (such as `paths` or `units`) of the current part."""
+        """Record that the component being built, such as the node, uses `values` of this `kind`, such as `paths`."""
         self.variables["nodehost_parts"][-1][kind].extend(values)
 
     def add(self, kind: str, **values: Any) -> None:
-        """Append an entry to `kind`: parts, users, directories, uploads, part_files or part_units."""
+        """Append `values` as one entry to the Ansible list variable `nodehost_<kind>`, such as `nodehost_users`."""
         self.variables[f"nodehost_{kind}"].append(values)
         if "path" in values:
             self.claim("paths", values["path"])
@@ -101,7 +104,7 @@ class Build:
         return [file.install for file in files]
 
     def render(self, table: str, render: Callable[[], tuple[Rendered, ...]]) -> tuple[Rendered, ...]:
-        """Run a renderer, and report its errors against the fleet file's `table`."""
+        """Call `render` to generate config files. Its errors are raised as BadDocument at the fleet file's `table`."""
         try:
             return render()
         except BadDocument as error:
@@ -138,7 +141,7 @@ def add_node(build: Build) -> None:
     build.directory(f"/var/log/{name}", owner=name, mode="0750")
     defaults = f"/etc/default/{name}"
     restart_on = [f"/etc/systemd/system/{name}.service", defaults, f"{defaults}-neighbours"]
-    # The role writes these files from its own templates.
+    # Record these paths as the node's explicitly, because the Ansible role writes them from its own templates.
     build.claim("paths", *restart_on, f"/etc/logrotate.d/{name}")
     if node.jar is not None:
         build.program(node.jar, jar_path(node), mode="0644")
@@ -172,7 +175,8 @@ def add_node(build: Build) -> None:
 
 
 def _add_ports(build: Build, node: Node) -> None:
-    if node.kind == "command":  # a command's ports only configure the firewall; it may not bind them
+    # An arbitrary command need not listen on its configured ports, which only open the firewall.
+    if node.kind == "command":
         return
     build.bind(api_host(node), node.port)
     for opening in node.peer_ports:
@@ -188,7 +192,9 @@ def _with_retention(build: Build, node: Node, name: str, config: str) -> str:
 
 
 def _add_snapshot(build: Build, node: Node, network: str) -> str:
-    """Install the snapshot tool and the start script. Returns the command that goes in front of the node's."""
+    """Add the snapshot tool, and a script that restores a snapshot before the node starts, to the host's files.
+
+    Returns the script's command line, to which the caller appends the node's own command."""
     paths = None
     if rebased.CONFIG in node.files:
         paths = rebased.restore_paths(build.inputs.uploads[node.files[rebased.CONFIG]].text)
@@ -209,7 +215,7 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
     if node.kind == "hornet" and neighbours is not None:
         peers = list(neighbours)
     if node.kind == "hornet":
-        # HORNET gets the fleet file's neighbours as arguments, and keeps those added on the host in peering.json.
+        # HORNET needs no neighbours file: it gets the fleet file's neighbours as arguments, and stores others itself.
         neighbours = None
     kind = KINDS.get(node.kind)
     environment = dict(node.environment)
@@ -233,13 +239,16 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
 
 
 def _home(node: Node, host: Host) -> str:
-    """The upstream data path at which the unit bind-mounts the node's data directory; empty if there is no mount."""
+    """The path at which the node software expects its data, so the unit must bind-mount the data directory there.
+
+    Empty if no mount is needed: the software expects no path, or the fleet file adopts that path as the data directory.
+    """
     kind = KINDS.get(node.kind)
     return kind.home if kind and kind.home not in host.adopt else ""
 
 
 def _data(node: Node, host: Host) -> str:
-    """The node's data directory. If the directory at the upstream default path is adopted, it is used in place."""
+    """The node's data directory: /var/lib/NAME, or the software's default path if the host's `adopt` lists that."""
     kind = KINDS.get(node.kind)
     return kind.home if kind and kind.home in host.adopt else data_path(node)
 
@@ -307,7 +316,7 @@ def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
         case "rebased":
             return ["--config-path", f"{KINDS['rebased'].home}/config/fullnode.yaml"]
         case "geth":
-            # geth rejects unknown Host headers; the firewall restricts the gateways instead.
+            # Let geth accept any Host header if remote gateways use the API. The firewall limits who can connect.
             names = "*" if node.api_from else "localhost"
             http = ["--http", "--http.addr", host, "--http.port", str(node.port), "--http.vhosts", names]
             return ["--datadir", data_path(node), *http]

@@ -37,7 +37,8 @@ if [ ! -e "$database/live" ]; then
 fi
 exec "$@"
 """
-"""The unit's main process. As `ExecStartPre`, the script would block `systemctl start` for the whole download."""
+"""A script that restores a snapshot if the node has no database, and then executes the node. It is the unit's main
+process, because as `ExecStartPre` it would block `systemctl start` for the whole download."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +50,9 @@ class Release:
     architecture: str
 
     def toml(self) -> str:
-        """Generate the remaining keys of the fleet file's `[node]`, followed by the downloads with empty checksums."""
+        """Generate the fleet file's TOML for this release: keys to append to `[node]`, then its `[[downloads]]`.
+
+        The checksums of the downloads are left empty."""
         tag = f"v{self.version.removeprefix('v')}"
         lines = [f'snapshot = "{self.network}"               # for all history, write archive = true instead']
         blobs = ["genesis.blob"]

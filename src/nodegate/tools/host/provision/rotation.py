@@ -13,7 +13,9 @@ from typing import NamedTuple
 
 
 class Step(StrEnum):
-    """A step, by its name in the role's `consul.py`. All hosts must finish one before the next begins."""
+    """A step in rotating Consul's secrets. All hosts must finish one step before the next begins.
+
+    The values must match those in the Ansible role's `consul.py`."""
 
     TRUST = "trust"
     USE = "use"
@@ -28,8 +30,10 @@ TITLES: Mapping[Step, str] = {
 
 
 class Rotation(NamedTuple):
-    """The state of a rotation: its current `step`, and the `old_ca`, which a new host must trust to reach the servers
-    that still have their old certificates."""
+    """The progress of replacing a Consul cluster's secrets.
+
+    `old_ca` is the CA certificate being replaced. A new host needs it to reach servers that still have old
+    certificates."""
 
     step: Step
     old_ca: str

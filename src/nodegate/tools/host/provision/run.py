@@ -94,7 +94,7 @@ def provision(
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """One run of the command, which may play the role several times."""
+    """One invocation of `nodegate provision`, which may start ansible-playbook several times."""
 
     program: Sequence[str]
     source: FleetFile
@@ -139,9 +139,9 @@ class _Run:
     def in_stages(
         self, hosts: Sequence[Host], secrets: Secrets | None, earlier: Mapping[str, HostReport] | None = None
     ) -> dict[str, HostReport]:
-        """Preview all hosts, store the `secrets`, and then change the hosts in a safe order.
+        """Do a dry run on all hosts, save Consul's `secrets`, and provision the hosts in an order that keeps quorum.
 
-        Returns the reports by host name, which extend those in `earlier`."""
+        Returns the reports by host name. Reports from `earlier` runs are continued instead of replaced."""
         silent = replace(self, options=replace(self.options, check=True, diff=False), watch=lambda _: None)
         preview = silent.together(hosts)
         reports = {}
@@ -150,7 +150,7 @@ class _Run:
             reports[name] = before if each.is_well else replace(each, changes=before.changes)
         obstacle = why_not_begin(self.source.fleet, preview, rotates=self.options.rotate)
         planned = stages(self.source.fleet, hosts, preview)
-        # Store the secrets only if hosts will change. Otherwise the file would no longer match the hosts.
+        # Save the secrets only if hosts are about to get them, so that the secrets file always matches the hosts.
         if secrets is not None and obstacle is None and planned:
             self.store(secrets)
         for stage in planned:
@@ -175,7 +175,9 @@ class _Run:
         earlier: Mapping[str, HostReport] | None = None,
         extra: Mapping[str, Any] | None = None,
     ) -> dict[str, HostReport]:
-        """Play the role on these hosts concurrently, with `extra` variables. The reports extend those in `earlier`."""
+        """Provision `hosts` concurrently with Ansible, passing the `extra` variables, and return the reports by name.
+
+        Reports from `earlier` runs are continued instead of replaced."""
         source = self.source
         progress = Progress(tuple(host.name for host in hosts))
         progress.hosts.update(earlier or {})
@@ -207,8 +209,10 @@ class _Run:
 def _by_first_user(
     source: FleetFile, hosts: Mapping[str, Mapping[str, Any]], progress: Progress
 ) -> dict[str, dict[str, Any]]:
-    """Select the hosts to retry as ssh.first_user, and reset their reports. These are already hardened but reject the
-    administrator, for example after `ssh.user` was changed."""
+    """Select the hosts that rejected the administrator's key, to retry them as the fleet file's `ssh.first_user`.
+
+    That happens on a hardened host after `ssh.user` was changed. Returns their new variables, and resets their reports.
+    """
     user = source.fleet.ssh.first_user
     found = {}
     for name, variables in hosts.items():
@@ -223,7 +227,7 @@ def playbook_program() -> tuple[str, ...]:
     """The command for ansible-playbook: this Python's, or the one in PATH. Raises Unavailable with what to install."""
     command: tuple[str, ...]
     if find_spec("ansible") is not None:
-        # As a module, because the services' copy of nodegate has Ansible's package without its programs.
+        # Run Ansible as a module: the environment that `nodegate install` copies has its package, but not its scripts.
         command = (sys.executable, "-P", "-m", "ansible.cli.playbook")
     elif program := shutil.which("ansible-playbook"):
         command = (program,)

@@ -79,10 +79,12 @@ def secrets_path(fleet_file: Path) -> Path:
 def load_secrets(
     path: Path, *, datacenter: str, servers: Collection[str], tokens: Collection[str], rotates: bool = False
 ) -> Secrets:
-    """Read the secrets file, and generate the server certificates and tokens that it lacks.
+    """Read Consul's secrets file, and generate any missing certificates for `servers` and any missing `tokens`.
 
-    With `rotates`, the replacements in `next` are generated too. Entries that are no longer named are dropped, so that
-    a later host of the same name does not inherit them. Raises BadDocument for a damaged file, and Unavailable."""
+    With `rotates`, a complete set of replacement secrets is generated in the result's `next`. Entries for other servers
+    and tokens are dropped, so that a later host of the same name does not inherit them.
+
+    Raises BadDocument for a damaged file, and Unavailable for an unreadable one."""
 
     def completed(known: Secrets | None) -> Secrets:
         if known is None:

@@ -1,6 +1,6 @@
 """The order in which a fleet's hosts are provisioned, so that Consul keeps its quorum. Pure.
 
-The order follows from a dry run on all hosts, in which the role reports the steps that depend on other hosts.
+The order is derived from a dry run. It shows which hosts will change, join the cluster or request a certificate.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ def needs_stages(fleet: Fleet) -> bool:
 
 
 def why_not_begin(fleet: Fleet, preview: Mapping[str, HostReport], *, rotates: bool = False) -> str | None:
-    """The reason why no host may be changed, or None if the run can begin."""
+    """The reason to change no host at all, judging by each host's dry run in `preview`; None if the run can begin."""
     for name, report in preview.items():
-        # The servers would revoke the tokens that this host still uses, or it would miss the new ones.
+        # This host has other Consul secrets than the secrets file. Going on would revoke the tokens that it uses.
         if OTHER_SECRETS in report.pending_steps:
             return f"waits until the file of secrets fits {name}"
         if rotates and not report.is_well:
@@ -55,10 +55,10 @@ def why_no_cluster(fleet: Fleet, preview: Mapping[str, HostReport]) -> str | Non
 
 
 def stages(fleet: Fleet, hosts: Sequence[Host], preview: Mapping[str, HostReport]) -> list[Stage]:
-    """The stages for those `hosts` that have changes.
+    """Group the hosts that the dry run `preview` would change into stages, which are provisioned one after another.
 
-    Running Consul servers go first, because their firewalls must admit a new server, and one at a time, to keep the
-    quorum. Certificates come last, because any gateway can receive the ACME challenge."""
+    Running Consul servers go first, because their firewalls must admit a new server. They go one at a time, to keep the
+    quorum. Certificates are requested last, because the ACME challenge may arrive at any of the gateways."""
     changing = [host for host in hosts if preview[host.name].outcome is HostOutcome.CHANGED]
     servers = [host for host in changing if host in fleet.servers]
     joining = tuple(host for host in servers if JOIN in preview[host.name].pending_steps)

@@ -102,7 +102,7 @@ def _add_gateway(build: Build) -> None:
             name = OWN
         if name is not None:
             wheel = build.inputs.uploads[name]
-            # Keyed by content, so that a different wheel of the same version is installed too.
+            # Name the directory after the wheel's checksum, so that a changed wheel of the same version is reinstalled.
             directory = f"{WHEEL}{wheel.sha256[:16]}"
             requirement = f"{directory}/{wheel.path.name}"
             build.directory(directory)
@@ -136,7 +136,8 @@ def _add_gateway_config(build: Build, path: str) -> None:
     if inputs.secrets is None:
         build.file(path, text, owner="nodegate", mode="0600")
     else:
-        # A gateway that joined the cluster without `cluster.name` keeps its default name.
+        # Do not rename a gateway that is already in the cluster under its default name. `former` tells the host to use
+        # the text without `cluster.name` if it has a Consul token and its nodegate.toml lacks the NAMED marker.
         former = {"content": text, "with_file": gateway_config.TOKEN_PATH, "without": gateway_config.NAMED}
         named = gateway_config.with_name(text, build.host)
         build.file(path, named, owner="nodegate", mode="0600", former=former)

@@ -57,10 +57,10 @@ def own_wheel(folder: Path, *, releases: Path) -> Path:
 
 
 def _package_files() -> dict[str, bytes]:
-    """The package's files, keyed by their paths in a wheel.
+    """Read the files of the running nodegate package, keyed by their paths in a wheel.
 
-    Guards for other architectures are omitted, because those in a checkout may be stale. So are `.shm` files, in which
-    a loaded guard notes the id of its shared memory."""
+    Native libraries for other CPU architectures are omitted, because those in a checkout may be stale. The `.shm`
+    files, in which a running gateway notes the id of its shared memory, are omitted too."""
     package = Path(nodegate.__file__).parent
     return {
         f"nodegate/{path.relative_to(package).as_posix()}": path.read_bytes()
@@ -79,7 +79,7 @@ def _missing_guards(release: Path, files: Mapping[str, bytes]) -> dict[str, byte
             guards = {
                 name: wheel.read(name) for name in names if _GUARD.fullmatch(name) and name not in files
             }
-            # Builds of different commits can have the same version number.
+            # Require identical Python sources, because builds of different commits can have the same version number.
             if guards and any(wheel.read(name) != files.get(name) for name in names if name.endswith(".py")):
                 message = (
                     "built from other sources than the nodegate that runs here: use wheels of one release"

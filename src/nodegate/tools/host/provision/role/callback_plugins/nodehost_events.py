@@ -22,7 +22,7 @@ ONE_A_LINE = (
     "Let the administrator use sudo", "Make directories", "Write files", "Write SSH and firewall", "Compare files",
     "Start services", "Restart services", "Run Consul", "Wait for Consul",
 )  # fmt: skip
-"""Tasks that handle many items and print a JSON line for each (`files/put.py`, `files/services.sh`)."""
+"""The Ansible tasks that handle many items in one script, and print one JSON line per item."""
 
 
 def diff_text(diffs: Any) -> str:

@@ -18,9 +18,10 @@ CHOICES = {
 
 
 class Finding(NamedTuple):
-    """A conflict with something on the host: its path or port (`name`), and the `effect` that a run would have on it.
+    """An existing file, folder or port on the host that provisioning would overwrite, take over or close.
 
-    Listing it under one of the `answers` keys resolves the conflict, and so does leaving `part` out of `runs`."""
+    `name` is the path or port, and `effect` says what would happen to it. To resolve the conflict, the owner lists
+    `name` under one of the fleet file keys in `answers`, or does not install `part`, the component that needs it."""
 
     name: str
     effect: str
@@ -29,9 +30,10 @@ class Finding(NamedTuple):
 
 
 def questions(findings: list[Finding], given: dict[str, list[str]], parts: dict[str, list[str]]) -> list[str]:
-    """The lines of the refusal message; empty if the `given` answers resolve all findings.
+    """Build the lines of a message that asks the owner how to resolve `findings`, the conflicts with existing things.
 
-    `parts` maps each of the host's parts to the ports to keep open if that part is left out."""
+    Empty if `given`, the fleet file's `keep`, `adopt` and `give_up` lists, resolves them all. `parts` maps each
+    component, such as the node, to the ports that must stay open if it is not installed."""
     unsettled = [each for each in findings if not any(each.name in given[key] for key in each.answers)]
     if not unsettled:
         return []
@@ -52,7 +54,9 @@ def questions(findings: list[Finding], given: dict[str, list[str]], parts: dict[
 def settings_for(
     choice: str, findings: list[Finding], given: dict[str, list[str]], parts: dict[str, list[str]]
 ) -> dict[str, list[str]]:
-    """The `[[hosts]]` settings that resolve each finding with `choice`, or else with its first allowed answer."""
+    """Suggest the `[[hosts]]` settings that resolve all conflicts in `findings` by `choice`: keep, adopt or give_up.
+
+    A conflict that does not allow `choice` gets the first answer that it does allow."""
     left_out = {each.part for each in findings if each.part and choice == KEEP}
     if "gateway" in left_out:
         left_out.add("keepalived")  # keepalived monitors the gateway that the role installs

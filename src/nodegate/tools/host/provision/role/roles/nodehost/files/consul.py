@@ -45,7 +45,7 @@ SERVER_WAIT = 900.0
 """Seconds that a new server waits for the others, which may still be installing packages."""
 AGENT_WAIT = 120.0
 CRASH_LOOP = 2
-"""The number of automatic restarts after which Consul is not expected to stay up."""
+"""If systemd restarts Consul this many times while provisioning waits for it, Consul counts as failed."""
 LOG_LINES = 8
 
 PEM = re.compile(r"-----BEGIN [A-Z ]+-----[^-]+-----END [A-Z ]+-----")
@@ -100,17 +100,14 @@ def held_management_token(cluster: Item) -> str:
 
 
 def management_token(cluster: Item) -> str:
-    """The management token for a server's API requests. Raises like `request`.
+    """The Consul management token to use for this server's API requests. Raises OSError and ValueError.
 
-    Until the cluster accepts the new token, a rotation uses the one in the server's configuration. It therefore does
-    not need the old secrets file."""
+    While secrets are being rotated, the cluster may not accept the new token yet. The old token is then read from the
+    server's configuration, so a rotation works without the old secrets file."""
     token = str(cluster["server"]["token"])
     if cluster["rotation"] == TRUST and not accepts(token):
         return held_management_token(cluster)
     return token
-
-
-# Members
 
 
 def servers(token: str) -> list[Item]:
@@ -149,9 +146,6 @@ def forget(cluster: Item, names: list[str]) -> bool:
     return not any(each["Name"] in names for each in servers(token))
 
 
-# Changes to the cluster
-
-
 def acl_additions(server: Item, token: str) -> Iterator[Change]:
     """The requests that make the missing policies and tokens. Raises like `request`."""
     policies = {each["Name"]: each["ID"] for each in request("/acl/policies", token)}
@@ -169,7 +163,8 @@ def acl_additions(server: Item, token: str) -> Iterator[Change]:
             if description == name or accessor == each["accessor"]
         }
         if held.get(each["accessor"]) != each["secret"]:
-            # A token's accessor and secret are immutable and unique, so a token that has either is deleted first.
+            # Consul cannot change a token's accessor or secret, and both must be unique. Delete any token that has the
+            # wanted accessor or secret before creating the new one.
             for accessor, secret in held.items():
                 if accessor == each["accessor"] or secret == each["secret"]:
                     yield Change(f"revoke the token {name}", "DELETE", f"/acl/token/{accessor}")
@@ -232,11 +227,13 @@ def keyring_changes(cluster: Item, token: str) -> Iterator[Change]:
 
 
 def service_changes(gateway: Item) -> Iterator[Change]:
-    """The requests that re-register the gateway's services with its new token. Raises like `request`.
+    """Yield the requests that re-register the gateway's Consul services with its new token.
 
-    The agent syncs each service and check with the token that registered it. Clearing a meta key makes the gateway
-    register the service again, with its checks. That drops third-party checks such as maintenance mode, so a node's
-    service that has any keeps its meta key."""
+    This is needed because the agent syncs each service and check with the token that registered it. The requests also
+    clear a meta key, which prompts the gateway to register the service again with its checks. That would drop checks
+    added by others, such as maintenance mode, so a node's service with such checks keeps the meta key.
+
+    Raises OSError and ValueError."""
     checks = request("/agent/checks", gateway["token"]).values()
     others = {
         each["ServiceID"] for each in checks if not each["CheckID"].startswith(("service:", "_nodegate"))
@@ -262,8 +259,8 @@ def changes(cluster: Item) -> Iterator[tuple[Change, str]]:
         yield from ((each, token) for each in acl_additions(cluster["server"], token))
         if step:
             yield from ((each, token) for each in keyring_changes(cluster, token))
-        # A rotation revokes only in its last step. Until then, hosts still use the old tokens, and a new leader would
-        # recreate the management token from its configuration.
+        # While secrets are being rotated, revoke old tokens only in the last step. Until then, hosts still use them,
+        # and a new leader would recreate the old management token from its configuration.
         if step not in {TRUST, USE}:
             yield from ((each, token) for each in acl_removals(cluster["server"]))
     if "gateway" in cluster and (step == USE or REGISTER in cluster.get("pending", ())):
@@ -276,7 +273,8 @@ def pending(cluster: Item) -> list[str]:
         return []
     with suppress(OSError, ValueError):
         if has_joined(cluster):
-            # During a rotation, always report work so that `main` runs: a failed query must not let a host skip a step.
+            # While secrets are being rotated, always report work instead of querying for it. Otherwise a failed query
+            # could make this host skip a step of the rotation.
             if cluster["rotation"]:
                 return [f"{cluster['rotation']} secrets in Consul"]
             gateway = cluster.get("gateway")
@@ -285,11 +283,10 @@ def pending(cluster: Item) -> list[str]:
     return [JOIN]
 
 
-# Secrets on this host
-
-
 def rotation_texts(wanted: Item) -> dict[str, str]:
-    """The CA bundle for a rotation's first two steps, keyed by its path: the host's current CAs and the new one."""
+    """Return `{path: text}` of a CA file that trusts both the host's current CAs and the new one.
+
+    Empty unless a rotation of Consul's secrets is in one of its first two steps, and the host already has a CA."""
     cluster = wanted["consul"]
     if not cluster or cluster["rotation"] not in {TRUST, USE}:
         return {}
@@ -315,7 +312,8 @@ def needs_rotation(cluster: Item) -> bool:
     try:
         if has_new_token and not accepts(server["token"]):
             return True
-        # Compare with the live keyring: Consul ignores the key in its configuration after its first start.
+        # Look for the wanted gossip key in the running cluster's keyring, because Consul ignores the key in its
+        # configuration after its first start.
         has_new_host = not member_states(server["token"]).keys() >= set(cluster["members"])
         return (has_new_key or has_new_host) and server["gossip_key"] not in keyring(server["token"])["Keys"]
     except (OSError, ValueError):
@@ -338,9 +336,6 @@ def secrets_conflict(wanted: Item) -> str:
             f"valid: restore the file if it was edited, or replace all secrets with {ROTATE}"
         )
     return ""
-
-
-# Refusals
 
 
 def consul_refusals(wanted: Item, *, restarts: bool, is_member: bool) -> Iterator[str]:
@@ -387,9 +382,6 @@ def outsider_refusals(cluster: Item) -> Iterator[str]:
         yield f"{', '.join(outsiders)} is not in the fleet file, but would get the new gossip key: turn it off first"
 
 
-# Waiting for Consul
-
-
 def unit_state(unit: str) -> tuple[bool, int]:
     """Return whether the unit is failed or inactive, and how often systemd has restarted it."""
     shown = output("systemctl", "show", unit, "--property=ActiveState,NRestarts")
@@ -408,7 +400,9 @@ def last_log(unit: str, since: float) -> str:
 
 
 def settle(cluster: Item) -> bool:
-    """Apply and print the pending changes. Returns False until the host has joined. Raises like `request`."""
+    """Apply and print the cluster's pending changes, and return True when done. Raises OSError and ValueError.
+
+    Returns False, so that the caller retries, if this host has not joined the cluster yet."""
     if not has_joined(cluster):
         return False
     if "forget" in cluster:
@@ -442,7 +436,7 @@ def main() -> None:
             if settle(cluster):
                 return
             problem = "it has not joined"
-        except (OSError, ValueError) as error:  # also if another new server has just made the same change
+        except (OSError, ValueError) as error:  # another new server may just have made the same change; retry
             problem = str(error)
     sys.exit(
         f"Consul does not work here ({problem}): allow ports 8300 and 8301 between the hosts in your provider's "

@@ -1,8 +1,8 @@
 """Finds existing files, units and ports that provisioning would replace, take over or close. Read-only.
 
-The fleet file's `answers` list what the owner wants to `keep`, `adopt` or `give_up`. A `part`, such as the node, has
-`units`, the `paths` of its files and folders, its `data` folders, the folders that its unit `hides` with a mount, and
-the ports that it `binds`.
+Each such conflict is a "finding". The owner resolves it by listing it under `keep`, `adopt` or `give_up` in the fleet
+file. A "part" is a component to install, such as the node. It lists its systemd `units`, the `paths` of its files and
+folders, its `data` folders, the folders that it `hides` with a mount, and the ports that it `binds`.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ from .sshd import present_login, present_ports
 
 
 def is_unrecorded() -> bool:
-    """True if the host is provisioned but has no record of what the role created.
+    """True if the host was provisioned before, but lacks made.json, the list of what provisioning created.
 
-    All desired files and units then count as the role's own."""
+    On such a host, all files and units that provisioning would write are assumed to be its own."""
     return is_hardened() and not text_of(RECORD)
 
 
@@ -53,11 +53,10 @@ def new_parts(wanted: Item, before: Record) -> list[Item]:
     return [part for part in wanted["parts"] if set(part["units"]).isdisjoint(before["units"])]
 
 
-# Files and units
-
-
 def foreign_files(wanted: Item, before: Record, files: list[Item]) -> list[Item]:
-    """The desired `files` that exist but that the role did not write, except the neighbours file, which is merged."""
+    """Select those of the `files` to write that already exist, although no earlier provisioning run wrote them.
+
+    The node's neighbours file is excluded, because it is merged instead of replaced."""
     if is_unrecorded():
         return []
     known = {*before["files"], wanted["neighbours"].get("file")}
@@ -65,7 +64,7 @@ def foreign_files(wanted: Item, before: Record, files: list[Item]) -> list[Item]
 
 
 def foreign_units(wanted: Item, before: Record) -> dict[str, str]:
-    """The existing units that the role's units would replace or shadow: the path of each, by unit name."""
+    """Find the host's own systemd units that provisioning would replace or shadow. Returns their paths by unit name."""
     found = {}
     for part in new_parts(wanted, before):
         for name in part["units"]:
@@ -76,7 +75,9 @@ def foreign_units(wanted: Item, before: Record) -> dict[str, str]:
 
 
 def foreign_drop_ins(wanted: Item, units: dict[str, str]) -> dict[str, str]:
-    """Map each drop-in of these units to its part. Such drop-ins are removed, as they would affect the role's units."""
+    """Find the existing drop-ins of `units`, which must be removed so that they do not affect the replacement units.
+
+    Returns the name of the affected component, such as `node`, by the drop-in's path."""
     ours = {item["path"] for item in wanted["files"]}
     return {
         path: part_of(wanted, f"{UNITS}/{unit}")
@@ -111,9 +112,6 @@ def setting_findings(firewall: str, old_keys: list[Item]) -> Iterator[Finding]:
         yield Finding(file, f"keys that ssh.keys lacks would be removed: {names}", (KEEP, GIVE_UP))
 
 
-# Folders
-
-
 def has_files(folder: str) -> bool:
     """True if the folder contains a file or symlink at any depth. A new file system with only lost+found has none."""
     return any(
@@ -123,7 +121,7 @@ def has_files(folder: str) -> bool:
 
 
 def is_left_over(wanted: Item, part: Item) -> bool:
-    """True if the part's folders are left over from an earlier run that removed the part."""
+    """True if the data folder of `part` (a component such as the node) was left behind when provisioning removed it."""
     homes = [item["home"] for item in wanted["users"] if item["home"] in part["data"]]
     return is_hardened() and any(map(is_locked_down, homes))
 
@@ -143,15 +141,15 @@ def folder_findings(wanted: Item, before: Record) -> Iterator[Finding]:
     for part in wanted["parts"]:
         units = "".join(text_of(f"{UNITS}/{name}") for name in part["units"])
         for path in filter(has_files, part["hides"]):
-            if f":{path}\n" not in units:  # no BindPaths line from an earlier run covers this folder
+            # Skip a folder that the installed unit already hides with a BindPaths mount.
+            if f":{path}\n" not in units:
                 yield Finding(path, "the new node would not use the data in this folder", part=part["name"])
 
 
-# Ports
-
-
 def port_findings(wanted: Item, before: Record, found: list[Listener]) -> Iterator[Finding]:
-    """Yield a finding for each listener on a port of a new part. Either service could win the port at the next boot."""
+    """Yield a conflict for each existing listener on a port that a newly installed component needs.
+
+    Otherwise, whichever service starts first would get the port at the next boot."""
     for part in new_parts(wanted, before):
         for listener in found:
             is_stopped = listener.units & {*before["units"], *part["units"]}
@@ -175,7 +173,9 @@ def owner_of(listener: Listener) -> str:
 def closing_findings(
     wanted: Item, firewall: str, guarded: list[Item], found: list[Listener]
 ) -> Iterator[Finding]:
-    """Yield a finding for each listener that the firewall would cut off. `guarded` has the firewall's new files."""
+    """Yield a conflict for each existing listener that the new firewall rules would cut off.
+
+    `found` are the host's listeners, and `guarded` are the SSH and firewall files that provisioning will write."""
     opened = {f"{each['port']}/{each['protocol']}" for each in wanted["openings"]}
     opened |= {f"{port}/tcp" for port in present_ports()}  # SSH's old ports are meant to close
     closed = [each for each in found if each.name not in opened and needs_opening(each)]
@@ -194,12 +194,14 @@ def closing_findings(
 
 
 def is_replaced(wanted: Item, listener: Listener) -> bool:
-    """True if the listener belongs to a unit that the role replaces. That unit has a finding of its own."""
+    """True if the listener runs in a systemd unit that provisioning replaces, which is reported as its own conflict."""
     return not listener.units.isdisjoint(wanted["part_units"])
 
 
 def ports_of_parts(wanted: Item, found: list[Listener]) -> dict[str, list[str]]:
-    """By part, the ports that the owner's own service needs open if the part is left out."""
+    """Map each component, such as the node, to the ports of the owner's existing service that it would replace.
+
+    These ports must stay open if the owner keeps that service instead."""
     return {
         part["name"]: [
             each.name
@@ -214,8 +216,10 @@ def ports_of_parts(wanted: Item, found: list[Listener]) -> dict[str, list[str]]:
 def inspect(
     wanted: Item, before: Record, files: list[Item], firewall: str, guarded: list[Item], old_keys: list[Item]
 ) -> Item:
-    """Return the `questions` for the owner, and the actions that follow from the answers: the files to back up
-    (`copies`), the `units` to stop, and the `drop_ins` to remove."""
+    """Find what provisioning would overwrite or close on this host, and return how to proceed.
+
+    The result has the message lines about unresolved conflicts (`questions`), the files to back up (`copies`), the
+    `units` to stop, and the `drop_ins` to remove."""
     sockets = listeners()
     foreign = foreign_files(wanted, before, files)
     units = foreign_units(wanted, before)
@@ -230,7 +234,8 @@ def inspect(
     copies = {*(item["path"] for item in foreign), *drop_ins}
     edited = {key["file"] for key in old_keys}
     edited |= {item["path"] for item in guarded if text_of(item["path"]) not in {"", item["content"]}}
-    if is_hardened() or is_interrupted():  # the first run has already backed up the other edited files
+    # After the first run, back up only the files listed in `give_up`. That run has already backed up the others.
+    if is_hardened() or is_interrupted():
         edited &= set(wanted["answers"][GIVE_UP])
     if not is_foreign_ruleset():
         edited.discard(NFTABLES)

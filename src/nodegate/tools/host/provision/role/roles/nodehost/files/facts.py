@@ -57,7 +57,9 @@ def output(*command: str, ignore_status: bool = False) -> str:
 
 
 def differs(item: Item) -> bool:
-    """True if a file (or a directory: no content or digest) differs from the desired state."""
+    """True if the file or directory that `item` describes is missing, or has another content, mode or owner.
+
+    If the item has `keep` set, it only has to exist."""
     path = at(item["path"])
     try:
         facts = os.lstat(path)
@@ -77,7 +79,7 @@ def differs(item: Item) -> bool:
 
 
 def has_other_content(item: Item) -> bool:
-    """True if the item is a file, and its path does not hold a regular file with the desired content."""
+    """True if `item` specifies a file's content or checksum, and its path holds no regular file that matches."""
     path = at(item["path"])
     wanted = item.get("sha256")
     if not wanted and "content" in item:
@@ -86,7 +88,7 @@ def has_other_content(item: Item) -> bool:
 
 
 def root_file(path: str, content: str, mode: str = "0644") -> Item:
-    """The item for a file that root owns."""
+    """Describe a desired file that root owns, as a dict of its path, content, owner, group and mode."""
     return {"path": path, "content": content, "owner": "root", "group": "root", "mode": mode}
 
 
@@ -97,7 +99,7 @@ def is_packaged(path: str) -> bool:
 
 
 def is_locked_down(home: str) -> bool:
-    """True if the home directory belongs to root and has mode 0700, as `dismiss.sh` leaves a removed user's."""
+    """True if `home` belongs to root and has mode 0700, which is how provisioning leaves a removed user's home."""
     if not os.path.isdir(at(home)):
         return False
     facts = os.stat(at(home))
@@ -139,7 +141,9 @@ def os_release() -> dict[str, str]:
 
 
 def needless(item: Any) -> bool:
-    """True if the item does not apply: its `systems` exclude this host, or one of its `unless` units is active."""
+    """True if the desired package, file or unit `item` should be skipped on this host.
+
+    That is the case if its `systems` list lacks this OS, or if one of the units in its `unless` list is active."""
     if not isinstance(item, dict):
         return False
     if "systems" in item:

@@ -73,16 +73,17 @@ def is_interrupted() -> bool:
 
 
 def closes_ports(firewall: str) -> bool:
-    """True if the role makes this firewall drop what the fleet file does not open.
+    """True if provisioning will make `firewall` drop traffic to all ports that the fleet file does not open.
 
-    Otherwise, the owner's existing rules decide about those ports."""
+    False for firewalld, and for a ufw that already denies by default: the owner's rules then decide about those ports.
+    """
     if firewall == "ufw":
         return UFW_ACCEPTS.search(text_of("/etc/default/ufw")) is not None
     return firewall == "nftables"
 
 
 def firewall_files(wanted: Item, firewall: str) -> list[Item]:
-    """The firewall's files, which are written under the rollback timer."""
+    """The config files to write for `firewall`. The host restores the old ones unless a new SSH login succeeds."""
     if firewall == "nftables":
         return nftables_files(wanted)
     if firewall == "ufw":
@@ -95,20 +96,20 @@ def firewall_files(wanted: Item, firewall: str) -> list[Item]:
 
 
 def firewall_trial_files(wanted: Item, firewall: str, login: Login) -> list[Item]:
-    """The firewall's files for trying the new SSH port: they also keep the current login's port open."""
+    """The firewall's config files while the new SSH port is tested. They keep the current login's port open too."""
     if login.port in {0, wanted["ssh_port"]}:
         return firewall_files(wanted, firewall)
-    # An existing firewall may have restricted that port, so open it only to the current client.
+    # Open the login's port only to the current client if an existing firewall may have restricted it.
     sources = [login.client] if is_hardened() or not closes_ports(firewall) else []
     return files_with_ports(wanted, firewall, [login.port], sources)
 
 
 def firewall_waiting_files(wanted: Item, firewall: str, login: Login) -> list[Item]:
-    """The firewall's files for the time until the owner confirms the new login: SSH's old ports stay open."""
+    """The firewall's config files that keep SSH's old ports open until the owner has logged in on the new port."""
     old_ports = sorted(present_ports() - {wanted["ssh_port"]})
     if firewall != "nftables" and old_ports and login.client:
-        # Limit the new port to the current client: it still accepts passwords, and the owner's rules may restrict who
-        # reaches the old one.
+        # Open the new SSH port only to the current client. sshd still accepts passwords at this stage, and a public
+        # port would bypass any restriction that the owner's rules put on the old port.
         ssh, *others = wanted["openings"]
         wanted = {**wanted, "openings": [{**ssh, "sources": ssh["sources"] or [login.client]}, *others]}
     own_rules = "".join(
@@ -139,7 +140,7 @@ def is_foreign_ruleset() -> bool:
 
 
 def keeps_ruleset(wanted: Item) -> bool:
-    """True if the owner's nftables.conf is kept, and loads the role's table through an include."""
+    """True if the owner's own nftables.conf stays in place, and gets an `include` line for provisioning's rules."""
     answers = wanted["answers"]
     is_kept = NFTABLES in answers["keep"] or INCLUDE in text_of(NFTABLES)
     return is_kept and NFTABLES not in answers["give_up"] and is_foreign_ruleset()
@@ -209,7 +210,9 @@ def has_rule(rules: str, protocol: str, port: int) -> bool:
 
 
 def is_limited(opening: Item) -> bool:
-    """True if the opening needs a rule that drops all other sources, even if a rule of the owner's allows the port."""
+    """True if the port in `opening` is only for certain sources, so that a rule must drop all others.
+
+    That rule overrides any rule of the owner's that allows the port."""
     _, port = protocol_and_port(opening)
     return bool(opening["sources"] and port) and not opening.get("only_adds")
 
@@ -229,8 +232,10 @@ def ufw_files(wanted: Item) -> dict[str, str]:
 
 
 def ufw_merged(text: str, rules: str) -> str:
-    """Replace the role's rules in a rule file. The first match wins, so they precede the owner's, except for the
-    bans of single sources at the top, such as fail2ban's."""
+    """Return the ufw rule file `text` with provisioning's earlier rules replaced by `rules`.
+
+    The first match wins, so `rules` go before the owner's rules. Only leading bans of specific sources, such as those
+    of fail2ban, stay in front."""
     head, mark, rest = text.partition(UFW_RULES)
     rest = UFW_RULE.sub(lambda rule: "" if UFW_COMMENT in rule[0] else rule[0], rest)
     end = 0
@@ -308,7 +313,7 @@ def default_zone() -> str:
 
 
 def served_zones() -> list[str]:
-    """The zones that need the open ports: those in use, except trusted ones and denylists of sources."""
+    """The firewalld zones in which to open ports: all in use, except those that accept everything or ban sources."""
     return [
         name
         for name, zone in zones().items()
@@ -327,7 +332,8 @@ def unsaved_settings() -> Iterator[str]:
         saved = zones("--permanent").get(name, {})
         for setting in ("sources", "services", "ports", "protocols", "forward-ports", "rules"):
             for value in zone.get(setting, ()):
-                # fail2ban's bans are never saved.
+                # Of the rich rules, report only accepting ones. The others may be fail2ban's bans, which are never
+                # saved.
                 if value not in saved.get(setting, ()) and (setting != "rules" or " accept" in value):
                     yield f"{value} in zone {name}"
 

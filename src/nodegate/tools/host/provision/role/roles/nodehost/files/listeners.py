@@ -117,9 +117,9 @@ def is_published(listener: Listener) -> bool:
 
 
 def carriers(login: Login, found: list[Listener]) -> list[Listener]:
-    """The listeners, such as proxies and VPNs, that may carry this login.
+    """Select the listeners in `found`, such as proxies and VPNs, through which the SSH `login` may have come.
 
-    A test login cannot show that the firewall admits them, because their established connections stay open."""
+    A test login would not reveal that the new firewall blocks them, because their existing connections stay open."""
     if not login.client:
         return []
     # Behind a local proxy, such as stunnel or sslh, the proxy owns the client end of the SSH connection.

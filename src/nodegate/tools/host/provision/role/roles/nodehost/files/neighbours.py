@@ -12,10 +12,11 @@ SETTING = re.compile(r"^\s*(?:export\s+)?(?:IRI_)?NEIGHBORS\s*=\s*[\"']?([^\"'#\
 
 
 def merge(wanted: Item, before: Record) -> set[str]:
-    """Set the desired content of the neighbours file, and return its path if the node must reread it.
+    """Merge the fleet file's neighbours with those on the host, and store the resulting file content in `wanted`.
 
-    Neighbours that were dropped from the fleet file are removed. Those added by `nodegate neighbours` stay, even if
-    they are in the node's main environment file, which is rewritten.
+    Returns a set with the neighbours file's path if the node must reread it, else an empty set. Neighbours that were
+    dropped from the fleet file are removed. Those added by `nodegate neighbours` stay; if they are in the node's main
+    environment file, which is rewritten, they move to the neighbours file.
     """
     rule = wanted["neighbours"]
     item = next((item for item in wanted["files"] if rule and item["path"] == rule["file"]), None)
@@ -33,7 +34,8 @@ def merge(wanted: Item, before: Record) -> set[str]:
         text = f'{SETTING.sub("", text) or HEAD}NEIGHBORS="{" ".join(after)}"\n'
         item["keep"] = False
     item["content"] = text
-    # An interrupted run may have written the file without a restart of the node.
+    # Restart the node if the last completed run had other neighbours, even if the file is up to date. An interrupted
+    # run may have written the file without restarting the node.
     interrupted = text_of(RECORD) and not item["keep"] and set(before["neighbours"]) != set(rule["wanted"])
     if interrupted or differs(item):
         return {rule["file"]}
@@ -41,9 +43,10 @@ def merge(wanted: Item, before: Record) -> set[str]:
 
 
 def dropped_peers(wanted: Item) -> list[str]:
-    """The ids of HORNET's peers that are in its current unit, but that the fleet file has dropped or moved.
+    """The ids of the peers on HORNET's installed command line that the fleet file has dropped or given a new address.
 
-    HORNET copies its unit's peers into peering.json when it starts, and never replaces them there."""
+    They must be removed from peering.json, into which HORNET copies these peers at startup without ever updating them.
+    """
     rule = wanted["neighbours"]
     if rule.get("peers") is None:
         return []

@@ -12,7 +12,7 @@ NAME = re.compile(r"\s*(?:export\s+)?\"?([A-Za-z_][\w.-]*)\"?\s*(?:=\s*[\"'\[{\w
 
 
 def notes(items: list[Item]) -> dict[str, str]:
-    """Change summaries by path; none for new or binary files."""
+    """Summarise, by path, how each private file in `items` would change. New and binary files get no summary."""
     found = {}
     for item in items:
         before = text_of(item["path"])

@@ -22,7 +22,7 @@ KINDS = ("administrators", "users", "units", "files", "neighbours")
 
 
 def read() -> Record:
-    """Load the record; every kind is empty if there is none."""
+    """Load made.json, the lists of users, units, files and so on that provisioning created. Missing lists are empty."""
     try:
         found = json.loads(text_of(RECORD))
     except ValueError:
@@ -31,7 +31,7 @@ def read() -> Record:
 
 
 def made(wanted: Item, before: Record) -> Record:
-    """Everything that the role will own after this run, including what it owns already."""
+    """Extend `before`, the record of what provisioning has created on this host, with what this run will create."""
     missing = [item["name"] for item in wanted["users"] if user(item["name"]) is None]
     return {
         "administrators": sorted({*before["administrators"], *_with_sudo(), wanted["admin"]}),
@@ -43,7 +43,9 @@ def made(wanted: Item, before: Record) -> Record:
 
 
 def outdated(wanted: Item, ours: Record) -> Item:
-    """Owned items that are no longer wanted, by kind. `keys` are administrators' authorised keys."""
+    """List the users, units and files that provisioning created (`ours`) but that the fleet file no longer wants.
+
+    The result also has the `administrators` to dismiss, and the authorised SSH `keys` to remove."""
     # A service and an administrator may share a user, which stays while either is wanted.
     kept = {wanted["admin"], *(item["name"] for item in wanted["users"])}
     administrators = [name for name in ours["administrators"] if name != wanted["admin"]]
@@ -70,7 +72,7 @@ def outdated(wanted: Item, ours: Record) -> Item:
 
 
 def settled(wanted: Item, ours: Record) -> Record:
-    """The record after a successful run."""
+    """The record of what provisioning owns on this host after a successful run, with unwanted items gone."""
     kept = {item["name"] for item in wanted["users"]}
     return {
         "administrators": [wanted["admin"]],
@@ -92,7 +94,7 @@ def _strange_keys(login: str, wanted: Item) -> list[Item]:
 
 
 def _files(wanted: Item) -> set[str]:
-    """Files that only the role writes. The neighbours file is excluded, because others may edit it."""
+    """The paths of the files that provisioning writes or uploads, except the neighbours file, which others edit too."""
     beside = wanted["neighbours"].get("file")
     return {item["path"] for item in (*wanted["files"], *wanted["uploads"]) if item["path"] != beside}
 

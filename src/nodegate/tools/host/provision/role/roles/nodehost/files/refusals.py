@@ -41,10 +41,10 @@ APT_CACHE_SECONDS = 3600
 
 
 def refusals(wanted: Item, packages: list[str], *, is_waiting: bool = False) -> Iterator[str]:
-    """Yield each reason not to change this host. `packages` are yet to be installed.
+    """Yield each reason not to provision this host. `packages` are those that have yet to be installed.
 
-    With `is_waiting`, the old SSH access stays open until the owner confirms the new one, so the login is not
-    checked."""
+    `is_waiting` means that the old SSH access stays open for now, so the checks against a lockout at login are skipped.
+    """
     yield from system_refusals()
     yield from room_refusals()
     yield from software_refusals(wanted)
@@ -79,7 +79,7 @@ def address_refusals(wanted: Item) -> Iterator[str]:
                 socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM
             ) as probe:
                 probe.bind((address, 0))
-                # Binding alone proves nothing with ip_nonlocal_bind. Nothing is sent.
+                # Connect too, because with ip_nonlocal_bind any address can be bound. A UDP connect sends nothing.
                 probe.connect(probe.getsockname())
         except OSError:
             yield (
@@ -90,7 +90,7 @@ def address_refusals(wanted: Item) -> Iterator[str]:
 
 def room_refusals() -> Iterator[str]:
     """Check free space: a disk that fills up mid-run leaves the host half provisioned."""
-    # In MB; the first run installs packages.
+    # The free space required, in MB. The first run on a host needs more, because it installs packages.
     needed = 50 if os.path.exists(at("/var/lib/nodehost/made.json")) else 1500
     found = {}
     for path in ("/etc", "/opt", "/usr", "/var/lib"):
@@ -103,7 +103,7 @@ def room_refusals() -> Iterator[str]:
 
 
 def software_refusals(wanted: Item) -> Iterator[str]:
-    """Check what the services need and the role does not install."""
+    """Yield a refusal for each prerequisite that the host lacks: a recent Python, a program or a network interface."""
     if wanted["pip"] and sys.version_info < MIN_PYTHON:
         found, needed = (".".join(map(str, version[:2])) for version in (sys.version_info, MIN_PYTHON))
         yield (
@@ -131,7 +131,9 @@ def library_refusals(needed: Item, installed: str) -> Iterator[str]:
 
 
 def wheel_refusals(requirement: str, machine: str) -> Iterator[str]:
-    """Check that a wheel has the guard for this architecture; pip would find that out only after other changes."""
+    """Yield a refusal if the nodegate wheel in `requirement` is not built for the CPU architecture `machine`.
+
+    pip would notice that too, but only after the host has been changed."""
     found = re.search(r"([^/\s]+-manylinux_\d+_\d+_)([\w.]+)\.whl", requirement)
     if found is None:
         return
@@ -246,7 +248,9 @@ def drops_by_default(ruleset: str) -> bool:
 
 
 def foreign_drops(chains: str) -> list[str]:
-    """Foreign tables whose input hook drops; `chains` is the output of `nft -j list chains`."""
+    """List the nftables tables, other than provisioning's own, whose input chain has the policy `drop`.
+
+    `chains` is the output of `nft -j list chains`."""
     try:
         entries = []
         if chains:
@@ -346,5 +350,5 @@ def method_refusals(admin: str, options: str) -> Iterator[str]:
 
 
 def sudo_file(wanted: Item) -> bool:
-    """True if the role manages the administrator's sudo rights: it creates, or created, the user."""
+    """True if provisioning manages the administrator's sudoers file, which it does only for a user that it creates."""
     return user(wanted["admin"]) is None or os.path.exists(at(wanted["sudo_file"]))

@@ -21,7 +21,7 @@ class Login(NamedTuple):
     server: str = ""
     port: int = 0
     key_user: str = ""
-    """The user who has logged in with a key. It is known only while sshd has `ExposeAuthInfo`."""
+    """The login's user if it authenticated with a key, else empty. sshd reveals this only with `ExposeAuthInfo` on."""
 
 
 @lru_cache(maxsize=None)  # noqa: UP033  # `cache` is newer than Python 3.8
@@ -47,7 +47,7 @@ def key_user(environment: str) -> str:
 
 
 def is_new_login(wanted: Item) -> bool:
-    """True if this run comes from a login that the hardened SSH will accept too."""
+    """True if this session is the administrator's key login on the new SSH port, which hardening will not break."""
     login = present_login()
     return (login.port, login.key_user) == (wanted["ssh_port"], wanted["admin"])
 
@@ -84,7 +84,7 @@ def socket_file(ports: list[int]) -> Item:
     It is written even if that unit is disabled, because an upgrade may enable it at any time."""
     streams = output("systemctl", "show", "--property=Listen", "ssh.socket")
     addresses = sorted(set(re.findall(r"=([\d.]+:|\[\S+\]:)\d+ \(Stream\)", streams))) or [""]
-    # A bare port means the same as [::], but also works without IPv6.
+    # Write the port alone instead of `[::]:PORT`. It means the same, but also works on hosts without IPv6.
     lines = [f"ListenStream={each.replace('[::]:', '')}{port}\n" for each in addresses for port in ports]
     return root_file(SOCKET_FILE, "[Socket]\nListenStream=\n" + "".join(lines))
 
@@ -104,9 +104,10 @@ def ssh_trial_files(wanted: Item) -> list[Item]:
 
 
 def ssh_waiting_files(wanted: Item) -> list[Item]:
-    """SSH's files for the time until the owner confirms the new login.
+    """The SSH config files for the time until the owner has logged in with a key on the new port.
 
-    They are the trial files plus `ExposeAuthInfo`, with which sshd reports each session's authentication method."""
+    sshd keeps its current settings and also listens on the new port. `ExposeAuthInfo` is turned on, so that a later run
+    can see whether its session used a key."""
     own, socket = ssh_trial_files(wanted)
     if "ExposeAuthInfo" not in own["content"]:
         own["content"] += "ExposeAuthInfo yes\n"

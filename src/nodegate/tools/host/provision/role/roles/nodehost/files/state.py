@@ -47,7 +47,7 @@ STEADY = 15.0
 
 
 def missing_packages(wanted: list[Any]) -> list[str]:
-    """Packages that are not installed. An item may name services that make it needless."""
+    """The names of the `wanted` packages that are not installed, except those that this host does not need."""
     names = [item if isinstance(item, str) else item["name"] for item in wanted if not needless(item)]
     form = "${Package} ${db:Status-Status}\n"
     # dpkg-query fails if any name is unknown.
@@ -66,10 +66,11 @@ def unit_facts(names: list[str]) -> dict[str, dict[str, str]]:
 def unit_steps(
     item: Item, facts: dict[str, str], stale: set[str], edited: str | None = None
 ) -> tuple[bool, bool]:
-    """Return whether to enable and start the unit, and whether to restart it.
+    """Decide what a systemd unit needs. Returns (whether to enable and start it, whether to restart it).
 
-    It is restarted if a file changed or if it is in a crash loop, which systemd does not count as stopped. A newer
-    mtime of the file `edited` is ignored: `nodegate neighbours` edits it after updating the running node.
+    A running unit is restarted if one of its files is in `stale` or changed after it started, or if it is in a crash
+    loop. The mtime of the file `edited` is ignored, because `nodegate neighbours` writes it after updating the running
+    node.
     """
     since = int(facts.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
     tried = int(facts.get("ConditionTimestampMonotonic") or 0) / 1e6
@@ -78,8 +79,8 @@ def unit_steps(
     crash_looping = restarted or facts.get("SubState") in {"auto-restart", "stop-post"}
     active = facts.get("ActiveState") in {"active", "activating", "reloading"} or crash_looping
     enabled = facts.get("UnitFileState") in {"enabled", "static", "alias", "generated"}
-    # A failed start condition is final only if the unit's files have not changed since. A package may have tried to
-    # start the unit before they existed.
+    # Do not start a unit whose start condition has failed, unless its files have changed since that attempt. A package
+    # may have tried to start the unit before those files existed.
     impossible = (
         facts.get("ConditionResult") == "no"
         and tried > 0
@@ -99,8 +100,10 @@ def newer(path: str, moment: float) -> bool:
 
 
 def waiting_homes(wanted: Item) -> list[Item]:
-    """Home directories to hand over to their new users: adopted ones, and those left by removed users. The user may
-    already exist if an earlier run was interrupted."""
+    """List the existing home directories that must change owner, each with the `name` of its new user.
+
+    These are folders that the fleet file adopts, and folders left by removed users. The new user may already exist if
+    an earlier run was interrupted."""
     homes = [*wanted["users"], {"name": wanted["admin"], "home": home_of(wanted["admin"])}]
     return [
         {"name": item["name"], "home": item["home"]}
@@ -110,7 +113,9 @@ def waiting_homes(wanted: Item) -> list[Item]:
 
 
 def units_with_waiting_homes(wanted: Item, waiting: list[Item]) -> list[str]:
-    """The units to stop while their data changes owner, including those that an interrupted run has recorded."""
+    """The systemd units to stop because their data is in one of the `waiting` home directories, which change owner.
+
+    This includes units that an interrupted run has already recorded as provisioning's own."""
     homes = {item["home"] for item in waiting}
     return loaded([unit for part in wanted["parts"] if homes & set(part["data"]) for unit in part["units"]])
 
@@ -157,16 +162,20 @@ def needs_certificate(certificate: Item) -> bool:
 
 
 def awaits_login(wanted: Item, gone: Item) -> bool:
-    """True if a local run must keep the old SSH access open, because the owner has not yet used the new login."""
+    """True if the old SSH access must stay open because the owner has not yet proved that the new login works.
+
+    This applies only when a host provisions itself. `gone` lists the keys and administrators that are due for removal.
+    """
     closes = any(map(differs, ssh_files(wanted))) or gone["keys"] or gone["administrators"]
     lacks_admin = user(wanted["admin"]) is None and not wanted["admin_keys"]
     return bool(wanted["local"] and (closes or lacks_admin) and not is_new_login(wanted))
 
 
 def former_texts(wanted: Item) -> dict[str, str]:
-    """The contents, by path, of the files that must keep their `former` format on this host.
+    """Select the files that must keep an older format on this host, and return that content by path.
 
-    A file keeps it if the file `with_file` exists, and its own current text lacks the marker `without`."""
+    A file's entry `former` has the older `content`. It applies if the path `former["with_file"]` exists, and the file
+    on the host lacks the text `former["without"]`."""
     texts = {}
     for item in wanted["files"]:
         former = item.get("former")
@@ -187,7 +196,9 @@ def consul_action(cluster: Item, *, starts: bool, restarts: bool) -> str:
 
 
 def differences(wanted: Item) -> Item:
-    """The role's pending work as lists of names; `steps` names the non-empty ones."""
+    """Compare the host with the desired state `wanted`, and return the pending work by category, such as `packages`.
+
+    The result's key `steps` lists the categories that have any work."""
     before = read()
     edited = wanted["neighbours"].get("file")
     unread = merge(wanted, before)
@@ -223,7 +234,8 @@ def differences(wanted: Item) -> Item:
     # Consul goes before the other services, because a gateway does not start without it.
     starts_consul, restarts_consul = units.pop(wanted["consul"].get("unit"), (False, False))
     existing = inspect(wanted, before, [*files, *wanted["uploads"]], firewall, guarded, gone["keys"])
-    # Record the drop-ins as the role's, so that the next run removes them if this one is interrupted.
+    # Record the owner's drop-ins that are due for removal as provisioning's own files. If this run is interrupted, the
+    # next one then still removes them.
     ours["files"] += existing["drop_ins"]
     gone["files"] += existing["drop_ins"]
     consul_changes = pending(wanted["consul"])
