@@ -43,7 +43,9 @@ class Process:
 
 
 def taken_addresses(settings: Settings, state: Path) -> Iterator[Obstacle]:
-    """Yield each configured address that the services with the state directory `state` could not bind on restart."""
+    """Yield a conflict for each address in `settings` that another program holds, so nodegate could not bind it.
+
+    Addresses held by nodegate's own services, or by the gateway with the state directory `state`, do not count."""
     binds: tuple[str, ...] = ()
     if _haproxy_runs(state):
         binds = parse_binds(read_private(Paths(directory=state / "haproxy").config) or "")
@@ -71,7 +73,7 @@ def taken_addresses(settings: Settings, state: Path) -> Iterator[Obstacle]:
 
 
 def other_gateway(state: Path) -> Iterator[Obstacle]:
-    """Yield an obstacle if a gateway other than the systemd service uses the state directory `state`."""
+    """Yield a reason not to install if a gateway outside nodegate's systemd units uses the directory `state`."""
     pid = _daemon(state)
     if pid and (process := _process(pid)) and process.unit not in UNITS:
         yield Obstacle(
@@ -93,7 +95,7 @@ def _daemon(state: Path) -> int | None:
 
 
 def _addresses(settings: Settings) -> Iterator[tuple[str, str, bool]]:
-    """Each setting's key and address, and whether the daemon binds it rather than HAProxy."""
+    """Yield (setting key, address, is_daemons) for each listen address. If the flag is false, HAProxy binds it."""
     gateway = settings.gateway
     of_haproxy: dict[str, tuple[str | None, ...]] = {
         "gateway.listen": gateway.listen,
@@ -114,7 +116,9 @@ def _addresses(settings: Settings) -> Iterator[tuple[str, str, bool]]:
 
 
 def _how_to_stop(holder: Process) -> str:
-    """Advice on stopping the process. It has no command for a unit, which may be a vital one such as Docker or SSH."""
+    """Tell the operator how to stop a process that holds a port.
+
+    The advice offers no `systemctl stop` command to copy, because the unit may be vital, such as Docker or SSH."""
     if holder.pid == 1:
         return "disable its socket unit, which `systemctl list-sockets` shows"
     if holder.unit:

@@ -116,7 +116,8 @@ def request(
         raise Unavailable(
             process.stdout + process.stderr if quiet else "certbot got no certificate; see its output above"
         )
-    # certbot runs its hook only for a new certificate, and may have kept one that was never installed.
+    # Install the certificate here too. certbot runs its deploy hook only if it issues a new one, and it may instead
+    # have kept a valid certificate that was never installed.
     folder = CERTBOT / lineage
     expiry = install([folder / "fullchain.pem", folder / "privkey.pem"], paths)
     for other in set(lineages_without([name.lower() for name in names], paths.config)) - {lineage}:
@@ -132,7 +133,7 @@ def own_lineages(config: Path) -> list[str]:
 
 
 def served_lineages(paths: GatewayPaths) -> list[str]:
-    """The gateway's certbot lineages that have the same host names as the certificate that it serves."""
+    """The names of this gateway's certbot certificates that cover exactly the host names that it serves now."""
     served = _names_in(paths.files()[0])
     return [each for each in own_lineages(paths.config) if _names_in(CERTBOT / each / "cert.pem") == served]
 
@@ -179,8 +180,10 @@ def _is_used(lineage: str) -> bool:
 
 
 def is_superseded(renewed: Path, paths: GatewayPaths) -> bool:
-    """True if the certificate that certbot has renewed in the directory `renewed` must not be installed, because the
-    gateway serves another of its lineages. Releases up to 0.8.0 kept renewing the certificate of a former domain."""
+    """True if the certificate that certbot has renewed in the directory `renewed` must not be installed.
+
+    That is the case if it lacks a host name that the gateway serves with another certbot certificate. A host set up by
+    nodegate 0.8.0 or older may still renew the certificate of a former domain."""
     lineages = own_lineages(paths.config)
     served = _names_in(paths.files()[0])
     if renewed.name not in lineages or _names_in(renewed / "cert.pem") >= served:
@@ -189,7 +192,7 @@ def is_superseded(renewed: Path, paths: GatewayPaths) -> bool:
 
 
 def installed_files(file: Path) -> list[Path]:
-    """The certificate file and its digest file; empty unless `install` wrote the certificate."""
+    """Return the certificate `file` and the file with its checksum, if nodegate installed it; else an empty list."""
     with suppress(OSError):
         if _digest(file.read_bytes()) == _receipt(file).read_bytes():
             return [file, _receipt(file)]
@@ -252,7 +255,7 @@ def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:
     parts = [text]
     if len(targets) > 1:
         parts = [_PRIVATE_KEY.sub("", text), "".join(_PRIVATE_KEY.findall(text))]
-    # Write the key first: the gateway stops waiting for ACME as soon as the certificate file exists.
+    # Write the key before the certificate, because the gateway starts to use both once the certificate file exists.
     for target, part in reversed(list(zip(targets, parts, strict=True))):
         if reader is None and target.exists():
             _keep_foreign(target.resolve(), part, _receipt(target))
@@ -261,14 +264,17 @@ def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:
             _keep_foreign(target, part, _receipt(target))
             config = paths.config.stat()
             write_private(target, part, owner=reader or (config.st_uid, config.st_gid))
-        # Without the digest, the next installation merely makes a needless backup.
+        # Record a checksum that marks the file as nodegate's. If this fails, the next renewal only makes an extra
+        # backup.
         with suppress(Unavailable):
             write_private(_receipt(target), _digest(part.encode()))
     return certificate_expiry(text)
 
 
 def _keep_foreign(target: Path, text: str, receipt: Path) -> None:
-    """Back up `target` before `text` replaces it, unless `install` wrote it. Renewals thus leave no old keys behind."""
+    """Back up the operator's own file at `target` before `text` replaces it.
+
+    A file that matches the checksum in `receipt` is nodegate's and gets no backup, so renewals leave no old keys."""
     if not os.path.lexists(target):
         return
     with suppress(OSError):
@@ -288,7 +294,10 @@ def _digest(content: bytes) -> bytes:
 
 
 def _gateway_owner(paths: GatewayPaths) -> tuple[int, int] | None:
-    """The gateway's uid and gid, or None if unknown. A root-owned state directory may just be the default one."""
+    """The uid and gid under which the gateway runs, or None if unknown.
+
+    They are those of the state directory's owner. If that is root, the directory may be an unused default, so the user
+    of nodegate.service is taken instead."""
     if paths.state.exists() and (owner := paths.state.stat()).st_uid != 0:
         return owner.st_uid, owner.st_gid
     with suppress(Unknown, KeyError):  # no systemd, or no such service

@@ -24,7 +24,8 @@ def keep_copy(path: Path) -> Path:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-            if os.geteuid() == 0:  # without root, the copy stays private, because its group may differ
+            # Only root can copy the owner and group; for other users, the copy stays private.
+            if os.geteuid() == 0:
                 os.fchown(file.fileno(), original.st_uid, original.st_gid)
                 shutil.copystat(path, copy)
     except OSError as error:

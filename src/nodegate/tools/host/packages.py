@@ -35,7 +35,7 @@ def install_package(name: str) -> None:
 def finish_interrupted() -> None:
     """Complete an installation of packages that was interrupted, as by Ctrl-C."""
     if any(DPKG_JOURNAL.glob("[0-9]*")):
-        with suppress(Unavailable):  # another dpkg may still be running
+        with suppress(Unavailable):  # this fails if another dpkg is still running
             run(*_UNATTENDED, "dpkg", "--force-confold", "--configure", "--pending")
 
 
@@ -89,5 +89,6 @@ def _offered_version(package: str) -> str | None:
 
 
 def _update_package_lists() -> None:
-    with suppress(Unavailable):  # the failing source may be an unrelated one
+    # Ignore a failure: apt fails if any one repository does, but the needed lists may still have been updated.
+    with suppress(Unavailable):
         run(*_APT, "update")

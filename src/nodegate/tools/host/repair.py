@@ -40,7 +40,8 @@ def main() -> int:
         return 0
     code = subprocess.run([program, "install"], check=False).returncode
     if original := _original_of(environment):
-        _try_repair(original)  # the services do not use the original, so a failure is ignored
+        # Also repair the uv or pipx installation. The services do not use it, so a failure is ignored.
+        _try_repair(original)
     return code
 
 
@@ -55,7 +56,7 @@ def _try_repair(environment: Path) -> bool:
 
 
 def _repair(environment: Path) -> None:
-    """Repair the environment as its owner, unless it works."""
+    """Rebuild the virtual environment if nodegate does not run in it. Root does this as the environment's owner."""
     if not (environment / "pyvenv.cfg").is_file() or not _package_folders(environment):
         raise FileNotFoundError("it is not a virtual environment with nodegate")
     if os.geteuid() == 0 and environment.stat().st_uid != 0:
@@ -71,7 +72,10 @@ def _repair(environment: Path) -> None:
 
 
 def _rebuild(environment: Path) -> None:
-    """Rebuild the environment for the new Python. It changes only after nodegate has been imported from a draft."""
+    """Rebuild the virtual environment for the new Python.
+
+    The packages are prepared in a temporary environment, and moved into place only if nodegate can be imported there.
+    """
     folders = _package_folders(environment)
     target = _site_packages(environment)
     if target in folders:
@@ -99,7 +103,9 @@ def _rebuild(environment: Path) -> None:
 
 
 def _replace_compiled(draft: Path, installer: Path) -> None:
-    """Reinstall the draft's compiled packages for the new Python, and add the dependencies that only it needs."""
+    """Reinstall the compiled packages in the virtual environment `draft` for the new Python.
+
+    Dependencies that only the new Python needs are added. pip runs from a helper environment created at `installer`."""
     packages = list(distributions(path=[str(_site_packages(draft))]))
     compiled = [package.name for package in packages if is_compiled(package)]
     if not compiled:
@@ -176,7 +182,7 @@ def _builder(environment: Path) -> venv.EnvBuilder:
 
 
 def _original_of(environment: Path) -> Path | None:
-    """The environment of uv or pipx that this one is a copy of, if it still exists."""
+    """The uv or pipx environment from which `nodegate install` copied `environment`; None if there is none any more."""
     try:
         _, line = (environment / ORIGIN_FILE).read_text().splitlines()
         (program,) = map(Path, shlex.split(line))

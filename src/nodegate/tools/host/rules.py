@@ -46,7 +46,7 @@ class Wanted:
     sandbox_exposure: float = 5.0  # maximum `systemd-analyze security` score: 0 (safest) to 10
     restart: tuple[str, ...] = ("always", "on-failure")
     close_wait: int = 50  # maximum connections that the client has closed but the node has not
-    owed: int = 50  # maximum connections whose request the node has not read or not answered
+    owed: int = 50  # maximum connections whose request still waits for the node to read or answer it
     clock_difference: float = 5.0  # maximum offset from the auditing machine's clock, in seconds
     # Required kernel settings. As in sysctl.d(5), `*` matches every interface, as well as `all` and `default`.
     sysctl: tuple[str, ...] = (

@@ -74,8 +74,9 @@ def own_program() -> Path:
 
 
 def closed_to(user: str, path: Path) -> Path | None:
-    """Return the part of `path` that stops `user` from running the program or entering the directory. None if it is
-    accessible or missing. A user that does not exist yet has the permissions of "other"."""
+    """Return `path` or the parent directory whose permissions stop `user` from running or entering `path`.
+
+    None if `path` is accessible or missing. A user that does not exist yet gets the permissions for "others"."""
     try:
         known = pwd.getpwnam(user)
         own = known.pw_uid
@@ -121,12 +122,16 @@ def install(
     answers: Answers = NO_ANSWERS,
     responds: Callable[[], bool] = lambda: True,
 ) -> None:
-    """Start and enable both services, sending progress messages to `report`. `responds` waits for the gateway.
+    """Install, enable and start the systemd services of nodegate and its HAProxy.
 
     `given` is a nodegate.toml to copy to /etc/nodegate, with the adjacent files that it names; None keeps the current
-    one. Raises Refused unless run as root, NotFound without a configuration, Unsafe or Conflict for obstacles that
-    `answers` does not resolve, BadDocument if the services could not use the configuration, Unsafe if nodegate cannot
-    be copied, and Unavailable, with the last log lines, if a service does not stay up.
+    one. `report` receives progress messages. `responds` waits for the gateway, and returns whether it has responded.
+
+    Raises:
+    - Refused unless run as root, and NotFound without a configuration;
+    - Unsafe or Conflict if existing files, accounts or listeners are in the way and `answers` does not cover them;
+    - BadDocument if the services could not use the configuration, and Unsafe if nodegate cannot be copied;
+    - Unavailable, with the last log lines, if a service does not stay up.
     """
     begin_as_root("install", *([str(given)] if given else []), *answers.options())
     source = given or CONFIG
@@ -156,7 +161,8 @@ def install(
     run("systemd-sysusers", "--inline", user.text.strip())
     _copy_config(files, report)
     _check(program)
-    _give_up(given_up, report)  # after the check, so that a bad configuration stops no existing service
+    # Stop the services being replaced only now, so that an invalid configuration leaves them running.
+    _give_up(given_up, report)
     if any(each.name == str(SERVICE_STATE) and answers.adopts(each) for each in obstacles):
         note_adopted(SERVICE_STATE)
     for each in filter(answers.adopts, prepared):
@@ -183,13 +189,15 @@ def disown_bytecode(environment: Path) -> None:
 
 
 def note_adopted(state: Path) -> None:
-    """Record the owner's existing entries in the adopted state directory, so that `uninstall --purge` keeps them."""
+    """Record the files that were in the directory `state` before nodegate, so that `uninstall --purge` keeps them."""
     if names := owners_entries(state):
         write_private(state / ADOPTED, "\0".join(names))
 
 
 def _give_up(obstacles: Sequence[Obstacle], report: Callable[[str], None]) -> None:
-    """Stop the obstacles' units, then move their files aside. Stopping comes first, as it needs the unit files."""
+    """Clear away what the operator has released with --give-up: stop its systemd units, then move its files aside.
+
+    The units are stopped first, because that needs their unit files."""
     for unit in sorted({each.unit for each in obstacles if each.unit}):
         if unit_property(unit, "ActiveState") not in {"inactive", "failed"}:
             run("systemctl", "stop", unit)
@@ -245,10 +253,11 @@ def _runs_in_place() -> bool:
 
 
 def check_python() -> None:
-    """Raise Unsafe, with advice, if the services can neither run this nodegate nor a copy of it."""
+    """Raise Unsafe, with advice, if the systemd services could run neither this nodegate nor a copy of it in /opt."""
     if _runs_in_place():
         return
-    # The copy keeps using this Python, and uv puts those that it downloads into the home directory.
+    # A copy of nodegate would still use this Python interpreter, so the services must be able to run it. That fails for
+    # an interpreter that uv has downloaded into a home directory.
     python = Path(sys.executable).resolve()
     if sys.prefix == sys.base_prefix:
         raise Unsafe(f"services may not run {own_program()}: {_python_advice()}")
@@ -275,7 +284,7 @@ def _runnable_program(report: Callable[[str], None]) -> Path:
     """Return the path of a byte-compiled nodegate that the services can run, copying this one if they cannot."""
     program = own_program()
     if _runs_in_place():
-        # Outside a virtual environment, the files belong to the package manager.
+        # Write bytecode only into a virtual environment. Elsewhere, the files belong to the system's package manager.
         if sys.prefix != sys.base_prefix:
             _compile(Path(sysconfig.get_path("purelib")))
             disown_bytecode(Path(sys.prefix))
@@ -289,11 +298,11 @@ def _runnable_program(report: Callable[[str], None]) -> Path:
 
 
 def copy_environment(packages: Path, destination: Path) -> Path | None:
-    """Create a virtual environment at `destination` with this nodegate and its `packages`.
+    """Create a virtual environment at `destination` with a copy of this nodegate and of the directory `packages`.
 
-    An existing one is swapped in one step, so running processes still find their modules. If it has anything that
-    nodegate did not create, it is moved aside, and its new path is returned. On failure, raises Unavailable and keeps
-    the old one."""
+    An existing environment is swapped in one step, so running processes still find their modules. If it has files that
+    nodegate did not create, it is kept under another name, which is returned. On failure, raises Unavailable and leaves
+    the existing environment in place."""
     work = destination.with_name(f".{destination.name}-install")
     draft = work / "new"
     kept = None
@@ -313,8 +322,10 @@ def copy_environment(packages: Path, destination: Path) -> Path | None:
 
 
 def _populate(draft: Path, packages: Path, python: Path) -> None:
-    """Populate the new environment; `python` is the final path of its interpreter."""
-    # `upgrade` omits the scripts that hard-code the environment's path.
+    """Create a virtual environment at `draft` with a copy of nodegate and of the directory `packages`.
+
+    `python` is the path that its interpreter will have once the environment is moved into place."""
+    # `upgrade=True` omits the activation scripts, which would hard-code the temporary path.
     venv.EnvBuilder(symlinks=True, upgrade=True).create(draft)
     target = sysconfig.get_path("purelib", "venv", {"base": str(draft)})
     elsewhere = shutil.ignore_patterns("pipx_shared.pth", "_editable_*")
@@ -390,7 +401,7 @@ def _check(program: Path) -> None:
 def _start(changed: set[str], responds: Callable[[], bool]) -> None:
     """Start both services. A running HAProxy is restarted only if its unit changed."""
     run("systemctl", "daemon-reload")
-    # Failures of an earlier attempt would count against this one.
+    # Clear the units' failed state, so that failures of an earlier installation are not blamed on this one.
     subprocess.run(
         ["systemctl", "reset-failed", TRAFFIC, CONTROL], env=COMMAND_ENV, capture_output=True, check=False
     )
@@ -401,13 +412,14 @@ def _start(changed: set[str], responds: Callable[[], bool]) -> None:
     run("sh", "-c", services, "services", "restart", CONTROL)
     check = ("sh", "-c", settled, "settled", since, TRAFFIC, CONTROL)
     run(*check)
-    if not responds():  # on a slow machine, the first crash may come only after the first check
+    # If the gateway does not respond, check the units again: on a slow machine, a crash may come after the first check.
+    if not responds():
         run(*check)
         raise Unavailable(f"{CONTROL} runs but does not respond; see `journalctl -u {CONTROL} -u {TRAFFIC}`")
 
 
 def _is_failing() -> bool:
-    """True if HAProxy's unit is not running, as between automatic restarts.
+    """True if HAProxy's unit is not running, for example while systemd waits to restart it after a crash.
 
-    The next automatic restart would be mistaken for a crash of this installation."""
+    The caller then restarts it explicitly, because the pending automatic restart would look like a new crash."""
     return unit_property(TRAFFIC, "SubState") != "running"

@@ -145,7 +145,7 @@ def daemon(url: str, token: str) -> Iterator[Item]:
 
 
 def node_unit(named: str | None) -> str | None:
-    """The node's unit, running or not: the given one or the one that the audit detects; None if there is none."""
+    """The name of the node's systemd unit, running or not: `named` if given, else detected. None if it is missing."""
     try:
         found = running.units(running.resolved(Expect(unit=named).script_params()))["node"]
     except Unknown:  # no systemd

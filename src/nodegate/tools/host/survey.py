@@ -31,7 +31,7 @@ STATE_FILES = ("registry.db", "metrics-token", "api-keys.db", "passwords", "rest
 ADOPTED = ".adopted"
 """A file in the state directory that lists the entries which predate the installation, separated by NUL."""
 LAUNCHER = "from nodegate.cli import main\n\nmain()\n"
-"""The text of `bin/nodegate` in the services' copy of nodegate, without its shebang line."""
+"""The script `bin/nodegate`, without its shebang line, that `nodegate install` writes into /opt/nodegate."""
 
 _LOWER_PREFIXES = ("/run", "/usr/local/lib", "/usr/lib", "/lib")
 """systemd ignores a file below these if /etc has one of the same name."""
@@ -66,16 +66,16 @@ _RENAMED = "it is renamed to *.kept-N"
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """Finds the obstacles to an installation on the host whose file system is at `root`."""
+    """Finds existing files and accounts that are in the way of `nodegate install`, in the file system at `root`."""
 
     root: Path = Path("/")
 
     def services(self) -> Iterator[Obstacle]:
-        """Yield the obstacles to installing the units, their account and their state directory."""
+        """Yield what is in the way of nodegate's systemd units, service account and state directory."""
         return (each for each in self._findings() if not each.is_prepared)
 
     def prepared(self) -> Iterator[Obstacle]:
-        """Yield the drop-ins and the state directory that the operator has prepared for nodegate's services."""
+        """Yield the existing systemd drop-ins and state directory that the operator seems to have made for nodegate."""
         return (each for each in self._findings() if each.is_prepared)
 
     def _findings(self) -> Iterator[Obstacle]:
@@ -88,7 +88,7 @@ class Survey:
             yield from self._state()
 
     def environment(self) -> Iterator[Obstacle]:
-        """Yield an obstacle if something else occupies the path for the services' copy of nodegate."""
+        """Yield a conflict if /opt/nodegate, to which nodegate copies itself, is occupied by something else."""
         path = self._at(GATEWAY)
         is_in_use = self._has_service() and f"ExecStart={GATEWAY}/bin/" in text_of(self._unit_file(CONTROL))
         if _is_vacant(path) or _is_own_environment(path) or is_in_use:
@@ -102,7 +102,9 @@ class Survey:
         )
 
     def configuration(self, files: Mapping[Path, Path], *, replace: bool) -> Iterator[Obstacle]:
-        """Yield the obstacles to copying the configuration `files`, which maps each target to its origin."""
+        """Yield a conflict for each config file whose copying would overwrite or take over an existing file.
+
+        `files` maps each target path to its source. With `replace`, overwriting is not a conflict."""
         for target, origin in files.items():
             if differ(target, origin):
                 if not replace:
@@ -149,7 +151,7 @@ class Survey:
             yield from self._drop_ins(unit, has_foreign_unit=bool(definitions))
 
     def _definitions(self, name: str, unit: str = "") -> Iterator[Obstacle]:
-        """The foreign files that a file of this name below /etc would replace or hide."""
+        """Yield a conflict for each file not made by nodegate that writing `/etc/<name>` would replace or override."""
         target = self._at(f"/etc/{name}")
         if is_own(target):
             return
@@ -165,9 +167,10 @@ class Survey:
                 )
 
     def _drop_ins(self, unit: str, *, has_foreign_unit: bool) -> Iterator[Obstacle]:
-        """Yield the unit's drop-ins that nodegate did not write.
+        """Yield a conflict for each drop-in of the systemd `unit` that nodegate did not write.
 
-        A drop-in counts as prepared for nodegate, unless a foreign unit has this name or it starts another program."""
+        A drop-in is marked as meant for nodegate, unless it starts another program or the existing unit is not
+        nodegate's."""
         for folder in self._search(f"systemd/system/{unit}.d"):
             for path in sorted(folder.glob("*.conf")):
                 if path.name == "jit.conf":
@@ -252,7 +255,7 @@ def is_disposable(environment: Path) -> bool:
 
 
 def is_gateway_state(path: Path, root: Path = Path("/")) -> bool:
-    """Whether the services, or a gateway of root's, have their state in this directory."""
+    """True if the directory `path` holds a gateway's state files, and belongs to nodegate's service user or to root."""
     has_state = any((path / name).exists() for name in STATE_FILES)
     return has_state and owner_name(path) in {USER, owner_name(root)}
 
@@ -302,7 +305,7 @@ def _foreign_file(path: Path, unit: str = "") -> Iterator[Obstacle]:
 
 
 def _other_state(unit_file: Path) -> Iterator[Obstacle]:
-    """Yield an obstacle if nodegate's existing unit uses another state directory, which would be abandoned."""
+    """Yield a conflict if the installed unit uses a non-default state directory, which the new unit would abandon."""
     state = re.search(r"^ExecStart=.* --state (\S+)", text_of(unit_file), re.MULTILINE)
     if state and Path(state[1]).resolve() != SERVICE_STATE.resolve():
         yield Obstacle(

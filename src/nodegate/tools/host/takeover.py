@@ -12,10 +12,10 @@ from nodegate.common.errors import BadDocument, Conflict, Unsafe
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Obstacle:
-    """An existing file, account or listener that blocks the installation. `name` is its path, account or address.
+    """An existing file, account or listener that is in the way of `nodegate install`. `name` identifies it.
 
-    `keep` and `remove` say what the owner can do. `adopt` and `give_up` describe the effects of --adopt and --give-up,
-    and are empty if they do not apply."""
+    The other texts are shown to the owner. `keep` says how to install without touching it, and `remove` how to get rid
+    of it. `adopt` and `give_up` describe what --adopt and --give-up would do, and are empty if those do not apply."""
 
     name: str
     problem: str
@@ -24,13 +24,13 @@ class Obstacle:
     give_up: str = ""
     remove: str = ""
     unit: str = ""
-    """The unit to stop if the obstacle is given up."""
+    """The systemd unit to stop if the operator passes this obstacle to --give-up."""
     moves: bool = False
-    """Whether giving the obstacle up moves it aside before the services start."""
+    """True if --give-up renames this file or directory before nodegate's services start."""
     is_conflict: bool = False
-    """Whether to raise Conflict instead of Unsafe. That happens only if all unresolved obstacles are conflicts."""
+    """Selects the error for unresolved obstacles: Conflict if this is true for all of them, otherwise Unsafe."""
     is_prepared: bool = False
-    """Whether the operator has prepared this for nodegate. It is then adopted, unless it is given up."""
+    """True if the operator made this file or directory for nodegate. It is then used even without --adopt."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,8 +59,10 @@ NO_ANSWERS = Answers()
 
 
 def settle(obstacles: Sequence[Obstacle], answers: Answers) -> list[Obstacle]:
-    """Return the obstacles that are given up. Raises Unsafe or Conflict with all that have no answer, and BadDocument
-    for contradictory answers."""
+    """Match what is in the way of the installation with --adopt and --give-up, and return what --give-up names.
+
+    Raises Unsafe or Conflict, listing every obstacle that neither option covers, and BadDocument if both name the same.
+    """
     for name in answers.adopt:
         if _is_among(name, answers.give_up):
             raise BadDocument.at("command line", f"{name} is also given to --give-up", key="--adopt")

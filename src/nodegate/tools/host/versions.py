@@ -17,15 +17,16 @@ def is_older(version: str, than: str = __version__) -> bool:
 
 
 def original_program() -> Path | None:
-    """The program of uv or pipx from which `install` has copied this nodegate; None if this is no copy."""
+    """The path of the uv or pipx installation's `nodegate`, if the running one was copied from it; else None."""
     origin = read_origin()
     return origin[1] if origin else None
 
 
 def upgrade_advice(command: str) -> str | None:
-    """Say how to run `command` with the newer nodegate, if this one is the services' copy of an upgraded installation.
+    """Advise the operator to run `command` with a newer nodegate that is installed here; None if there is none.
 
-    That program is not run from here, because another user may be able to change it."""
+    This applies if the running nodegate is the copy made for the services, and the original was upgraded since. The
+    original is not started automatically, because another user may be able to modify it."""
     if (program := original_program()) is None:
         return None
     folders = program.parents[1].glob("lib/python*/site-packages/nodegate-*.dist-info")

@@ -48,14 +48,14 @@ class Edit:
         return [index for index, address in enumerate(addresses) if normalise_address(address) not in gone]
 
     def new(self, left: Iterable[str]) -> list[str]:
-        """The neighbours to add that are not in `left`."""
+        """The neighbours in `add` that are not among `left`, the addresses that the file already has."""
         have = {normalise_address(address) for address in left}
         return [uri for uri in dict.fromkeys(self.add) if normalise_address(uri) not in have]
 
 
 def apply_edit(name: str, text: str, edit: Edit, *, keys: Sequence[str] = KEYS) -> str:
     """Apply `edit` to a file's text. Raises BadDocument, citing `name`, if the file is ambiguous."""
-    # Check the content too: a copy of peering.json may have any name, and no settings file starts with a brace.
+    # Recognise peering.json by its content too, because a copy may have any name. IRI's files never start with `{`.
     is_json = name.lower().endswith(".json") or text.lstrip().startswith("{")
     if is_json:
         return _with_peers(name, text, edit)
@@ -80,9 +80,9 @@ def _with_peers(name: str, text: str, edit: Edit) -> str:
 
 
 def _with_moved_peers(text: str, addresses: Sequence[str], added: Sequence[str]) -> str:
-    """Update the entries in peering.json of peers that are `added` with a new address, keeping their aliases.
+    """Update the peering.json `text` for known peers that `added` lists with a new address. Their aliases stay.
 
-    `addresses` are those of the file's entries, in order."""
+    `addresses` are the current addresses of the file's peers, in file order."""
     for identity in {normalise_address(uri) for uri in added if "/p2p/" in uri}:
         given = [uri for uri in added if normalise_address(uri) == identity]
         known = [address for address in addresses if normalise_address(address) == identity]
@@ -130,7 +130,9 @@ def _in_peers(name: str, text: str) -> list[str]:
 def _array(
     text: str, array: Span, existing: list[Span], entries: list[str], new: list[dict[str, str]]
 ) -> str:
-    """Format the array with these entries, in the layout of the `existing` ones."""
+    """Format a JSON array of the already formatted `entries`, followed by the `new` peers.
+
+    The whitespace imitates the old array, which is at the span `array` of `text` and has its items at `existing`."""
     indent = re.search(r"\n([ \t]+)", text)
     if existing:
         lead = text[array[0] + 1 : existing[0][0]]
@@ -152,7 +154,7 @@ def _array(
 
 
 def _peer(uri: str, alias: str) -> dict[str, str]:
-    """Build an entry for peering.json: in HORNET 0.x's format for a URI such as `tcp://…`, else in that of 1 and 2."""
+    """Build a peering.json entry. A URI such as `tcp://…` gets HORNET 0.x's format, a multiaddress the newer one."""
     _, separator, rest = uri.partition("://")
     if separator:
         return {"identity": rest, "alias": alias}
@@ -218,7 +220,9 @@ def _sections(lines: Sequence[str]) -> list[str | None]:
 def _find_setting(
     name: str, lines: Sequence[str], keys: Sequence[str], *, plain: bool
 ) -> tuple[int, re.Match[str]] | None:
-    """Find the neighbour setting's line index and value. Raises BadDocument unless it is one line that IRI reads."""
+    """Find the line that sets one of `keys`, and return its index and the match of its value; None if there is none.
+
+    Raises BadDocument if the setting is repeated, spans several lines, or is in a section that IRI does not read."""
     names = "|".join(map(re.escape, keys))
     flags = re.IGNORECASE if plain else 0
     starts = re.compile(rf"\s*(?:export\s+)?(?:{names})\s*=[ \t]*", flags)
@@ -244,7 +248,9 @@ def _find_setting(
 
 
 def _added(name: str, lines: list[str], edit: Edit, key: str, *, plain: bool) -> str:
-    """Add the setting where the node reads it. Raises BadDocument if this is not a settings file."""
+    """Return the file's text with a new line that sets `key` to the added neighbours, placed where IRI reads it.
+
+    Raises BadDocument if `lines` do not look like IRI's settings."""
     sections = _sections(lines)
     advice = f"write a line `{key}=` where the node reads it, and run the command again"
     if any(sections) and SECTION not in sections:

@@ -19,8 +19,8 @@ from nodegate.tools.host.neighbours.files import Edit, apply_edit
 INTERVAL = Seconds(10.0)
 """The default polling interval, the same as that of IOTA's peer manager."""
 MAX_GAP_INTERVALS = 3
-"""The longest time between responses, in polling intervals, that still counts as continuous observation. A single lost
-response thus does not interrupt it."""
+"""The longest gap between the node's responses, in polling intervals, during which its neighbours still count as
+continuously observed. The value tolerates one lost response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,9 +47,10 @@ class PollResult:
 
 
 class Watch:
-    """Watches one node. `report` is called after each poll; `now` is a monotonic clock in seconds.
+    """Polls one node's neighbours, and calls `report` after each poll. `now` is a monotonic clock in seconds.
 
-    `rows` are the last known tracks, `up` is true if the last poll succeeded, and `removed` counts removals.
+    `rows` has each neighbour's last known state, `up` is true if the last poll succeeded, and `removed` counts the dead
+    neighbours that were removed.
     """
 
     def __init__(
@@ -90,7 +91,9 @@ class Watch:
             await asyncio.sleep(max(0.0, began + self._options.interval - self._now()))
 
     async def poll(self, *, first: bool = False) -> str:
-        """Poll once, and return `PollResult.trouble`. Raises Refused and NotFound like `run`."""
+        """Fetch the node's neighbours once, and report them. Returns an error message, or "" if all went well.
+
+        With `first`, Refused and NotFound are raised instead, because the operator must fix them."""
         try:
             found = await self._node.neighbours()
         except (Unavailable, Malformed, Refused, NotFound) as error:

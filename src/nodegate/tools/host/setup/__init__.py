@@ -1,1 +1,1 @@
-"""The parts of `nodegate setup` beyond the commands that it combines: init, install, provision, certificate, join."""
+"""Helpers of `nodegate setup`: its stored answers, host facts, preflight checks, plan and config file edits."""

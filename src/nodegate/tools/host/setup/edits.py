@@ -17,11 +17,14 @@ from nodegate.tools.host.rules import WANTED
 from nodegate.tools.host.setup.plan import Ports
 
 _POOL_KEYS_OF_NODE = ("chain", "grpc", "upstream_path")
-"""The pool settings that depend on the particular node. They are replaced even if the new node has the same kind."""
+"""The pool settings that describe a particular node. When `setup` switches to another node, even of the same kind, they
+are replaced."""
 
 
 def without_https(config: str) -> str:
-    """Revert `with_https`. Nothing changes if the owner has configured their own certificate or ACME address."""
+    """Remove the Let's Encrypt settings that nodegate has added to the nodegate.toml text `config`.
+
+    Nothing changes if the owner has configured their own certificate or ACME address."""
     document = tomlkit.parse(config)
     gateway = document.get("gateway", {})
     added = (CERTIFICATE_FILE, host_port("::", ACME_PORT))
@@ -38,7 +41,7 @@ def without_https(config: str) -> str:
 
 
 def with_node_of(config: str, fresh: str) -> str:
-    """Replace the only node in the nodegate.toml `config` with the node in the newly generated one, `fresh`."""
+    """Return the nodegate.toml text `config` with its node replaced by the node in `fresh`, another nodegate.toml."""
     document, wanted = tomlkit.parse(config), tomlkit.parse(fresh).unwrap()
     (node,) = wanted["nodes"]
     old: Any = next(iter(document.get("nodes", ())), {})

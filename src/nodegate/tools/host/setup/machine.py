@@ -24,7 +24,8 @@ from nodegate.tools.host.services import CONFIG
 from nodegate.tools.render.systemd import UNITS
 
 SSHD_FILE = "/etc/ssh/sshd_config.d/00-nodehost.conf"
-"""The same as `nodehost_sshd_file`, which the role defines itself because it also runs in operators' own playbooks."""
+"""The sshd drop-in that provisioning writes. It must match the Ansible variable `nodehost_sshd_file`, which the role
+defines itself because it also runs without nodegate, in operators' own playbooks."""
 ANSIBLE_SYSTEMS = ("debian 13",)
 """Systems whose own Ansible is new enough for provisioning."""
 
@@ -50,10 +51,11 @@ def local_ports() -> set[int]:
 
 
 def ports_at_risk(gateway_ports: Collection[int], former_ports: Collection[int]) -> list[str]:
-    """The ports that other hosts can currently reach, and that a new firewall would close.
+    """The listening ports, such as `8080/tcp`, that other hosts can reach now but that a new firewall would close.
 
-    The gateway's `former_ports` do not count while the gateway itself holds them. The result is empty if the owner's
-    own ufw or firewalld keeps control of the ports."""
+    SSH's ports and `gateway_ports` stay open. The `former_ports` from the gateway's previous settings are left out
+    while the gateway still listens on them. The result is empty if the owner's ufw or firewalld rules stay in charge.
+    """
     if not closes_ports():
         return []
     opened = {f"{port}/tcp" for port in (*gateway_ports, *ssh_ports())}
@@ -85,20 +87,22 @@ def other_interfaces() -> list[str]:
 
 
 def closes_ports() -> bool:
-    """False if the owner's own ufw or firewalld decides which ports are open."""
+    """True if hardening will close all unlisted ports; false if the owner's ufw or firewalld rules stay in charge."""
     return firewalls.closes_ports(firewalls.in_charge())
 
 
 def own_firewall_files() -> list[str]:
-    """The owner's own nftables.conf, if it is in use. Provisioning asks about that file unless `keep` lists it."""
+    """Return a list with the path of nftables.conf if the owner wrote that file and it is in use; else an empty list.
+
+    The fleet file must list that path under `keep`, or provisioning stops to ask about it."""
     has_rules = firewalls.in_charge() == "nftables" and firewalls.is_foreign_ruleset()
     return [firewalls.NFTABLES] if has_rules else []
 
 
 def is_managed_remotely() -> bool:
-    """True if `provision` has set up this host from a fleet file on another machine.
+    """True if `nodegate provision` seems to manage this host from another machine.
 
-    A host whose local fleet file from `setup` was deleted counts too, but only if `setup` had installed a node."""
+    The result is also true if `nodegate setup` installed a node here, and its fleet file was deleted since."""
     if FLEET.exists() or not Path(record.RECORD).exists():
         return False
     return bool(record.read()["units"]) or not MARKER.exists()
@@ -119,7 +123,9 @@ def own_addresses() -> list[str]:
 
 
 def addresses_of(domain: str) -> list[str]:
-    """The domain's addresses. /etc/hosts often maps the host's own name to loopback, which then stands for this host."""
+    """Resolve `domain` to its IP addresses; empty if that fails.
+
+    If it resolves to loopback, as /etc/hosts often does for the host's own name, this host's addresses are returned."""
     with suppress(OSError):
         found = {str(each[4][0]) for each in socket.getaddrinfo(domain, None)}
         return own_addresses() if any(map(is_loopback, found)) else sorted(found)

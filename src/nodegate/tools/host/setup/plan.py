@@ -36,13 +36,15 @@ class Ports:
 def ports_for(
     ports: Ports, *, nodes: Nodes, former_nodes: Nodes, listening: Collection[str], added: Collection[str]
 ) -> Ports:
-    """Close the API ports of the local `nodes` and open their peer ports, and revert both for the `former_nodes`.
+    """Update the lists of ports that the firewall keeps open and closes, after the host's nodes have changed.
 
-    - `ports`: the decisions so far. Those that the owner has made are preserved.
+    The API ports of `nodes` are closed and their peer ports are opened. For `former_nodes`, both are undone. Peer ports
+    are opened even if the node does not listen yet, as while it restores a snapshot.
+
+    - `ports`: the lists so far. The owner's own entries are preserved.
     - `listening`: the ports on which programs currently listen.
-    - `added`: the listening ports to keep open, unless they are already in `ports` or are a node's API.
-
-    A node's usual peer ports are opened even if it does not listen on them yet, as while it restores a snapshot."""
+    - `added`: further ports to keep open, unless they are already in `ports` or are a node's API.
+    """
     apis, former_apis = _apis(nodes), _apis(former_nodes)
     peers, former_peers = _peers(nodes), _peers(former_nodes)
     undecided = [name for name in added if name not in (*ports.kept, *ports.closed)]
@@ -137,7 +139,7 @@ def plan_lines(
 
 
 def withdrawals(before: Answers, now: Answers, *, has_https: bool) -> Iterator[str]:
-    """Yield the plan's sentences about undoing the earlier answers that have changed."""
+    """Yield sentences for the owner that say what `setup` will undo, because its answers changed since `before`."""
     if before.domain is not None and now.domain is None and has_https:
         yield "Keep HTTPS, because you have changed its settings in nodegate.toml."
     elif before.domain not in {None, now.domain}:

@@ -55,7 +55,9 @@ def _taken_ports(settings: Settings) -> Iterator[str]:
 
 
 def _host_refusals(fleet: Fleet) -> Iterator[str]:
-    """The role's refusals about SSH and the firewall. They need no Ansible, which may not be installed yet."""
+    """Yield the reasons why provisioning would refuse this host's disk space, firewall or SSH settings.
+
+    The checks are called directly, because Ansible may not be installed yet."""
     host = fleet.hosts[0]
     template = (ROLE / "roles/nodehost/templates/sshd.conf.j2").read_text()
     values = role_variables()

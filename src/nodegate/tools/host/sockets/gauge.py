@@ -40,8 +40,10 @@ Bounds = tuple[float, float]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thresholds:
-    """Alert thresholds. Warnings start at the limits of `nodegate doctor`; critical is four times that, or 95 % of
-    the descriptors. `backlog` and `files` are fractions of their limits."""
+    """The (warning, critical) thresholds of each socket measurement.
+
+    `close_wait` and `owed` (unanswered) count connections. `files` and `backlog` are fractions of the file descriptor
+    limit and of the accept queue. Except for `backlog`, warnings start where `nodegate doctor` fails."""
 
     close_wait: Bounds = (WANTED.close_wait, WANTED.close_wait * 4)
     owed: Bounds = (WANTED.owed, WANTED.owed * 4)
@@ -51,7 +53,9 @@ class Thresholds:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Process:
-    """The listening process, with `files` of `files_limit` descriptors open. If those are None, `why` explains it."""
+    """The process that listens on a port, with its number of open file descriptors (`files`) and their limit.
+
+    If those numbers could not be read, they are None and `why` gives the reason."""
 
     pid: int | None = None
     name: str | None = None
@@ -73,9 +77,9 @@ class Reading:
 
 
 class Gauge(Collector):
-    """Samples the sockets of ports on demand, and caches which process listens on each.
+    """Measures the TCP sockets on `ports` on demand, and caches which process listens on each port.
 
-    Raises like InetDiag, and NotFound for an unknown `pid`."""
+    The constructor raises NotFound for an unknown `pid`, and Refused if it may not query the process's sockets."""
 
     def __init__(
         self,
@@ -190,7 +194,7 @@ def evaluate_sockets(
 
 
 def _level(value: float, bounds: Bounds) -> Level:
-    """The level equals the number of thresholds reached."""
+    """Rate `value` as OK, warning or critical, depending on whether it reaches none, one or both of `bounds`."""
     return Level(sum(value >= bound for bound in bounds))
 
 

@@ -41,7 +41,7 @@ ESTABLISHED = 1
 FIN_WAIT2 = 5
 CLOSE_WAIT = 8
 LISTEN = 10
-"""States of TCP sockets that count here, as the kernel numbers them."""
+"""The kernel's number for the TCP state of a listening socket. The preceding constants number other TCP states."""
 LISTENING = 1 << LISTEN
 CONNECTED = 1 << ESTABLISHED | 1 << FIN_WAIT2 | 1 << CLOSE_WAIT
 FAMILIES = (socket.AF_INET, socket.AF_INET6)
@@ -91,10 +91,10 @@ class InetDiag:
         self._socket.close()
 
     def count(self, port: int, owed_after: float) -> SocketCounts:
-        """Count the sockets with the local port. Raises Unavailable when the kernel does not respond.
+        """Count the TCP sockets whose local port is `port`. Raises Unavailable if the kernel does not respond.
 
-        Walking a family's connection table is the slow part. Listeners are cheap to list, and show which family
-        can be skipped.
+        Listing connections is slow, while listing listeners is cheap. If only IPv4 or only IPv6 has a listener on the
+        port, the connections of the other address family are therefore skipped.
         """
         by_family = {family: self._dump(family, port, LISTENING) for family in FAMILIES}
         listening = [each for found in by_family.values() for each in found]
@@ -116,7 +116,7 @@ class InetDiag:
 
     def _dump(self, family: int, port: int, states: int) -> list[Socket]:
         """Dump one family's sockets in `states`, retrying if the tables changed during the dump."""
-        # The kernel filters by the request's source port, even for dumps.
+        # Put the port into the request's source port field, so that the kernel returns only the sockets on that port.
         sockid = struct.pack(">HH", port, 0) + bytes(44)
         body = _REQUEST.pack(family, socket.IPPROTO_TCP, 1 << (INET_DIAG_INFO - 1), states) + sockid
         for _ in range(ATTEMPTS):
@@ -159,7 +159,10 @@ class InetDiag:
 
 
 def _owed(data: bytes, offset: int, length: int, waiting: int) -> int:
-    """Compute `Socket.owed` from the tcp_info of the message at `offset`; -1 if that is missing or too short."""
+    """The milliseconds that a socket's client has waited for a response; -1 if it is not waiting or that is unknown.
+
+    The socket's inet_diag message is at `offset` in `data`. `waiting` is the number of bytes that the node has not
+    read."""
     end = offset + length
     offset = offset + _MESSAGE.size
     attribute = _ATTRIBUTE.unpack_from

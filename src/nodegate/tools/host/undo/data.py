@@ -52,7 +52,7 @@ def _purge_steps(*, keeps_fleet: bool) -> Iterator[Step]:
         others += copies
     if others:
         yield Step(f"These stay, because they may be yours: {listed(others)}.")
-    # A login account is the owner's, even if the services have adopted it.
+    # Delete only a system account. A login account belongs to a person, even if the services ran under it.
     if (account := service_account()) and account.pw_uid < FIRST_LOGIN_UID:
         yield _account_step(account, others)
 

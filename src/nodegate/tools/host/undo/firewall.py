@@ -1,4 +1,4 @@
-"""Takes the role's rules out of the firewall. SSH's ports stay open in any firewall that remains."""
+"""Removes provisioning's rules from the firewall. If the firewall stays active, SSH's ports are left open."""
 
 from __future__ import annotations
 
@@ -78,14 +78,14 @@ def _leave_nftables() -> None:
 
 
 def _leave_ufw(ssh_ports: list[int], *, reopens: bool) -> None:
-    """Remove the role's rules from ufw, but allow `ssh_ports`. With `reopens`, restore the default policy `allow`."""
+    """Remove provisioning's rules from ufw, but allow `ssh_ports`. With `reopens`, ufw allows all input by default."""
     if reopens:
         run("ufw", "default", "allow", "incoming")
     for version, path in _UFW_FILES.items():
         openings = [{"protocol": "tcp", "port": port, "sources": []} for port in ssh_ports]
         wanted = {"openings": openings, "trusted_interfaces": [], f"tor{version}": []}
         rules = "".join(firewalls.ufw_rules(wanted, version)) if openings else ""
-        # Strip the role's comment, so that the SSH rules count as the owner's.
+        # Strip the comment that marks provisioning's rules, so that the SSH rules count as the owner's from now on.
         write(path, firewalls.ufw_merged(text_of(path), rules.replace(firewalls.UFW_COMMENT, "\n")))
     if firewalls.ufw_runs():
         run("ufw", "reload")

@@ -54,7 +54,7 @@ def program_steps() -> Iterator[Step]:
 def _remove_units(units: list[str]) -> None:
     run("systemctl", "disable", "--now", "--quiet", *units)
     for unit in units:
-        # The relay outlives the daemon's unit, so that a restart does not interrupt it.
+        # Kill what is left of the unit. Stopping it spares the relay process, which is meant to survive restarts.
         with suppress(Unavailable):  # fails if the unit has no processes left
             run("systemctl", "kill", "--signal=KILL", unit)
         folder = UNIT_FOLDER / f"{unit}.d"
@@ -71,7 +71,7 @@ def _remove_units(units: list[str]) -> None:
 def _retire(lineages: list[str]) -> None:
     file = CONFIG.with_name(CERTIFICATE_FILE)
     if certificate.installed_files(file):
-        # Delete HAProxy's copy too. A new installation would serve it until it expires, and nothing would renew it.
+        # Delete HAProxy's copy of the certificate too. Otherwise a new installation would serve it without renewing it.
         delete(Paths(directory=SERVICE_STATE / "haproxy").certificate)
     certificate.remove(file)
     for lineage in lineages:
@@ -91,7 +91,7 @@ def _is_ours(path: Path) -> bool:
 
 
 def _original_of(path: Path) -> Path | None:
-    """The latest backup of the owner's file that nodegate has replaced at `path`; None if there is none."""
+    """The newest backup of `path` that holds the owner's own file rather than nodegate's; None if there is none."""
     return next((copy for copy in reversed(copies_of(path)) if not _is_ours(copy)), None)
 
 

@@ -28,7 +28,7 @@ def copy_of(path: str) -> Path:
 
 def steps() -> Iterator[Step]:
     made = record.read()
-    # The role's system settings have `nodehost` in their file names. A node's files do not, so they stay.
+    # Select the system settings, which have `nodehost` in their file names. A node's files do not, and must stay.
     own = [
         Path(each)
         for each in made["files"]
@@ -47,9 +47,10 @@ def steps() -> Iterator[Step]:
 
 
 def record_steps() -> Iterator[Step]:
-    """Yield the steps that remove the role's record. They must follow all steps that read it.
+    """Yield the uninstall steps that delete provisioning's record of what it created on this host.
 
-    If a node is installed, the record stays for a later `setup`."""
+    They must come after all steps that read the record. If a node is installed, the record stays for a later `setup`.
+    """
     if not FOLDER.exists():
         return
     if copies := sorted(

@@ -21,10 +21,10 @@ _FILES = (Path(SSHD_FILE), Path(sshd.SOCKET_FILE))
 
 
 def ports_afterwards(*, restore: bool) -> set[int]:
-    """The ports on which SSH listens after the uninstallation.
+    """The ports on which SSH will listen after the uninstallation. `restore` brings back the ports from before `setup`.
 
-    The hosting provider's firewall may block the former ports by now. The current ports therefore stay open too, unless
-    the owner is logged in on a former port or at the console."""
+    The hosting provider's firewall may block those old ports by now. The current ports therefore stay open too, unless
+    the owner is logged in on an old port or at the console."""
     present = sshd.present_ports()
     if not restore or not _FILES[0].exists():
         return present
@@ -33,7 +33,9 @@ def ports_afterwards(*, restore: bool) -> set[int]:
 
 
 def steps(*, restore: bool, command: str) -> Iterator[Step]:
-    """Yield the steps for SSH. `command` is the uninstall command, which the advice may ask the owner to repeat."""
+    """Yield the uninstall steps for SSH. With `restore`, they bring back its settings from before `setup`.
+
+    `command` is the uninstall command line, which a message may ask the owner to run again."""
     if not _FILES[0].exists():
         return
     ports = ports_afterwards(restore=restore)
@@ -85,7 +87,7 @@ def _load(files: dict[Path, str]) -> None:
         else:
             delete(path)
     delete_if_empty(_FILES[1].parent)
-    # `sshd -t` needs this, and systemd removes it when ssh.service stops.
+    # `sshd -t` needs the directory /run/sshd, which systemd removes when ssh.service stops.
     Path("/run/sshd").mkdir(exist_ok=True)
     run("sshd", "-t")
     run("systemctl", "daemon-reload")
