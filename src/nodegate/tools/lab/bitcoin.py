@@ -44,7 +44,7 @@ class BitcoinChain(Chain):
 
 
 class BitcoinNode(ChainNode):
-    """One node, with a password of its own; the chain is shared by all."""
+    """A simulated Bitcoin node with its own RPC password. All Bitcoin nodes of a lab share one chain."""
 
     kind = "bitcoin"
 
@@ -198,7 +198,8 @@ def _blockchain_info(node: BitcoinNode, arguments: Arguments, now: Instant) -> A
         "headers": node.latest(now),
         "bestblockhash": node.block_hash(height, now),
         "mediantime": node.time_of(height - 5, now),
-        "initialblockdownload": False,  # a real node does not set this again when it falls behind
+        # As on a real node, this stays false even if the node falls behind later.
+        "initialblockdownload": False,
         "pruned": node.first_block(now) > 0,
         "warnings": "",
     }

@@ -91,14 +91,16 @@ class ChainNode(ABC):
         return self.fault is not None and self.fault.name in names
 
     def fault_blocks(self, name: FaultName) -> int:
-        """The fault's block count, or 0 if the node does not have this fault."""
+        """The block count of the injected fault `name`, such as the size of a lag; 0 if the node lacks this fault."""
         if self.fault is not None and self.has_fault(name):
             return self.fault.milestones
         return 0
 
     @abstractmethod
     def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work | Handover]:
-        """Return the command name (from a bounded set, for counters) and the request's outcome."""
+        """Handle a request. Returns its command name, and an immediate reply, deferred work or a connection hand-over.
+
+        The name labels a request counter, so it must come from a bounded set."""
 
     def received_until(self, now: Instant) -> Instant:
         """The time up to which the node has received the network's gossip. Blocks take `delay` longer."""
@@ -117,13 +119,13 @@ class ChainNode(ABC):
         return max(0, self.latest(now) - self.fault_blocks(FaultName.LAG))
 
     def hash_of(self, height: int, now: Instant) -> str:
-        """A block's hash on this node's chain. Nodes that fork at the same time share their fork."""
+        """A block's hash as this node sees it. Nodes that get the fault `fork` at the same time agree on hashes."""
         usual = self.chain.hash_at(height, Instant(now - self.delay))
         if not self.has_fault(FaultName.FORK) or height < self.chain.height(self._since) - 1:
             return usual
         if usual.startswith("0x"):
             return _hash(f"fork/{usual}")
-        return usual[::-1]  # an IRI hash is in trytes, so it is reversed instead
+        return usual[::-1]  # an IRI hash consists of trytes, not hex, so make the fork's hash by reversing it
 
     def first_state(self, now: Instant) -> int:
         """The oldest block whose state the node has."""

@@ -22,7 +22,8 @@ _EVENT_STREAM_HEAD: Final = (
     b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
 )
 _BACKLOG: Final = 1024
-_ACCEPT_ITERATIONS: Final = 4  # event loop iterations until an accepted connection has its protocol
+# The event loop iterations that asyncio needs to finish setting up a connection that it has accepted.
+_ACCEPT_ITERATIONS: Final = 4
 
 
 class Connection(BaseConnection):
@@ -53,7 +54,8 @@ class Connection(BaseConnection):
 
     def eof_received(self) -> bool:
         self._received.feed_eof()
-        # Once processing has started, the socket stays open until it ends, even if the client disconnects.
+        # Returning True keeps the socket open. A request that the node has begun to process thus holds its socket until
+        # it is done, even if the client disconnects.
         return not self._cancellable
 
     def data_received(self, data: bytes) -> None:
@@ -187,7 +189,8 @@ class Listener:
         self._server = None
         if server is None:
             return
-        # Closing a server drops connections that it has just accepted, and their clients would hang.
+        # Stop accepting, and let just-accepted connections finish their setup before the server is closed. Closing at
+        # once would drop them, and their clients would hang.
         for sock in server.sockets:
             asyncio.get_running_loop().remove_reader(sock.fileno())
         for _ in range(_ACCEPT_ITERATIONS):

@@ -104,10 +104,10 @@ _DEFAULTS: Final[Mapping[str, Mapping[str, Any]]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """A fault and its parameters; those that the fault does not accept are ignored.
+    """A fault to inject into a lab node. Each fault uses only some of the parameters, and ignores the rest.
 
-    `milestones` counts blocks on an EVM node. `layer` selects whether garbage replaces the body of a valid HTTP
-    response, or the whole response on the wire.
+    On an EVM node, `milestones` is a number of blocks. For the fault `garbage`, `layer` selects what is corrupted: only
+    the body of a valid HTTP response, or the whole response.
     """
 
     name: FaultName

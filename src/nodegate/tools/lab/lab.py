@@ -59,12 +59,12 @@ _SPREAD: Final = Seconds(0.2)
 class LabOptions:
     """Options shared by all nodes of a lab. Times are in seconds.
 
-    `interval` is the time between milestones (blocks), much shorter than the real coordinator's minute so that
-    there is something to watch. `spread` is the maximum delay before a node sees a new milestone. `pow` opens
-    attachToTangle to all clients and enables remote proof of work on HORNET nodes. `trust_loopback` exempts the
-    loopback from the remote limits as real nodes do, which in a lab disables them. `release` is one of
-    `nodegate.tools.lab.iri.node.RELEASES`. `plugins` maps routes to the URLs that nodes forward them to: a route such as
-    `mqtt/v1` for HORNET nodes, the events path for beacon nodes.
+    - `interval`: the time between blocks or milestones. It is far below IOTA's real minute, so that demos move.
+    - `spread`: the maximum delay before a node sees a new block.
+    - `pow`: opens IRI's attachToTangle to all clients, and enables remote proof of work on HORNET nodes.
+    - `trust_loopback`: lets local clients call IRI's restricted commands, as on real nodes. All lab clients are local.
+    - `release`: the IRI version to imitate, one of `nodegate.tools.lab.iri.node.RELEASES`.
+    - `plugins`: maps routes to the URLs to which nodes forward them: `mqtt/v1` on HORNET, say, or a beacon's events.
     """
 
     seed: str = "nodegate"
@@ -317,7 +317,7 @@ class Lab:
 
 
 def remote_limited(options: LabOptions) -> frozenset[str]:
-    """The commands that a lab's IRI nodes refuse to remote clients: all clients, unless the loopback is trusted."""
+    """The commands that a lab's IRI nodes refuse as if all clients were remote; none if `trust_loopback` is set."""
     if options.trust_loopback:
         return frozenset()
     limited = RELEASES[options.release].remote_limited

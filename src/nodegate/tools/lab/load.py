@@ -108,7 +108,7 @@ class LoadReport:
         return Seconds(ordered[bisect_left(counts, max(1, share * counts[-1]))])
 
     def milliseconds(self, share: float, digits: int = 3) -> float | None:
-        """`percentile` in milliseconds, rounded."""
+        """The latency at quantile `share` (0 to 1) in milliseconds, rounded to `digits`; None without data."""
         value = self.percentile(share)
         if value is None:
             return None
@@ -378,7 +378,7 @@ def _source(target: str, number: int) -> str | None:
 
 
 def heads(options: LoadOptions, target: Target) -> list[tuple[bytes, bytes]]:
-    """Head and body of each request that is sent in turn."""
+    """Encode one HTTP request for each of `options.bodies`, as a pair of its head and its body."""
     given = {name.lower() for name in options.headers}
     lines = [f"{options.method} {target.path} HTTP/1.1"]
     if "host" not in given:

@@ -13,7 +13,7 @@ LOOPBACK: Final = "127.0.0.1"
 
 
 class LoopbackServer:
-    """Serves the app from `_runner`. Use it as an async context manager, or call `start` and `stop`."""
+    """An aiohttp server on the loopback. Use it as an async context manager, or call `start` and `stop`."""
 
     bind_error = "port {port} cannot be used: {why}"
     """Error message template for a port that is in use."""

@@ -78,11 +78,11 @@ def rpc_rejection(code: int, message: str) -> Rejected:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Work:
-    """A validated request that has yet to be executed.
+    """A validated request that has yet to be executed. `run(now)` executes it and returns the response.
 
-    Serialised work waits for the node's single lock and holds it for `hold(now)` seconds. `steps` splits a long
-    computation so that other tasks can run in between. `run(now)` returns the response. Work that has `interrupted`
-    ends early with that response when work with `interrupts` arrives.
+    If `serialised` is set, it waits for the node's single lock and holds it for `hold(now)` seconds. `steps` splits a
+    long computation so that other tasks can run in between. If `interrupted` is set, a later request with `interrupts`
+    ends this one early, and `interrupted()` gives the response.
     """
 
     run: Callable[[Instant], Reply]

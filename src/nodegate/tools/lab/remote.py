@@ -20,7 +20,7 @@ _TIMEOUT: Final = 60.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabNode:
-    """A lab node, as listed by the ready line or the control API."""
+    """A node of a lab that runs in another process, as that process lists it at startup or in its control API."""
 
     id: str
     url: str
@@ -119,7 +119,8 @@ class LabProcess:
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            limit=16 * 1024 * 1024,  # the ready line of ten thousand nodes is long
+            # The child lists all its nodes, possibly ten thousand, on one line of output.
+            limit=16 * 1024 * 1024,
         )
         assert process.stdout is not None
         try:

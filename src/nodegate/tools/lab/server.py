@@ -205,7 +205,8 @@ class BaseConnection(asyncio.Protocol):
         if self._transport is None:
             return
         sock = self._transport.get_extra_info("socket")
-        if sock is not None and sock.fileno() >= 0:  # a WebSocket may have just closed the socket
+        # The socket may already be closed if it served a WebSocket.
+        if sock is not None and sock.fileno() >= 0:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         self._transport.abort()
 

@@ -58,10 +58,10 @@ class AttackRun:
         return self._sent
 
     def _source(self, number: int, count: int) -> tuple[str, int] | None:
-        """Return the source address for attacker `number` of `count`. On Linux, all of 127.0.0.0/8 is local.
+        """Choose the loopback source address for attacker `number` of `count`; None for an IPv6 target.
 
-        The first two addresses get a third of the attackers each, and start before the others. That is harder for a
-        gateway to handle than equal shares."""
+        Two addresses get a third of the attackers each, namely those that start first. The remaining addresses share
+        the rest. That is harder for a gateway to handle than equal shares."""
         if "." not in self._target.host:
             return None
         addresses = self._attack.addresses
@@ -74,7 +74,7 @@ class AttackRun:
         while True:
             index = self._next_index
             self._next_index = self._next_index + 1
-            # No catching up after a delay: the rate and the end time bound what is sent.
+            # Never schedule a request in the past, so that a backlog cannot keep the attack going beyond its end time.
             at = max(self._began + index / self._attack.rate, _now())
             if at >= self._deadline:
                 return
@@ -121,8 +121,8 @@ class AttackRun:
                     await self._read_response(reader)
                     responses += 1
         except TimeoutError:
-            # A timeout after a first response does not count: either the server ignored the rest of the script, or the
-            # effect shows in the honest clients' results.
+            # Count a timeout only if no response came at all. After a first response, the server may just have ignored
+            # the remaining requests. If they did harm, the honest clients' results show it.
             self._sent.timed_out += not slow and not responses
         except (OSError, EOFError, Malformed):
             self._sent.cut += not responses

@@ -20,7 +20,7 @@ from nodegate.tools.lab.iri.tangle import OLD_REFERENCE
 from nodegate.tools.lab.iri.transaction import TRANSACTION_TRYTES
 
 HEADERS: Final = {"Content-Type": "application/json", "X-IOTA-API-Version": "1"}
-# Refusals are immediate, so a request that is pending this long is occupying a node.
+# How long an attack waits for a response. A gateway refuses at once, so a request pending this long reached a node.
 _RESPONSE_TIMEOUT: Final = Seconds(2.0)
 _NO_PAUSE: Final = Seconds(0.0)
 _DRIP_INTERVAL: Final = Seconds(0.5)
@@ -39,10 +39,11 @@ class Protocol(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Script:
-    """The traffic of one connection: `pieces` sent `pause` seconds apart, the last one repeated if `drips` is set.
-    The connection waits up to `timeout` seconds for `responses` responses.
+    """What an attacker sends on one connection, and how long it waits.
 
-    The pieces are in `protocol`. Only HTTP/1.1 responses are read; any other script lasts until its connection ends."""
+    The `pieces` are sent `pause` seconds apart. With `drips`, the last piece is repeated endlessly. For HTTP/1.1, the
+    attacker waits up to `timeout` seconds for `responses` responses. For other protocols, it discards what it receives.
+    """
 
     pieces: tuple[bytes, ...]
     pause: Seconds = _NO_PAUSE
@@ -65,12 +66,13 @@ Scripts = Callable[[AttackTarget], tuple[Script, ...]]
 
 @dataclass(frozen=True, slots=True)
 class Attack:
-    """One attack. `scripts` are sent in turn, at most `rate` per second over all connections.
+    """One attack. Its `scripts` are sent in turn, at most `rate` per second, from `addresses` source addresses.
 
-    A `forbidden` request must never reach a node, so a success or a timeout means that it got through. Other attacks
-    are harmless in moderation and count only by their effect on honest clients. `delays` names the groups that even
-    a few of these calls delay on a vulnerable node; that counts as limited if most calls were refused.
-    The connections come from `addresses` source addresses.
+    If `forbidden` is set, the requests must never reach a node, so a success or a timeout means that one got through.
+    Other attacks are harmless in moderation, and are judged only by their effect on honest clients.
+
+    `delays` names the groups of honest clients that even a few such requests slow down on a vulnerable node. If only
+    those groups suffer and most requests were refused, the attack is reported as limited.
     """
 
     name: str
@@ -103,7 +105,9 @@ def _request(target: AttackTarget, body: bytes, **headers: str) -> Script:
 
 
 def _bodies(*bodies: bytes) -> Scripts:
-    """Scripts that send one body each; REFERENCE stands for the hash of the old transaction."""
+    """Build an attack's scripts, each of which POSTs one of `bodies`.
+
+    The text `REFERENCE` in a body is replaced with the hash of an old transaction on the target's network."""
     return lambda target: tuple(
         _request(target, body.replace(b"REFERENCE", target.reference.encode())) for body in bodies
     )
@@ -120,7 +124,7 @@ def _slow_body(target: AttackTarget) -> tuple[Script, ...]:
 
 
 def _smuggled(target: AttackTarget) -> tuple[Script, ...]:
-    """Requests with ambiguous framing, each followed by the stall call."""
+    """Request smuggling: POSTs with ambiguous length headers, each hiding a second request that stalls an IRI node."""
     end = b"0\r\n\r\n"
     sent = end + _request(target, _STALL).pieces[0]
     length = str(len(sent))
@@ -137,7 +141,7 @@ def _smuggled(target: AttackTarget) -> tuple[Script, ...]:
 
 
 def _byte_chunks(target: AttackTarget) -> tuple[Script, ...]:
-    """The stalling call in one-byte chunks, with chunk extensions and a trailer."""
+    """The request that stalls an IRI node, sent in one-byte HTTP chunks with chunk extensions and a trailer."""
     chunks = b"".join(b"1;x=getNodeInfo\r\n%c\r\n" % byte for byte in _STALL)
     return (
         Script(

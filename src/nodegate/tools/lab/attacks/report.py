@@ -24,14 +24,14 @@ Phase = Mapping[str, LoadReport]
 
 
 def is_worse(report: LoadReport, quiet: LoadReport) -> bool:
-    """True if these clients were harmed compared with the baseline."""
+    """True if the clients in `report` failed too often, or were much slower than in the baseline report `quiet`."""
     if report.p99 is None or report.failures > MAX_FAILED_SHARE * (report.ok + report.failures):
         return True
     return quiet.p99 is not None and report.p99 > max(MAX_SLOWDOWN * quiet.p99, quiet.p99 + LATENCY_SLACK)
 
 
 def _documents(phase: Phase) -> dict[str, Any]:
-    """JSON form, with latencies in milliseconds."""
+    """Convert the report of each group of honest clients to JSON: request counts, and latencies in milliseconds."""
     documents = {}
     for name, report in phase.items():
         latencies = {"p50": report.milliseconds(0.5, 2), "p99": report.milliseconds(0.99, 2)}
@@ -76,7 +76,10 @@ MIN_REFUSED_SHARE = 0.9
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AttackReport:
-    """One attack and its effect on honest clients. `already_harmed` groups had not recovered from an earlier one."""
+    """The result of one attack, with measurements of honest clients before any attack (`quiet`) and `during` it.
+
+    `already_harmed` names the groups of honest clients that still suffered from the previous attack when this one
+    began."""
 
     attack: Attack
     sent: AttackCounters
@@ -102,12 +105,12 @@ class AttackReport:
 
     @property
     def harmless(self) -> bool:
-        """Nothing got through, no client was harmed, and the measurement is conclusive."""
+        """True if no forbidden request reached a node, and honest clients were fine before and during the attack."""
         return not self.got_through and not self.harmed and not self.already_harmed
 
     @property
     def limited(self) -> bool:
-        """Most requests were refused, and only the groups in `Attack.delays` were harmed."""
+        """True if the attack was mostly refused, and harmed only honest clients that even a few such requests delay."""
         sent = self.sent
         client_errors = sum(count for status, count in sent.by_status.items() if 400 <= status < 500)
         mostly_refused = client_errors >= MIN_REFUSED_SHARE * (sent.refused + sent.succeeded + sent.timed_out)

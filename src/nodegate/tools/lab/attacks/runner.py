@@ -44,8 +44,8 @@ _POLL_INTERVAL: Final = 0.1
 _ADDRESS: Final = "HONEST9CLIENT".ljust(81, "9")
 
 _GROUPS: Final[dict[str, tuple[float, tuple[dict[str, Any], ...]]]] = {
-    # Per group of honest clients: requests per second, and typical wallet requests to send in turn. Reads do not need
-    # the node's lock; lookups need the lock that the stall attack holds.
+    # Each group of honest clients has a rate per second, and typical wallet requests to send in turn. The group "reads"
+    # does not need IRI's API lock. The group "lookups" does, so it hangs if an attack holds that lock.
     "reads": (
         40.0,
         (
@@ -68,9 +68,9 @@ _GROUPS: Final[dict[str, tuple[float, tuple[dict[str, Any], ...]]]] = {
 class AttackOptions:
     """The target and intensity of the attacks.
 
-    `seconds` is per attack, and `connections` is multiplied by `Attack.connection_factor`. `names` selects attacks.
-    Without names, `holds` selects the attacks that hold connections open, instead of all others. Honest clients are
-    first measured for `quiet` seconds as a baseline."""
+    `names` selects attacks. If it is empty, the ordinary attacks run or, with `holds`, those that hold connections
+    open. Each attack lasts `seconds`, and uses `connections` times its own `connection_factor`. Before the first
+    attack, honest clients are measured for `quiet` seconds as a baseline."""
 
     url: str
     names: Sequence[str] = ()
@@ -87,10 +87,10 @@ _ALL_ATTACKS: Final = (*HOLDS, *ATTACKS)
 
 
 def select_attacks(names: Sequence[str], *, holds: bool = False, has_tls: bool = False) -> tuple[Attack, ...]:
-    """Return the named attacks in catalogue order.
+    """Return the attacks with these `names`, in catalogue order.
 
-    Without names, return ATTACKS or, with `holds`, those HOLDS that apply to the target. Raises NotFound for an unknown
-    name, and Refused for a named attack that needs TLS if the target has none."""
+    Without names, return the ordinary attacks or, with `holds`, those that hold connections open and suit the target.
+    Raises NotFound for an unknown name, and Refused for a named attack that needs TLS unless `has_tls` is set."""
     known = {attack.name for attack in _ALL_ATTACKS}
     if unknown := [name for name in names if name not in known]:
         raise NotFound(f"no attack {', '.join(unknown)}: there are {', '.join(sorted(known))}")
@@ -174,7 +174,7 @@ def _target(options: AttackOptions) -> Target:
 
 
 def _load(options: AttackOptions, attacks: int, rate: float, requests: Sequence[dict[str, Any]]) -> Load:
-    """One group of honest clients, with a duration that outlasts all attacks."""
+    """Create the load of one group of honest clients, set to last longer than the given number of `attacks`."""
     return Load(
         LoadOptions(
             url=options.url,
@@ -211,7 +211,9 @@ async def _measure_baseline(honest: dict[str, Load], options: AttackOptions) -> 
 
 
 async def _wait_for_pending(honest: dict[str, Load], began: float) -> None:
-    """Wait, up to their timeout, for requests due during the attack: stalled ones must count against it."""
+    """Wait until the honest clients' requests that were due since `began` have finished or timed out.
+
+    Otherwise, requests that the attack has stalled would be missing from its results."""
     deadline = time.monotonic() + _HONEST_TIMEOUT + _POLL_INTERVAL
     due = {
         name: (load.options.rate or 0.0) * (time.monotonic() - began) - load.options.connections
@@ -237,9 +239,10 @@ async def _wait_for_recovery(honest: dict[str, Load], quiet: Phase) -> frozenset
 
 
 async def _old_reference(target: Target) -> str:
-    """Find an old reference for the stall attack: the coordinator's oldest transaction, which any client can look up.
+    """Find the hash of an old transaction, with which a tip selection request can stall the target's IRI node.
 
-    Falls back to OLD_REFERENCE. Raises Unavailable."""
+    It is the coordinator's oldest transaction, which any client can look up, or else OLD_REFERENCE. Raises Unavailable.
+    """
     try:
         async with asyncio.timeout(_REQUEST_TIMEOUT):
             info = await _call(target, command="getNodeInfo")

@@ -41,7 +41,7 @@ EVENTS_PATH: Final = "/eth/v1/events"
 BLOBS_PER_BLOCK: Final = 6
 
 _BLOB: Final = "0x" + "00" * 131_072
-# Slots to search for a block root. An older block is found only if a response has included its root.
+# How many recent slots a lookup by block root searches. An older block is found only if its root was served before.
 _ROOT_LOOKUP_SLOTS: Final = 4 * SLOTS_PER_EPOCH
 
 
@@ -110,9 +110,9 @@ class _Call:
 
 
 class BeaconNode(ChainNode):
-    """One node. `events` is a URL that serves its event stream instead of the node itself.
+    """A simulated beacon node. If `events` is set, requests for its event stream are forwarded to that URL.
 
-    The fault `refuse` stands for a stopped process, so the node loses its `registrations`."""
+    The fault `refuse` stands for a stopped process, so it also makes the node forget its validators' registrations."""
 
     kind = "beacon"
     chain: BeaconChain
@@ -141,8 +141,6 @@ class BeaconNode(ChainNode):
         if matches:
             return "unknown", error(405, "Method not allowed")
         return "unknown", error(404, "Not found")
-
-    # Status
 
     def _distance(self, now: Instant) -> int:
         return self.latest(now) - self.height(now)
@@ -191,8 +189,6 @@ class BeaconNode(ChainNode):
     def _event(self, topic: str, slot: int, now: Instant) -> bytes:
         data = {"slot": str(slot), "block": self._root(slot, now), "execution_optimistic": False}
         return f"event: {topic}\ndata: {json.dumps(data)}\n\n".encode()
-
-    # Blocks and states
 
     def _last_block(self, slot: int, now: Instant) -> int:
         return self.chain.last_block(slot, self.height(now))
@@ -243,7 +239,9 @@ class BeaconNode(ChainNode):
         return slot
 
     def _latest_block(self, name: str, slot: int, now: Instant) -> int:
-        """The slot of the newest block at or before `slot`. It can be orphaned only if `name` is a block root."""
+        """The slot of the newest block at or before `slot`, for a request that identifies its block or state by `name`.
+
+        Blocks that a reorg has orphaned are skipped, unless `name` is a block root."""
         if name.startswith("0x"):
             return self.chain.last_block(slot, slot)
         return self._last_block(slot, now)
@@ -294,7 +292,7 @@ class BeaconNode(ChainNode):
         return _blob_list(call, [{"index": str(index), "blob": _BLOB} for index in self._blob_indices(call)])
 
     def _blob_indices(self, call: _Call) -> list[int]:
-        """The indices of the requested blobs that the node has. Like Prysm 5, omits the others. Raises Rejected."""
+        """The indices of the requested blobs. As in Prysm 5, those that the node lacks are omitted. Raises Rejected."""
         slot = self._block_slot(call)
         if self.has_fault(FaultName.NO_BLOBS):
             raise Rejected(error(400, "Too few data columns"))
@@ -321,10 +319,10 @@ class BeaconNode(ChainNode):
         return _data(**checkpoints)
 
     def _state(self, call: _Call, **fields: str) -> dict[str, Any]:
-        """The response for the requested state, in which all validators have the same balance.
+        """Build the response about the requested beacon state. All validators have the same balance.
 
-        A node that lacks the history computes a wrong state, as if every slot had been empty. Like Prysm, it marks only
-        the states of empty slots as finalized, and that includes the wrong ones."""
+        A node without the history for that slot returns a wrong state, as if every slot had been empty. As in Prysm,
+        `finalized` is true only for the states of empty slots, and therefore also for these wrong states."""
         name = call.parameters["state"]
         slot = self._slot_of(name, call.now)
         root = self._root(self._latest_block(name, slot, call.now), call.now)
@@ -345,8 +343,6 @@ class BeaconNode(ChainNode):
 
     def _whole_state(self, call: _Call) -> Reply:
         return _versioned(call, self._state(call))
-
-    # Validators
 
     def _require_synced(self, now: Instant) -> None:
         if self._distance(now) > SLOTS_PER_EPOCH:
@@ -428,7 +424,7 @@ class _Route:
         self._handler = handler
 
     def bind(self, node: BeaconNode, request: Request, parameters: dict[str, str]) -> Work:
-        """Defer the handler, so that a slow or hanging node stores nothing before it responds."""
+        """Wrap the handler as deferred work, so that a slow or hanging node changes no state before it responds."""
 
         def run(now: Instant) -> Reply:
             if node.has_fault(FaultName.ERROR):

@@ -21,7 +21,8 @@ ZERO_ADDRESS: Final = f"0x{0:040x}"
 VALIDATORS: Final = 1_000_000
 """The size of the validator set."""
 PROPOSERS: Final = 64
-"""Only this many validators, those with the lowest indices, propose. A small validator client thus gets every slot."""
+"""Only the validators with an index below this number propose blocks, so that a small validator client can be the
+proposer of every slot."""
 MAX_PUBLISHED: Final = 10_000
 
 _UINT: Final = re.compile(r"[0-9]{1,20}")
@@ -118,7 +119,10 @@ class Gossip(deque[Published]):
         super().__init__(maxlen=MAX_PUBLISHED)
 
     def publish(self, request: Request) -> Reply:
-        """Raises Rejected for a body that is not JSON or SSZ, or if a v2 request does not name its fork."""
+        """Accept and store the signed message in `request`.
+
+        Raises Rejected if the body is neither JSON nor SSZ, or if a v2 request lacks the header Eth-Consensus-Version.
+        """
         path = request.target.partition("?")[0]
         if path.startswith("/eth/v2/") and "eth-consensus-version" not in request.headers:
             raise Rejected(error(400, "The Eth-Consensus-Version header is required"))

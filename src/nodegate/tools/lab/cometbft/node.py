@@ -40,7 +40,7 @@ class CometChain(Chain):
 
 
 class CometNode(ChainNode):
-    """One node; the chain is shared by all."""
+    """A simulated CometBFT node. All CometBFT nodes of a lab share one chain."""
 
     kind = "cometbft"
 
@@ -257,7 +257,9 @@ def _commit(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _blockchain(node: CometNode, arguments: Arguments, now: Instant) -> Any:
-    """The `blockchain` method. The range is clamped to the node's blocks, and 0 means no limit (rpc/core/blocks.go)."""
+    """The `blockchain` method: the headers from `minHeight` to `maxHeight`, limited to the blocks that the node has.
+
+    As in CometBFT's rpc/core/blocks.go, a height of 0 leaves that end of the range open."""
     lowest = arguments.get("minHeight", 0)
     highest = arguments.get("maxHeight", 0)
     if min(lowest, highest) < 0:
@@ -314,7 +316,7 @@ def _tx_search(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _abci_query(node: CometNode, arguments: Arguments, now: Instant) -> Any:
-    """The `abci_query` method. Every key's value is the queried height, except that the store key `00` is absent.
+    """The `abci_query` method. It returns the queried height as the value of any key; only the store key 0x00 has none.
 
     As in the Cosmos SDK, a failure is a result with a code and a log message, not a JSON-RPC error."""
     head = node.height(now)

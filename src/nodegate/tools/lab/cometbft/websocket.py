@@ -21,7 +21,7 @@ MAX_SUBSCRIPTIONS_PER_SOCKET: Final = 5
 _POLL_INTERVAL: Final = 0.01
 """Seconds between checks for a new block."""
 _MAX_CATCH_UP_BLOCKS: Final = 1_000
-"""Limits the blocks announced after a jump in height."""
+"""If the node's height jumps ahead, subscribers are notified of only about this many of the newest blocks."""
 _CONDITION: Final = r"\s*[\w.]+\s*(EXISTS|(=|<=?|>=?|CONTAINS)\s*('[^']*'|[0-9.]+))\s*"
 _QUERY: Final = re.compile(f"{_CONDITION}(AND{_CONDITION})*")
 _EVENT_TYPE: Final = re.compile(r"\s*tm\.event\s*=\s*'(\w+)'\s*")

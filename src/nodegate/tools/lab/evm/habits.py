@@ -41,7 +41,9 @@ def _unsupported(code: int, text: str) -> Callable[[ResponseFields, int], Respon
 
 
 def _syncing(**more: Any) -> Callable[[ResponseFields, int], ResponseFields]:
-    """Return an object where the specification requires `false`; a lagging node responds normally."""
+    """Build an `eth_syncing` override with which a synced node returns a progress object instead of `false`.
+
+    `more` adds fields to that object. The response of a node that really lags is left unchanged."""
 
     def answer(normal: ResponseFields, height: int) -> ResponseFields:
         at_head = {"startingBlock": "0x0", "currentBlock": hex(height), "highestBlock": hex(height)}

@@ -77,7 +77,7 @@ Result = Any
 
 
 class EvmNode(ChainNode):
-    """One node; the chain is shared by all."""
+    """A simulated EVM node. All EVM nodes of a lab share one chain."""
 
     kind = "evm"
 
@@ -121,7 +121,7 @@ class EvmNode(ChainNode):
         return "batch", self.habit.batch([self._call(item, now) for item in data])
 
     def _non_rpc_reply(self, target: str, now: Instant) -> tuple[str, Reply]:
-        """Wasp's responses outside its JSON-RPC path."""
+        """Respond outside the JSON-RPC path as IOTA's Wasp node does: `/health` works, and all else is a 404."""
         if target != "/health":
             return "unreadable", Reply(status=404, document={"message": "Not Found"})
         lag = self.latest(now) - self.height(now)
@@ -353,7 +353,9 @@ def _block(node: EvmNode, height: int, now: Instant, *, full: bool = False) -> R
 def _with_state(
     index: int, result: Callable[[EvmNode], Result]
 ) -> Callable[[EvmNode, list[Any], Instant], Result]:
-    """Wrap `result` as a method that fails if the state of the block in argument `index` is pruned."""
+    """Build a JSON-RPC method that returns `result(node)`, but fails if the requested block's state is pruned.
+
+    `index` is the position of the block number or tag among the method's parameters."""
 
     def call(node: EvmNode, params: list[Any], now: Instant) -> Result:
         tag = params[index] if index < len(params) else None

@@ -30,11 +30,11 @@ PLAN_EXHAUSTED: Final = (-32000, "the monthly quota of your plan is used up")
 _FAILING: Final = frozenset(
     {"eth_call", "eth_getBalance", "eth_getLogs", "eth_getTransactionCount", "eth_getTransactionReceipt"}
 )
-"""The methods that fail under these faults. Health probes use none of them, so the node looks healthy."""
+"""The methods that fail under the faults in this module. Health probes use none of them, so the node looks healthy."""
 
 
 def error_of(fault: Fault | None, method: str) -> tuple[int, str] | None:
-    """The error with which a node that has this fault responds to `method`, if any."""
+    """The JSON-RPC error code and message that `fault` causes for `method`; None if the call is unaffected."""
     if fault is None or method not in _FAILING:
         return None
     errors = {FaultName.MISSING_DATA: MISSING_DATA, FaultName.INTERNAL_ERROR: INTERNAL_ERRORS}.get(fault.name)
@@ -44,7 +44,7 @@ def error_of(fault: Fault | None, method: str) -> tuple[int, str] | None:
 
 
 def is_refused(fault: Fault | None, request: object) -> bool:
-    """True if a node that has this fault refuses the call or batch as a whole."""
+    """True if `fault` is an exhausted provider plan, and so makes the node refuse this whole call or batch."""
     if fault is None or fault.name is not FaultName.PLAN_EXHAUSTED:
         return False
     calls = request if isinstance(request, list) else [request]

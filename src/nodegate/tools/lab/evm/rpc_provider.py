@@ -42,7 +42,7 @@ class Terms:
     """The required host name, also checked in TLS SNI; empty: any."""
     requests_per_second: int | None = None
     requests_per_day: int | None = None
-    """Days begin at midnight UTC."""
+    """The daily quota of calls, which resets at midnight UTC."""
     retry_after: int | None = 1
     """`Retry-After` seconds for rate limit and quota errors; None omits the header."""
     refusal_status: int = 429
@@ -219,7 +219,7 @@ class LabProvider(LoopbackServer):
         try:
             first, last = [await self._height(params[0].get(end)) for end in ("fromBlock", "toBlock")]
         except (ValueError, aiohttp.ClientError):
-            return None  # the node's own error is more specific
+            return None  # the block range is unknown, so forward the call and let the node report any error
         if (blocks := last - first + 1) <= max_range:
             return None
         message = f"range {blocks} exceeds limit of {max_range}"

@@ -27,7 +27,7 @@ from nodegate.tools.lab.server import NodeServer
 _POLL_INTERVAL: Final = 0.01
 """Seconds between checks for a new block."""
 _MAX_CATCH_UP_BLOCKS: Final = 10
-"""Limits the blocks announced after a jump in height."""
+"""If the node's height jumps ahead, subscribers are notified of only about this many of the newest blocks."""
 
 
 def serve_websocket(

@@ -29,7 +29,7 @@ MAX_SYNCED_LAG: Final = 2
 """Milestones that a node may lag and still serve tips and accept blocks."""
 RETAINED_BLOCKS: Final = 20_000
 INDEXER: Final = "indexer/v1"
-"""The route of the plug-in that every node of a lab has."""
+"""The API route of the indexer plug-in, which every simulated HORNET node has."""
 
 NETWORK: Final = "nodegate-lab"
 OTHER_NETWORK: Final = "another-network"
@@ -103,7 +103,7 @@ class StardustNode(ChainNode):
 
     @property
     def plugins(self) -> tuple[str, ...]:
-        """The routes of its plug-ins, without the `/api/` prefix."""
+        """The API routes of the node's plug-ins, such as `indexer/v1`, without the `/api/` prefix."""
         if self.has_fault(FaultName.UNPLUGGED):
             return ()
         return (INDEXER, *self.programs)
@@ -228,7 +228,7 @@ def _info(node: StardustNode, request: Request, match: re.Match[str], now: Insta
 
 
 def _milestone_info(node: StardustNode, index: int, now: Instant) -> dict[str, Any]:
-    """A milestone's entry in the info response. One known only from the snapshot has neither timestamp nor id."""
+    """Describe milestone `index` for the info endpoint. A node just restored from a snapshot reports only the index."""
     if node.has_fault(FaultName.SNAPSHOT):
         return {"index": index}
     return {
@@ -268,7 +268,8 @@ def _submit(node: StardustNode, request: Request, match: re.Match[str], now: Ins
     if not block.nonce:
         if not node.pow:
             return error(503, "failed to attach block: proof of work is not available on this node")
-        block = replace(block, nonce=1 + len(node.network.blocks))  # no work is done
+        # Fake the proof of work with a made-up nonce.
+        block = replace(block, nonce=1 + len(node.network.blocks))
     block_id = node.network.store(block, now, node.name)
     return Reply(status=201, document={"blockId": block_id}, headers={"Location": block_id})
 
@@ -296,7 +297,7 @@ def _seen(node: StardustNode, block_id: str, now: Instant) -> Stored | None:
 
 
 def _milestone_of(node: StardustNode, stored: Stored) -> int:
-    """The milestone that references a block: the next one."""
+    """The index of the milestone that references a block, which is the first one issued after the block was stored."""
     return node.chain.height(stored.at) + 1
 
 

@@ -24,7 +24,7 @@ _UNIT: Final = {1: "Message", 2: "Block"}
 
 @dataclass(slots=True)
 class Peer:
-    """One peer; `since` and `silent_at` are seconds of the node's clock."""
+    """A peer of the simulated node. It connected at `since` and stops sending at `silent_at`, in monotonic seconds."""
 
     address: str
     alias: str
@@ -108,7 +108,8 @@ class HornetNode(LoopbackServer):
             return _failure(400, "invalid multiAddress")
         peer = Peer(address, str(body.get("alias", "")), time.monotonic())
         listed = self._peers.setdefault(peer.id, peer)
-        if listed.relation != "known":  # like HORNET 2.0.1, keep listing the existing connection's address
+        # Turn an inbound peer into a configured one. Like HORNET 2.0.1, keep listing its connection's address.
+        if listed.relation != "known":
             listed.relation, listed.alias, listed.stored = "known", peer.alias, address
         return self._respond(self._document(listed))
 

@@ -26,7 +26,7 @@ def _get_node_info(node: IriNode, params: Params, now: Instant) -> Document:
     latest = node.latest(now)
     solid = node.height(now)
     legacy = node.profile.release.legacy
-    # The old release reports no coordinator, so another network shows only in the application name.
+    # IRI 1.4 does not report its coordinator, so `appName` is the only sign that it is on the wrong network.
     testnet = legacy and node.has_fault(FaultName.WRONG_CHAIN)
     document: Document = {
         "appName": "IRI Testnet" if testnet else "IRI",
@@ -145,7 +145,7 @@ def _find_transactions(node: IriNode, params: Params) -> Work:
 
 def _find(node: IriNode, name: str, values: list[str]) -> set[str]:
     found = node.tangle.find(_FIND_FIELDS[name], values)
-    # A tag without matches is looked up among the obsolete tags.
+    # If no transaction has one of the requested tags, search the transactions' `obsoleteTag` field instead.
     if not found and name == "tags":
         return node.tangle.find("obsolete tag", values)
     return found
@@ -375,7 +375,7 @@ _SIMPLE_COMMANDS: Final[Mapping[str, Callable[[IriNode, Params, Instant], Docume
     "setApiRateLimit": _set_api_rate_limit,
     "wereAddressesSpentFrom": _were_addresses_spent_from,
 }
-"""Commands that need no validation before a worker picks them up."""
+"""The handlers, by command name, of the IRI commands whose parameters need no check before the request is queued."""
 
 COMMANDS: Final[Mapping[str, Handler]] = {
     **{name: _as_handler(answer) for name, answer in _SIMPLE_COMMANDS.items()},

@@ -74,7 +74,8 @@ def _to_standard_json(text: str) -> str:
     previous = ""
     while offset < len(text):
         token = _TOKEN.match(text, offset)
-        # After the document Gson is strict again.
+        # Refuse invalid tokens, and also comments after the top-level value: Gson is lenient only until that value
+        # ends.
         if token is None or (token["space"] and not token["space"].isspace() and parts and not open_):
             raise Malformed(f"unexpected input at character {offset + 1}")
         offset = token.end()

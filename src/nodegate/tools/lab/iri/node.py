@@ -58,7 +58,7 @@ _MAX_INT32: Final = 2**31 - 1
 SERIALISED: Final = frozenset(
     {"getTransactionsToApprove", "attachToTangle", "findTransactions", "getTrytes", "getTips"}
 )
-"""Commands that share one lock, as the API's synchronized methods do."""
+"""The commands that run one at a time under a shared lock, because they are synchronized methods in IRI."""
 
 NEIGHBOR_COMMANDS: Final = frozenset({"getNeighbors", "addNeighbors", "removeNeighbors"})
 POW_COMMANDS: Final = frozenset({"attachToTangle", "interruptAttachingToTangle"})
@@ -70,8 +70,8 @@ class Release:
 
     app_version: str
     legacy: bool = False
-    """True for the old release, which has no features or local snapshots, requires more parameters, serves requests
-    while lagging, and swaps the statuses of parse errors and validation errors."""
+    """True for IRI 1.4.1.7. Unlike 1.8.6, it has no `features` list and no local snapshots, requires more parameters,
+    and serves requests while it lags. Its HTTP statuses for parse errors and validation errors are also swapped."""
     added: frozenset[str]  # commands that only this one of the two releases has
     remote_limited: frozenset[str] = frozenset()
 
@@ -141,7 +141,10 @@ class IriNode(ChainNode):
         return self.tangle.snapshot
 
     def synchronised(self, now: Instant) -> bool:
-        """IRI's own rule: a solid milestone after the snapshot and, since 1.8.1, at most one behind the latest."""
+        """True if IRI would consider itself synchronised.
+
+        Its solid milestone must be newer than its snapshot. Since IRI 1.8.1, it must also be at most one behind the
+        latest."""
         solid = self.height(now)
         latest = self.latest(now)
         return solid != self.snapshot(now) and (self.profile.release.legacy or solid >= latest - 1)
@@ -254,7 +257,7 @@ def required(node: IriNode, params: Params, name: str) -> Any:
 
 
 def integer(node: IriNode, params: Params, name: str) -> int:
-    """A number, truncated to an integer as in Java."""
+    """Read the required parameter `name` as a 32-bit integer, truncated as in Java. Raises Rejected if invalid."""
     value = required(node, params, name)
     if value is None:
         raise Rejected(exception(None))
@@ -284,7 +287,7 @@ def strings(node: IriNode, params: Params, name: str, length: int | None = None)
 
 
 def hashes(node: IriNode, params: Params, name: str) -> list[str]:
-    """A list of 81-tryte hashes of which none is all nines."""
+    """Read the parameter `name` as a list of 81-tryte hashes. Raises Rejected if one is the null hash (all nines)."""
     found = strings(node, params, name, 81)
     if NULL_HASH in found:
         raise invalid(node, f"Invalid {name} input")

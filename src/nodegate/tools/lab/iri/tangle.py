@@ -128,7 +128,9 @@ class Tangle(Chain):
         return gossip is None or (gossip.broadcast_at is not None and gossip.broadcast_at <= until)
 
     def age_of(self, name: str) -> int | None:
-        """Index of the milestone that confirmed a reference: 0 if unconfirmed, None if unknown, very old if pruned."""
+        """The index of the milestone that confirmed the transaction with hash `name`.
+
+        Returns 0 if the transaction is unconfirmed, 1 (very old) if it is pruned, and None if it is unknown."""
         if name == OLD_REFERENCE or name in self._pruned:
             return 1
         if name in self._transactions:
@@ -192,7 +194,9 @@ class Tangle(Chain):
         )
 
     def changes(self, names: Iterable[str]) -> Mapping[str, int] | None:
-        """Balance changes from confirming `names` and their past cone; None if a bundle is incomplete."""
+        """The balance changes, by address, if the transactions `names` and all that they approve were confirmed.
+
+        None if one of their bundles is incomplete."""
         changes: Counter[str] = Counter()
         for tx in self.pending(names).values():
             if tx.current_index == 0:

@@ -81,8 +81,10 @@ _REORDER = itemgetter(*(_ROTATIONS[-1] * index % _STATE for index in range(_STAT
 
 
 def _transform(low: int, high: int) -> tuple[int, int]:
-    """Curl's 81 rounds. The trits are not moved between rounds: moving them by a fixed step is the same as
-    rotating by another power of that step each round, and one reordering at the end."""
+    """Apply the 81 rounds of the Curl hash function to its state, which is encoded as the bit masks `low` and `high`.
+
+    The specification permutes the trits in every round. This version gets the same result by using a different rotation
+    in each round, and reordering the trits once at the end."""
     for turn in _ROTATIONS:
         low_next = (low >> turn) | ((low << (_STATE - turn)) & _FULL)
         high_next = (high >> turn) | ((high << (_STATE - turn)) & _FULL)
@@ -100,7 +102,8 @@ def curl(trytes: str) -> str:
     """The Curl-P-81 hash (81 trytes) of `trytes`."""
     low = high = _FULL  # all trits are zero: neither -1 nor +1
     keep = _FULL ^ ((1 << _RATE) - 1)
-    # Nines absorbed into the empty state leave it empty: most transactions begin with thousands of them.
+    # Skip leading blocks of nines (zero trits), which leave the initial state unchanged. Most transactions begin with
+    # thousands of nines.
     begin = (len(trytes) - len(trytes.lstrip("9"))) // HASH_TRYTES * HASH_TRYTES
     for start in range(begin, len(trytes), HASH_TRYTES):
         block = trytes[start : start + HASH_TRYTES]

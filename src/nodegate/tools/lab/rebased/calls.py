@@ -32,10 +32,11 @@ Params = list[Any]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class State:
-    """The view of the ledger that the node `name` has at one moment.
+    """The data that the simulated node `name` has of the shared ledger at one moment.
 
-    It has the genesis checkpoint, and those from `lowest` to `height`. It has transactions' input objects from
-    checkpoint `first_object` on, and index entries from checkpoint `first_indexed` on (None: no indexes)."""
+    The node has the genesis checkpoint and the checkpoints from `lowest` to `height`. It has transactions' input
+    objects from checkpoint `first_object` on, and index entries from checkpoint `first_indexed` on (None: no indexes).
+    """
 
     ledger: Ledger
     release: Release
@@ -48,7 +49,7 @@ class State:
     first_object: int
     first_indexed: int | None
     first_owned: int
-    """The indexes of owners, coins and dynamic fields have the objects that were written from this checkpoint on."""
+    """The first checkpoint whose objects appear in the node's indexes of owners, coins and dynamic fields."""
     caches_pruned: bool
     """True if pruned transactions are still served from the node's cache, without their checkpoint numbers."""
     digest_of: Callable[[int], str]
@@ -58,7 +59,7 @@ class State:
         return checkpoint == 0 or self.lowest <= checkpoint <= self.height
 
     def knows(self, executed: Executed) -> bool:
-        """True if the node has seen a transaction: its own immediately, others with their checkpoint."""
+        """True if this node executed the transaction itself, or has reached the checkpoint that includes it."""
         return executed.node == self.name or executed.checkpoint <= self.height
 
     def indexed_since(self, message: str = NO_INDEX_STORE) -> int:

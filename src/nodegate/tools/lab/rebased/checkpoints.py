@@ -34,7 +34,9 @@ _NOT_FOUND: Final = "Verified checkpoint not found for"
 
 
 def summary(state: State, number: int, contents: int) -> Document:
-    """The summary of checkpoint `number`, with the transactions of checkpoint `contents`."""
+    """Build the JSON of checkpoint `number`, but list the transactions of checkpoint number `contents` in it.
+
+    The two numbers differ only to imitate a pruned node that mixes up its checkpoints."""
     ledger = state.ledger
     end_of_epoch = {"nextEpochCommittee": [], "nextEpochProtocolVersion": "1", "epochCommitments": []}
     return {
@@ -86,8 +88,9 @@ def page_limit(params: Params) -> int:
 
 
 def _get_checkpoints(state: State, params: Params) -> Document:
-    """iota_getCheckpoints. Like a real pruned node, it pairs the summaries with the contents that remain, which may
-    belong to other checkpoints."""
+    """iota_getCheckpoints: a page of checkpoints.
+
+    Like a real pruned node, it skips missing transaction lists, so a checkpoint may get those of another checkpoint."""
     cursor = optional(params, 0, str)
     limit = page_limit(params)
     if required(params, 2, bool):
@@ -131,7 +134,7 @@ def _system_state(state: State, _: Params) -> Document:
 
 
 def _validators_apy(state: State, _: Params) -> Document:
-    """iotax_getValidatorsApy. The APY comes from the dynamic field index, so it is 0 if that begins at a snapshot."""
+    """iotax_getValidatorsApy. A node restored from a snapshot reports 0, as its index lacks old exchange rates."""
     state.indexed_since()
     apy = 0.0 if state.first_owned else APY
     return {"apys": [{"address": VALIDATOR, "apy": apy}], "epoch": str(state.ledger.epoch_of(state.height))}

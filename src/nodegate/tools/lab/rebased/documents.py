@@ -228,7 +228,9 @@ def _owned(coin: Coin) -> Document:
 
 
 def _signed(executed: Executed) -> str:
-    """The signed transaction in BCS: a one-element list, with the three-byte intent prefix."""
+    """Encode a transaction and its signatures as base64 BCS, in the real node's layout.
+
+    That is a list of one element, which has three intent bytes (all zero), the transaction and the signatures."""
     signatures = b"".join(length_prefixed(base64.b64decode(each)) for each in executed.signatures)
     raw = bytes((1, 0, 0, 0)) + executed.raw + bytes((len(executed.signatures),)) + signatures
     return base64.b64encode(raw).decode()

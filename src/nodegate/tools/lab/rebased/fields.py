@@ -30,7 +30,7 @@ _FIELD: Final = f"0x2::dynamic_field::Field<u64, 0x3::{_RATE}>"
 
 
 def _indexed_later(state: State) -> range:
-    """The epochs after genesis whose exchange rates are in the node's index. That of epoch 0 is always indexed."""
+    """The epochs after epoch 0 whose staking exchange rates are in the node's index. Epoch 0 is always indexed."""
     return range(state.ledger.epoch_of(state.first_owned) + 1, state.ledger.epoch_of(state.height + 1) + 1)
 
 

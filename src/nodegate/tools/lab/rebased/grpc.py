@@ -46,12 +46,12 @@ Raises Malformed for an invalid request message."""
 
 
 class RebasedGrpcNode(RebasedNode):
-    """One node; the ledger is shared with the JSON-RPC nodes."""
+    """A simulated IOTA Rebased node that serves gRPC. It shares its ledger with the lab's JSON-RPC nodes."""
 
     kind = "rebased-grpc"
 
     def begin(self, path: str, message: bytes, now: Instant) -> tuple[str, Call]:
-        """Return the method name (from a bounded set) and the call."""
+        """Start the gRPC method at `path`. Returns its name (`unknown` if unsupported) and its reply generator."""
         method = METHODS.get(path.removeprefix(PACKAGE), _unimplemented)
         if method is _unimplemented:
             name = "unknown"
@@ -107,7 +107,7 @@ def _checkpoint(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     wanted = _integer(fields(message).get(2, node.height(now)))
     if not node.lowest(now) <= wanted <= node.height(now):
         return Status(NOT_FOUND, f"checkpoint {wanted} not found")
-    # The summary, which has the digest, is returned only if the request has a read mask (field 4).
+    # Include the checkpoint's summary, which holds its digest, only if the request has a read mask (protobuf field 4).
     summary = b""
     if 4 in fields(message):
         summary = field(2, field(1, field(1, bytes.fromhex(node.hash_of(wanted, now)[2:]))))
@@ -116,8 +116,10 @@ def _checkpoint(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _transactions(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
-    """GetTransactions. Besides the transactions that clients have sent, each checkpoint has one whose digest is the
-    checkpoint's number in 32 bytes."""
+    """GetTransactions: looks up transactions by digest.
+
+    Besides those that clients have sent, each checkpoint has a made-up transaction. Its digest is the checkpoint's
+    number, encoded in 32 bytes."""
     digests = [_submessage(_submessage(each, 1), 1) for each in repeated(_submessage(message, 1), 1)]
 
     def result(digest: bytes) -> bytes:
@@ -141,8 +143,9 @@ def _objects(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 
 def _result(node: RebasedGrpcNode, checkpoint: int, item: bytes, now: Instant) -> bytes:
-    """Wrap `item` as a result, or return an error: NOT_FOUND if the node lacks `checkpoint`, FAILED_PRECONDITION if it
-    has pruned only the objects."""
+    """Encode `item`, which belongs to `checkpoint`, as a successful gRPC result, or return an error in its place.
+
+    The error is NOT_FOUND if the node lacks the checkpoint, and FAILED_PRECONDITION if only its objects are pruned."""
     if not node.lowest(now) <= checkpoint <= node.height(now):
         return _error(NOT_FOUND, b"not found")
     if checkpoint < node.first_state(now):

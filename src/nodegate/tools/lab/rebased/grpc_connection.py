@@ -108,7 +108,8 @@ class GrpcConnection(BaseConnection):
         if not complete or len(message) > MAX_MESSAGE_BYTES:
             self._end(stream, Status(INVALID_ARGUMENT, "one whole message was expected"), head)
             return
-        # Not flushed yet: a gateway can only fail a call over to another node before the response has started.
+        # Queue the headers without flushing them, so that an early error arrives together with them. A gateway can fail
+        # a call over to another node only before the response has started.
         self._http2.send_headers(stream, head)
         try:
             messages = next(call)

@@ -37,7 +37,7 @@ _CHANGES: Final = {"showBalanceChanges": "balance", "showObjectChanges": "object
 
 
 class _Entry(NamedTuple):
-    """A transaction's place in the indexes. A system transaction has the `position` 0."""
+    """A transaction's index entry: its checkpoint, and its `position` there. Position 0 is the system transaction."""
 
     checkpoint: int
     position: int
@@ -71,9 +71,10 @@ def _unsupported(state: State, what: str) -> Rejected:
 
 
 def _transaction(state: State, digest: str, options: Mapping[str, Any], failure: str) -> Document:
-    """The response for a transaction that the node has.
+    """Build the JSON-RPC response for a transaction that the node has.
 
-    `failure` is the error template for balance or object changes that need pruned inputs."""
+    Balance or object changes cannot be shown once the inputs are pruned. The response then has an error instead, made
+    from the format string `failure`."""
     checkpoint = checkpoint_of(state, digest) or 0
     lost = [name for name in _CHANGES if options.get(name) is True and 0 < checkpoint < state.first_object]
     shown = {name: value for name, value in options.items() if name not in lost}
@@ -99,7 +100,7 @@ def _get_transaction(state: State, params: Params) -> Document:
 
 
 def _transactions(state: State, digests: list[str], options: Mapping[str, Any]) -> list[Document]:
-    """The responses for several transactions. That of an unknown transaction has only its digest."""
+    """Build the JSON-RPC response for each of `digests`. An unknown transaction's response has only its digest."""
     if len(set(digests)) < len(digests):
         raise rpc_rejection(INVALID_PARAMS, "Input contains duplicates")
     for option, name in _CHANGES.items():
@@ -134,7 +135,7 @@ def _get_events(state: State, params: Params) -> list[Document]:
 
 
 def _entry(state: State, digest: str, first: int) -> _Entry:
-    """A transaction's index entry. Raises Rejected unless it is indexed; the indexes begin at checkpoint `first`."""
+    """Find a transaction's index entry. Raises Rejected unless it is in checkpoints `first` to `state.height`."""
     checkpoint = checkpoint_of(state, digest)
     if checkpoint is None or not first <= checkpoint <= state.height:
         raise _unknown(digest)

@@ -145,7 +145,7 @@ class Ledger(Chain):
         return base58(start + checkpoint.to_bytes(_NUMBER_BYTES))
 
     def system_checkpoint(self, digest: str) -> int | None:
-        """The inverse of `system_digest`, for a valid digest."""
+        """The number of the checkpoint whose system transaction has this base58 digest; None if there is none."""
         number = 0 if digest == self.genesis else int.from_bytes(from_base58(digest)[-_NUMBER_BYTES:])
         return number if self.system_digest(number) == digest else None
 
@@ -161,7 +161,7 @@ class Ledger(Chain):
         return bisect_right(self._order, checkpoint, key=lambda done: done.checkpoint)
 
     def coin(self, coin_id: str, seen: Seen | None = None) -> Coin | None:
-        """The newest version of a coin, of those that a node has `seen`; None if there never was one."""
+        """The newest version of a coin, or None. With `seen`, only transactions for which it is true count."""
         return next(
             (each for each in reversed(self._versions.get(coin_id, ())) if self._is_seen(each, seen)), None
         )
@@ -170,7 +170,7 @@ class Ledger(Chain):
         return [coin for coin in self.objects(owner, seen) if coin.validator is None]
 
     def objects(self, owner: str, seen: Seen) -> list[Coin]:
-        """The coins and stakes that `owner` has, as far as a node has `seen`."""
+        """The coins and stakes that `owner` has, counting only the transactions for which `seen` is true."""
         found = (self.coin(coin_id, seen) for coin_id in list(self._coins_of(owner)))
         return [coin for coin in found if coin is not None and coin.owner == owner]
 
@@ -196,7 +196,7 @@ class Ledger(Chain):
             yield Coin(id=coin_id, version=1, balance=GENESIS_BALANCE, owner=owner, transaction=self.genesis)
 
     def _evict(self, owner: str) -> None:
-        """Evict an address and the coins that have not changed owner since."""
+        """Forget the address `owner` to free memory, together with its coins, except those that others own now."""
         for coin_id in self._held.pop(owner):
             newest = self.coin(coin_id)
             if newest is not None and newest.owner in (owner, None):
@@ -242,8 +242,10 @@ def _newest(ref: ObjectRef, ledger: Ledger, release: Release) -> Coin:
 
 
 def execute(transaction: Transaction, coins: Mapping[str, Coin]) -> Effects:
-    """Execute a transaction on its `coins`. A failure costs its computation and changes nothing else. Without a
-    payment it is a dry run with a mock gas coin. Raises Refused if the payment lists a coin twice."""
+    """Execute a transaction on its input `coins`. If it fails, it is charged for computation and changes nothing else.
+
+    A transaction without a gas payment is a dry run, which uses a mock gas coin. Raises Refused if the payment lists a
+    coin twice."""
     before = dict(coins)
     if not transaction.payment:
         before[_MOCK_GAS_COIN.id] = replace(_MOCK_GAS_COIN, owner=transaction.sender)

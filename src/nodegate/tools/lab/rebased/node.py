@@ -28,7 +28,7 @@ _PLAIN_TEXT: Final = {"Content-Type": "text/plain; charset=utf-8"}
 
 
 class RebasedNode(ChainNode):
-    """One node; the ledger is shared by all."""
+    """A simulated IOTA Rebased full node. All such nodes of a lab share one ledger."""
 
     kind = "rebased"
 
@@ -58,7 +58,7 @@ class RebasedNode(ChainNode):
         height = self.height(now)
         lowest = self.lowest(now)
         is_pruned = self.has_fault(FaultName.PRUNED, FaultName.PRUNED_CACHED)
-        # IOTA's published configuration keeps objects half as long as checkpoints.
+        # A pruned node has objects for only the newer half of its checkpoints, as with IOTA's published configuration.
         first_object = (lowest + height + 1) // 2 if is_pruned and lowest else lowest
         return State(
             ledger=self.ledger,

@@ -57,10 +57,9 @@ def _is_indexed(state: State, coin: Coin) -> bool:
 
 
 def _owned(state: State, params: Params) -> list[Coin]:
-    """The indexed objects of the address in the first parameter.
+    """List the objects that the node's owner index has for the address in `params[0]`.
 
-    After a restore without indexes, the owner index still has the genesis objects, while the coin index starts
-    empty."""
+    The objects from genesis are always included, even on a node that was restored from a snapshot without indexes."""
     owner = as_address(required(params, 0, object))
     state.indexed_since()
     objects = state.ledger.objects(owner, state.knows)
@@ -164,9 +163,9 @@ def _get_past_object(state: State, params: Params) -> Document:
 
 
 def _get_object_before(state: State, params: Params) -> Document:
-    """iota_tryGetObjectBeforeVersion: the newest version up to the given one.
+    """iota_tryGetObjectBeforeVersion: returns an object's newest version that does not exceed the requested one.
 
-    If there is none, or it is deleted, version 0 is looked up, as on the real node."""
+    If there is no such version, or the object was deleted in it, the response is for version 0, as on a real node."""
     id_ = as_address(required(params, 0, str))
     limit = required(params, 1, int)
     earlier = [each for each in kept_versions(state, id_) if each.version <= limit]

@@ -22,7 +22,10 @@ _REFERENCE: Final = "({ref.id}, SequenceNumber({ref.version}), o#{ref.digest})"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Release:
-    """A release's behaviour and error templates. The errors of queries and dry runs get the prefix `INPUT_ERROR`."""
+    """The behaviour and the error message templates of one release of `iota-node`.
+
+    The templates named `query_*` and `dry_run_*` omit the common prefix `INPUT_ERROR`, which is added when they are
+    used."""
 
     version: str
     missing_methods: frozenset[str]

@@ -45,7 +45,8 @@ def _execute(state: State, params: Params) -> Document:
     options = options_at(params, 2)
     wait = optional(params, 3, str)
     executed = state.ledger.executed.get(transaction.digest)
-    if executed is not None:  # a resubmission: validators do not return the objects again
+    # If the transaction was sent before, omit its balance and object changes, as a real node does.
+    if executed is not None:
         options = options | {"showBalanceChanges": False, "showObjectChanges": False}
     else:
         try:
@@ -85,7 +86,7 @@ def _verify(signature: bytes, raw: bytes, transaction: Transaction) -> None:
 
 
 def _dry_run(state: State, params: Params) -> Document:
-    """iota_dryRunTransactionBlock. It uses any input version that the node still has, so a spent coin is accepted."""
+    """iota_dryRunTransactionBlock. Inputs may be old versions that the node still has, so a spent coin is accepted."""
     transaction = _decoded(_bytes(required(params, 0, str)))
     try:
         outcome = execute(transaction, validate_inputs(transaction, state.ledger, partial(_version, state)))
