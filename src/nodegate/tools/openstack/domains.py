@@ -72,7 +72,9 @@ def parse_machine(xml: str, name: str, network: str, bridges: Mapping[str, str |
 
 
 def _networks(interface: ElementTree.Element, bridges: Mapping[str, str | None]) -> set[str | None]:
-    """An interface's network and bridge names. In a running domain, type `network` appears as `bridge`, with both."""
+    """The names of the libvirt network and of the bridge to which an interface is attached.
+
+    Both are read whatever the interface's type, because a running domain reports the type `network` as `bridge`."""
     source = interface.find("source")
     if source is None:
         return set()

@@ -124,7 +124,8 @@ def entries_of(
     problems: list[str] = []
     for name, server in sorted(named, key=lambda each: (natural(each[0]), each[1].name)):
         if not server.addresses and name in present:
-            continue  # another server with this name is on the selected network
+            # No warning is needed, because another server of this name has an address on the network.
+            continue
         if problem := _problem(server, name, network, uses):
             problems.append(problem)
             continue
@@ -156,7 +157,9 @@ def _problem(server: CloudServer, name: str, network: str, uses: Counter[str]) -
 
 
 def without_collisions(text: str, found: Entries, tag: str) -> Entries:
-    """Drop names that a line outside the block maps to another address; otherwise line order would decide."""
+    """Remove from `found` each name that the hosts file `text` maps to another address outside nodegate's block.
+
+    Otherwise, the order of the lines would decide which address the name resolves to."""
     taken = _names_of("\n".join(_split(text, tag)))
     entries: list[Entry] = []
     problems = list(found.problems)

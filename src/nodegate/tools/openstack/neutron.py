@@ -83,7 +83,9 @@ def _listed(method: Callable[..., Iterable[Any]], *parent: Any) -> list[Any]:
 
 
 def _list(network: Any) -> tuple[Found, Found]:
-    """The SDK objects of all visible projects by kind, and the port forwardings of each routed floating IP."""
+    """List the Neutron resources of all visible projects.
+
+    Returns the SDK objects by resource kind, and the port forwardings by floating IP id."""
     with ThreadPoolExecutor(len(LIST_METHODS)) as pool:
         futures = {
             name: pool.submit(_listed, getattr(network, method)) for name, method in LIST_METHODS.items()
@@ -95,7 +97,9 @@ def _list(network: Any) -> tuple[Found, Found]:
 
 
 def _extension_users(network: Any) -> dict[Key, str]:
-    """Protections for resources whose deletion cascades to a kind that plans do not list."""
+    """Find the ports and routers that an NDP proxy or a local IP uses, and return the reason to protect each.
+
+    Deleting them would also delete that proxy or local IP, which a purge plan would not show."""
     found: dict[Key, str] = {}
     for proxy in _listed(network.ndp_proxies):
         found[Kind.PORT.value, proxy.port_id] = "has an NDP proxy"
@@ -108,15 +112,17 @@ def _extension_users(network: Any) -> dict[Key, str]:
 
 
 def _with_owners(found: dict[Key, Resource], project_id: str) -> list[Resource]:
-    """Add placeholders for parents that these credentials cannot see, and attribute implicit resources and RBAC
-    policies to their parent's project."""
+    """Return the `found` resources with corrected owners, plus placeholders for parents that the user cannot see.
+
+    RBAC policies, and resources that can be deleted only with their parent, are assigned to the parent's project."""
     hidden = {key for each in found.values() for key in each.wholes} - found.keys()
     resources = dict(found)
     for kind, identifier in sorted(hidden):
         resources[kind, identifier] = Resource(kind=Kind(kind), id=identifier, name="", project_id="")
     for key, each in found.items():
         if each.kind is Kind.SECURITY_GROUP_RULE:
-            inherits = each.project_id == project_id  # another project's rule stays its own
+            # A rule of the purged project is assigned to its security group's owner. Other rules keep their owner.
+            inherits = each.project_id == project_id
         else:
             inherits = each.implicit or each.kind is Kind.RBAC
         if inherits and each.part_of is not None:
@@ -174,7 +180,7 @@ def _hidden_subnets(items: Found) -> Iterator[Resource]:
 
 def _floating_ip(address: Any, forwardings: Iterable[Any], interfaces: Iterable[str]) -> Iterator[Resource]:
     name = address.floating_ip_address or ""
-    # Neutron refuses to remove a router interface while a floating IP is routed through it.
+    # Record the router interfaces as dependencies: Neutron cannot remove one while a floating IP is routed through it.
     yield _resource(Kind.FLOATING_IP, address, uses=_keys(Kind.ROUTER_INTERFACE, interfaces), name=name)
     for each in forwardings:
         yield Resource(
@@ -231,7 +237,7 @@ def _port(port: Any) -> Iterator[Resource]:
             part_of=(Kind.ROUTER.value, port.device_id),
         )
     elif owner in NETWORK_SERVICE_OWNERS:
-        # Such a port does not block the deletion of its subnets: Neutron releases its addresses.
+        # Do not record the subnets as dependencies. When a subnet is deleted, Neutron releases this port's address.
         yield _service_port(port, name, groups, (Kind.NETWORK.value, port.network_id))
     elif owner in DEVICE_KINDS:
         yield _service_port(port, name, uses | groups, (DEVICE_KINDS[owner].value, port.device_id))
@@ -245,7 +251,9 @@ def _port(port: Any) -> Iterator[Resource]:
 
 
 def _service_port(port: Any, name: str, uses: frozenset[Key], parent: Key) -> Resource:
-    """Build the resource for a port that Neutron manages itself. Its age is dropped, as it is not the parent's age."""
+    """Build the resource for a port that Neutron manages itself and deletes together with `parent`.
+
+    Its creation time is left empty, so that `--older-than` judges only the parent's age."""
     found = _resource(
         Kind.PORT, port, uses=uses, part_of=parent, cascades=True, name=name, note=port.device_owner
     )
@@ -259,7 +267,7 @@ def _group(group: Any) -> Iterator[Resource]:
     for rule in group.security_group_rules or ():
         if is_default and _is_builtin_rule(rule, group.id):
             continue
-        # Neutron deletes a rule along with the group that it refers to.
+        # Record the rule's remote group as a dependency, because deleting that group would also delete the rule.
         uses = _keys(Kind.SECURITY_GROUP, {rule["remote_group_id"]} - {group.id})
         uses |= _keys(Kind.ADDRESS_GROUP, [rule.get("remote_address_group_id")])
         yield Resource(

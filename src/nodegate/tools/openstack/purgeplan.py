@@ -53,7 +53,7 @@ class Resource:
     project_id: str
     """Empty if the owner is Neutron itself, or is hidden from these credentials."""
     uses: frozenset[Key] = frozenset()
-    """Resources whose deletion would fail because of this one, or would damage it."""
+    """The resources that this one depends on. Deleting one of them first would fail, or would damage this resource."""
     part_of: Key | None = None
     """The parent, such as a subnet's network."""
     alters: frozenset[Key] = frozenset()
@@ -63,9 +63,10 @@ class Resource:
     implicit: bool = False
     """True if the resource can be deleted only together with its parent, like a DHCP port."""
     permanent: bool = False
-    """True if only the resource's parts are deleted. Neutron would recreate a default security group."""
+    """True for a default security group. Neutron would recreate the group, so a purge deletes only its rules."""
     worker: str = ""
-    """Resources with the same worker are deleted sequentially, since a router's interfaces update the same row."""
+    """The id of the router or floating IP that deleting this resource updates, if any. Resources with the same id here
+    are deleted one at a time, because they update the same row in Neutron's database."""
     created_at: str = ""
     """The server's ISO 8601 time, or empty."""
     protection: str = ""
@@ -74,7 +75,7 @@ class Resource:
 
     @property
     def wholes(self) -> frozenset[Key]:
-        """All resources that change when this one is deleted."""
+        """The resources that change when this one is deleted: its parent, and those in `alters`."""
         if self.part_of is None:
             return self.alters
         return self.alters | {self.part_of}
@@ -92,8 +93,9 @@ class Resource:
 
 
 def levels(resources: Iterable[Resource]) -> tuple[tuple[Resource, ...], ...]:
-    """Sort resources topologically into the fewest layers, each of which can be deleted in parallel after the earlier
-    ones. An implicit resource is in its parent's layer."""
+    """Sort resources into the fewest layers that can be deleted in order, with each layer deleted in parallel.
+
+    A resource that can be deleted only with its parent, such as a DHCP port, is in the parent's layer."""
     left = {each.key: each for each in resources}
     users: dict[Key, set[Key]] = {key: set() for key in left}
     for each in left.values():
@@ -108,7 +110,8 @@ def levels(resources: Iterable[Resource]) -> tuple[tuple[Resource, ...], ...]:
     layers: list[tuple[Resource, ...]] = []
     while left:
         free = {key for key in left if not users[key] & left.keys()}
-        if not free:  # security groups may refer to each other
+        # Break a dependency cycle, as between security groups, by taking all remaining resources of one kind.
+        if not free:
             first = min(left.values(), key=_order)
             free = {key for key, each in left.items() if each.kind is first.kind}
         layer = [left.pop(key) for key in free]
@@ -124,9 +127,9 @@ def _order(resource: Resource) -> tuple[int, str, str]:
 def with_dependencies(
     resources: Mapping[Key, Resource], kept: Mapping[Key, str], *, whole: bool = True
 ) -> dict[Key, str]:
-    """Extend `kept` with every resource whose deletion would change a kept one, each with a reason.
+    """Extend `kept`, which maps resources to the reason for keeping them, with all that they depend on or contain.
 
-    Without `whole`, a kept resource may lose the parts that can be deleted separately.
+    If `whole` is false, contained resources that can be deleted separately, such as a network's subnets, are not added.
     """
     parts: dict[Key, list[Key]] = {}
     for each in resources.values():
@@ -173,7 +176,7 @@ class PurgePlan:
     layers: tuple[tuple[Resource, ...], ...]
     to_keep: tuple[tuple[Resource, str], ...] = ()
     blocked: frozenset[Key] = frozenset()
-    """The resources in `to_keep` that the operator wanted deleted."""
+    """The resources that the operator wanted deleted, but that the plan has to keep."""
     selection: Selection = Selection()
     is_detailed: bool = True
     """False for a plan saved by release 0.7.0, which has no notes and omits implicit deletions."""
@@ -234,7 +237,8 @@ def _staying(
     for key, each in resources.items():
         if each.kind not in only and not each.implicit and not each.permanent:
             stay.setdefault(key, "excluded by --only")
-    # Excluded resources may lose their parts: `--only subnet` deletes subnets of the networks that it keeps.
+    # Pass `whole=False`, so that a resource excluded by `--only` does not protect what it contains. `--only subnet`
+    # must keep networks but delete their subnets.
     return with_dependencies(resources, stay, whole=False)
 
 
@@ -243,7 +247,7 @@ def _why_kept(resource: Resource, selection: Selection, now: Instant) -> str:
     if resource.protection and not ends_share and not {resource.id, resource.name} & selection.include:
         return f"{resource.protection}; name it with --include to have it deleted"
     for pattern in selection.keep:
-        # The operator did not choose the name of an implicit resource, so it would match by accident.
+        # Ignore the names of resources that Neutron made itself, such as DHCP ports: a pattern would match by accident.
         named = not resource.implicit and fnmatchcase(resource.name, pattern)
         if named or resource.id == pattern:
             return f"kept by --keep {pattern}"

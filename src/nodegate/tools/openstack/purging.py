@@ -31,7 +31,7 @@ SPECIAL_DELETES: dict[Kind, Callable[[Any, Resource], None]] = {
         each.worker, port_id=each.id
     ),
 }
-"""Kinds for which openstacksdk has no regular `delete_<kind>` method."""
+"""The delete functions for the resource kinds that have no regular `delete_<kind>` method in openstacksdk."""
 
 
 class Deletion(StrEnum):
@@ -56,8 +56,9 @@ def purge(
     connection: Connection, plan: PurgePlan, *, workers: int, progress: Progress, stop: Callable[[], bool]
 ) -> tuple[Result, ...]:
     """Execute the plan with `workers` concurrent deletions, calling `progress` for each resource once it is gone.
-    Failures are retried after each round for as long as rounds make progress. `stop` is checked before each deletion;
-    the remaining resources are then left for a later run. After a failure, what that resource needs is left too."""
+
+    Failed deletions are retried in further passes over the plan, until a pass deletes nothing. While a resource cannot
+    be deleted, the resources that it depends on are left alone. Once `stop()` is true, no further deletion begins."""
     cascaded = _cascades(plan)
     carried = {each.key for group in cascaded.values() for each in group}
     results: dict[Key, Result] = {}
@@ -104,7 +105,7 @@ def _cascades(plan: PurgePlan) -> dict[Key, list[Resource]]:
 
 
 def _chains(resources: Iterable[Resource]) -> list[list[Resource]]:
-    """Group resources with the same `worker` for sequential deletion; all others stand alone."""
+    """Split resources into lists that are deleted in parallel. Those with the same `worker` share one list."""
     ordered = sorted(resources, key=lambda each: (each.worker or each.id, each.kind))
     return [list(group) for _, group in groupby(ordered, key=lambda each: each.worker or each.id)]
 

@@ -14,7 +14,9 @@ from nodegate.tools.openstack.purgeplan import Key, Kind, PurgePlan, Resource, S
 
 
 def rechecked(reviewed: PurgePlan, existing: Sequence[Resource], now: Instant) -> PurgePlan:
-    """Restrict a reviewed plan to the deletions that still affect no resource outside that plan."""
+    """Recompute a plan that the operator has `reviewed`, for the resources `existing` now.
+
+    A deletion stays in the plan only if it still affects nothing but resources that the reviewed plan deletes."""
     plan_again = partial(
         plan, existing, reviewed.selection, project_id=reviewed.project_id, project=reviewed.project, now=now
     )
@@ -42,7 +44,7 @@ def to_saved(purge_plan: PurgePlan) -> str:
 
 
 def from_saved(text: str) -> PurgePlan:
-    """Parse the output of `to_saved`, which has no dependencies. Raises Malformed."""
+    """Parse the JSON of a saved dry run into a plan, whose resources lack their dependencies. Raises Malformed."""
     try:
         data: Mapping[str, Any] = json.loads(text)
         project_id = data["project_id"]
@@ -59,7 +61,7 @@ def from_saved(text: str) -> PurgePlan:
 
 
 def _selection_of(resources: Sequence[Resource]) -> Selection:
-    """A selection that admits these resources."""
+    """Build purge filters that allow deleting `resources`: limited to their kinds, and overriding their protection."""
     return Selection(
         include=frozenset(each.id for each in resources), only=frozenset(each.kind for each in resources)
     )
