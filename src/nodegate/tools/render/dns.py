@@ -41,10 +41,15 @@ class Site:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NearestGateway:
-    """GeoDNS settings for the name `host`. `database` is a GeoIP2 city database; `networks` maps client networks to
-    gateways and takes precedence. `health_port` is the port of `gateway.health`, `pool` None for all pools, `ready`
-    the minimum of ready nodes, and `ttl` in seconds. `listen` has gdnsd's addresses, with a port unless it is 53;
-    empty means all."""
+    """GeoDNS settings that resolve the name `host` to the nearest healthy gateway.
+
+    - `database`: a GeoIP2 city database for locating clients.
+    - `networks`: maps client networks to gateways, and takes precedence over `database`.
+    - `health_port`: the port of the gateways' setting `gateway.health`.
+    - `pool`, `ready`: a gateway is healthy if this pool (None: all pools) has at least `ready` ready nodes.
+    - `ttl`: the DNS records' lifetime in seconds.
+    - `listen`: gdnsd's addresses, each with a port unless that is 53. Empty means all addresses.
+    """
 
     host: str
     nameservers: Sequence[str]
@@ -97,7 +102,8 @@ def _configuration(geodns: NearestGateway) -> str:
     nearest = [f"datacenters => {_format_list(names)}"]
     if geodns.database is not None:
         locations = [f"{site.name} => {_format_list(site.location or ())}" for site in geodns.sites]
-        # Lift auto_dc_limit, or clients would get no gateway when the three nearest are down.
+        # Set auto_dc_limit to 0 (unlimited). By default, gdnsd considers only the three gateways nearest to a client,
+        # which would get none if those three are down.
         nearest += [
             f'geoip2_db => "{geodns.database}"',
             "auto_dc_limit => 0",

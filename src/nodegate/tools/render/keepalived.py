@@ -21,7 +21,7 @@ T = TypeVar("T")
 CHECKS_PER_RUN = 5
 """Checks per run of the health script, which keepalived starts at most once a second."""
 CHECK_INTERVAL = 0.18
-"""Seconds between checks; five of them fill the second."""
+"""Seconds that the health script sleeps after each check, so that its five checks take about one second."""
 CHECK_TIMEOUT = 0.4
 """Seconds for HAProxy to respond; it normally takes a millisecond."""
 
@@ -31,12 +31,18 @@ _NAME = re.compile(r"[A-Za-z0-9_-]{1,60}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Vrrp:
-    """One gateway's VRRP settings. `addresses` are the virtual IPs with their prefix length, `own` is this host's
-    address on `interface`, and `peers` are the other gateways: adverts are unicast, because clouds and switches often
-    drop multicast. The gateway with the highest `priority` (1 to 254) is preferred; with `preempt` it takes the address
-    back after recovering. `advert` is in seconds. `health` is HOST:PORT of `gateway.health`, `pool` None for all
-    pools, `ready` the minimum of ready nodes. With a `script_user` other than root, `keepalived -t` 2.2.7 kills itself
-    with SIGTERM on a valid configuration (normal operation is not affected)."""
+    """One gateway's VRRP settings.
+
+    - `addresses`: the virtual IPs, with their prefix length.
+    - `own`: this host's address on `interface`.
+    - `peers`: the other gateways. Adverts are sent to them by unicast, because networks often drop multicast.
+    - `priority`: 1 to 254; the highest is preferred. With `preempt`, a recovered gateway takes the address back.
+    - `advert`: the seconds between adverts.
+    - `health`: HOST:PORT of the setting `gateway.health`.
+    - `pool`, `ready`: the gateway is healthy if this pool (None: all pools) has at least `ready` ready nodes.
+    - `script_user`: runs the health script. Unless it is root, the config test `keepalived -t` of 2.2.7 kills itself
+      with SIGTERM even on a valid configuration. Normal operation is not affected.
+    """
 
     addresses: Sequence[str]
     interface: str
@@ -142,7 +148,7 @@ def _configuration(vrrp: Vrrp, script: str) -> str:
                 f'script "{script}"',
                 "interval 1",
                 "timeout 3",
-                "fall 1",  # the script itself requires two failures
+                "fall 1",  # one failed run is enough, because the script fails only after two failed checks
                 "rise 2",
             ],
         ),

@@ -1,10 +1,10 @@
 """Prometheus: scrape configuration and alerting rules. Pure.
 
-The rules mirror nodegate's own (`nodegate.monitoring.alerting.defaults`) using the exported metrics. They also fire
-when nodegate itself is down, which it cannot report.
+The rules mirror nodegate's built-in alerts (`nodegate.monitoring.alerting.defaults`) using the exported metrics. Unlike
+the built-in alerts, they also fire when nodegate itself is down.
 
-The host thresholds are those of the IRI playbook's `alert.rules.yml`, as is the one-hour delay before alerting on a
-single dead neighbour (quiet for the grace period of `nodegate neighbours watch`). If all are silent, it alerts at once.
+The thresholds for hosts come from the IRI playbook's `alert.rules.yml`. So does the delay of one hour before an alert
+about a single dead neighbour. If all of a node's neighbours are silent, the alert fires after a minute.
 """
 
 from __future__ import annotations

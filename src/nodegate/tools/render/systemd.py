@@ -22,7 +22,8 @@ FIRST_UNPRIVILEGED_PORT = 1024
 """Ports below this one need a capability."""
 
 OPEN_FILES = 524_288
-"""systemd's default hard limit on open files. HAProxy needs one per node and lane, and takes only what it needs."""
+"""The open file limit for HAProxy, equal to systemd's default hard limit. HAProxy needs a descriptor for each node in
+each lane. A high limit costs nothing, because HAProxy takes only what it needs."""
 
 _ALLOW_JIT = """\
 # The distribution's HAProxy compiles regular expressions to machine code, also when nodegate has it check a configuration.
@@ -33,7 +34,8 @@ JIT_DROP_INS = tuple(
     Rendered(path=path, install=f"/etc/systemd/system/{path}", text=_ALLOW_JIT)
     for path in ("nodegate.service.d/jit.conf", "nodegate-haproxy.service.d/jit.conf")
 )
-"""Drop-ins that allow JIT compilation from the next start. Changing the units themselves would restart HAProxy."""
+"""systemd drop-ins that let HAProxy JIT-compile regular expressions from its next start. The setting is not in the
+units themselves, because `nodegate install` restarts HAProxy when its unit changes."""
 
 _USER = re.compile(r"[a-z_][a-z0-9_-]{0,30}")
 _PATH = re.compile(r"/[A-Za-z0-9._/+@-]*")
@@ -41,11 +43,16 @@ _PATH = re.compile(r"/[A-Za-z0-9._/+@-]*")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
-    """One machine. `program` is nodegate's executable, `config` its nodegate.toml, and `state` a directory below
-    /var/lib that systemd creates for `user`. `maxconn` is HAProxy's connection limit; `low_ports` is set if it listens
-    below 1024. `own_haproxy` is False for an HAProxy that the operator chose, which may JIT-compile regular
-    expressions. `jit` is True if nodegate selects the distribution's HAProxy, which does so. `repair` is the command
-    that the journal names if `program` can no longer be loaded."""
+    """The settings of one machine from which nodegate's systemd units are rendered.
+
+    - `program`, `config`: nodegate's executable and its nodegate.toml.
+    - `state`: a directory below /var/lib that systemd creates for `user`.
+    - `maxconn`: HAProxy's connection limit.
+    - `low_ports`: true if HAProxy listens on a port below 1024.
+    - `own_haproxy`: false if the operator chose the HAProxy, which is then allowed to JIT-compile regular expressions.
+    - `jit`: true if nodegate selects the distribution's HAProxy, which needs that permission too.
+    - `repair`: the command that the journal suggests if `program` can no longer be loaded.
+    """
 
     program: str
     config: str = "/etc/nodegate/nodegate.toml"
@@ -61,7 +68,7 @@ class Host:
     def of(
         cls, gateway: GatewaySettings, *, program: str, jit: bool = False, repair: str = "", **overrides: str
     ) -> Host:
-        """Build a Host from the gateway's settings; the keyword arguments are `config`, `state` and `user`."""
+        """Build a Host from the gateway's settings. `overrides` may set the fields `config`, `state` and `user`."""
         return cls(
             program=program,
             maxconn=gateway.maxconn,
@@ -135,8 +142,8 @@ def _argument(text: str) -> str:
 
 
 def _nodegate(host: Host) -> str:
-    # ProtectProc would also hide an HAProxy that has a capability, but the daemon must read its memory, threads and
-    # cgroup in /proc.
+    # Do not hide other processes if HAProxy has the capability to bind low ports. systemd's ProtectProc would then hide
+    # HAProxy too, but the daemon must read HAProxy's memory use, threads and cgroup in /proc.
     sandbox = _sandbox(host, hides_processes=not host.low_ports)
     return f"""\
 # nodegate: probes nodes and configures HAProxy. Stopping it leaves HAProxy serving.
