@@ -1,2 +1,2 @@
-"""Stored API keys and their usage. `service` ties together `store` (the keys), `usage` (the counts) and
-`shared_usage`."""
+"""Stored API keys and their usage. The module `store` keeps the keys, `usage` counts their calls, and `shared_usage`
+shares those counts with the cluster. `service` connects them."""

@@ -3,11 +3,11 @@
 Gateways of earlier releases read and write the same records. Those up to 0.8.0 drop the fields that they do not know
 when they change one, and `with_dropped_fields` puts them back. Later releases keep unknown fields.
 
-Gateways of 0.4.0 know no plans and no quotas in compute units:
+Gateways of release 0.4.0 know no plans and no quotas in compute units. For their sake:
 
-- A key's `settings` are complete, with a copy of its plan's limits.
-- A quota in units is also stored as one of as many calls, unless the key has its own, and is then listed under
-  `implied`.
+- A key's `settings` include a copy of its plan's limits.
+- A key with a quota of N units, and none in calls, is also stored with a quota of N calls. The field `implied` names
+  such added quotas.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ _Record = TypeVar("_Record", KeyRecord, PlanRecord)
 def encode(record: KeyRecord | PlanRecord) -> bytes:
     """Serialise a key or plan. Default values are omitted, so that 50,000 keys fit into a Kubernetes registry."""
     document = {"format": record.format} | record.model_dump(mode="json", exclude_defaults=True)
-    # `keeps_unknown`, `trusted_only` and `overrides` are written even with their defaults, because readers recognise
-    # the writer's release by them.
+    # Write `keeps_unknown`, `trusted_only` and `overrides` even if they have their default values. Readers tell from
+    # the presence of these fields which release wrote the record.
     if record.revision > 1:
         document["keeps_unknown"] = True
         document["settings"]["trusted_only"] = record.settings.trusted_only
@@ -61,7 +61,8 @@ class _ImpliedQuotas(KeyRecord):
 
 
 def decode_key(value: bytes) -> KeyRecord:
-    """Parse a stored key, without the `implied` quotas that exist only for release 0.4.0. Raises ValidationError."""
+    """Parse a stored API key, and remove the quotas that were added only for gateways of release 0.4.0. The stored
+    field `implied` names those quotas. Raises ValidationError."""
     record = KeyRecord.model_validate_json(value)
     if "implied" not in record.model_fields_set:
         return record
@@ -89,8 +90,10 @@ def restricts(later: KeyRecord | PlanRecord | None, earlier: KeyRecord | PlanRec
 
 
 def with_dropped_fields(known: _Record, stored: _Record) -> _Record:
-    """Restore the fields that a release up to 0.8.0 has dropped when it changed `known` into `stored`. Returns a new
-    revision of `stored`, or `stored` itself if nothing was dropped."""
+    """Restore the fields that a gateway of release 0.8.0 or earlier has dropped because it does not know them.
+
+    `known` is the record before that gateway's change, and `stored` the record after it. Returns a new revision of
+    `stored`, or `stored` itself if nothing was dropped."""
     known_to_writer = _known_to_writer(stored)
     if known_to_writer is None or stored.created_at != known.created_at:
         return stored
@@ -103,7 +106,8 @@ def with_dropped_fields(known: _Record, stored: _Record) -> _Record:
 def _restored_settings(
     known: KeyRecord | PlanRecord, stored: KeyRecord | PlanRecord, known_to_writer: frozenset[str]
 ) -> dict[str, object]:
-    """The fields of `stored` that must change to put its dropped settings back."""
+    """Return the field updates that put back the settings which an older release has dropped from `stored`. `known` is
+    the record before that happened, and `known_to_writer` names the settings that the older release knows."""
     missing = known.settings.model_dump(exclude_defaults=True).keys() - stored.settings.model_fields_set
     dropped = {name: value for name, value in known.settings if name in missing - known_to_writer}
     changes: dict[str, object] = {}
@@ -113,7 +117,7 @@ def _restored_settings(
         if stored.settings.plan is not None:
             own = [name for name in dropped if known.settings.plan is None or name in known.overrides]
             changes["overrides"] = tuple(dict.fromkeys((*stored.overrides, *own)))
-            # The plan supplies the other limits anyway.
+            # Restore a dropped limit only if the key had its own value for it. Its plan supplies the other limits.
             dropped = {name: value for name, value in dropped.items() if name in own or name not in LIMITS}
     if not dropped:
         return {}
@@ -121,7 +125,8 @@ def _restored_settings(
 
 
 def _known_to_writer(stored: KeyRecord | PlanRecord) -> frozenset[str] | None:
-    """The settings that the writer of a record knows; None if it keeps unknown ones."""
+    """The names of the settings known to the release that wrote this record; None if that release preserves unknown
+    settings."""
     if isinstance(stored, KeyRecord) and "overrides" not in stored.model_fields_set:
         return _KNOWN_TO_0_4
     if "trusted_only" not in stored.settings.model_fields_set:
@@ -130,8 +135,8 @@ def _known_to_writer(stored: KeyRecord | PlanRecord) -> frozenset[str] | None:
 
 
 def _as_changed_by_0_4(known: KeyRecord, stored: KeyRecord) -> dict[str, object]:
-    """The settings and overrides of `known`, with the changes that 0.4.0 has made. A changed limit overrides the
-    plan."""
+    """Apply the edits that a gateway of release 0.4.0 made in `stored` to the key's earlier version `known`. Returns
+    the resulting `settings` and `overrides` fields. An edited limit overrides the key's plan."""
     as_seen = dict(known.settings) | _implied_quotas(known.settings)
     changes = {
         name: value for name, value in stored.settings if name in _KNOWN_TO_0_4 and value != as_seen[name]

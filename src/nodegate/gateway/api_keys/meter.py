@@ -24,10 +24,11 @@ SHUTDOWN_TIMEOUT = 2.0
 
 
 class UsageMeter:
-    """Collects this gateway's usage of API keys into `database`, and exchanges it with the cluster.
+    """Collects this gateway's usage of API keys into an SQLite database, and exchanges it with the cluster. The methods
+    raise Unavailable.
 
-    `shared` is the cluster's store, if there is one, and `shared_days` limits the days that it keeps. `changed` is
-    called when `others` has changed. The methods raise Unavailable."""
+    The argument `shared` is the cluster's store, if any, and `shared_days` is how many days of daily usage it keeps.
+    The callback `changed` runs when the attribute `others` has changed."""
 
     def __init__(
         self,
@@ -51,15 +52,16 @@ class UsageMeter:
         self._shared_day: date | None = None
         self._peer_days: Mapping[str, date] = {}
         self.others: tuple[date, Mapping[str, CallTotals]] = self._today, {}
-        """A day, and each key's usage apart from this gateway's counter file for that day. The guard adds its own
-        counts to this."""
+        """The current day, and each API key's usage except what this gateway's guard has counted on that day. The guard
+        adds its own live counts to these totals when it checks a quota."""
 
     @property
     def _today(self) -> date:
         return day_of(self._clock.now())
 
     async def collect(self) -> None:
-        """Copy the counter files to the database, and update `others`."""
+        """Copy the guard's usage counter files to the database, and recompute the totals that the guard starts from
+        when it checks quotas (`others`)."""
         async with self._collecting:
             today = self._today
             current: str | None = None
@@ -74,7 +76,8 @@ class UsageMeter:
             except BaseException as error:
                 self._files.forget_reads()
                 if isinstance(error, Unavailable) and current is not None:
-                    await self._update_others(today, current)  # a full disk must not reset the quotas
+                    # Update the totals even though storing has failed, so that a full disk does not reset the quotas.
+                    await self._update_others(today, current)
                 raise
             await self._update_others(today, current or "")
 
@@ -107,7 +110,8 @@ class UsageMeter:
         if self.shared is not None and not self.shared.has_copied(since):
             reasons.append("this gateway has not yet copied the usage of other gateways from the registry")
         if self._peers is not None:
-            # Gateways of release 0.5.0 and earlier publish no progress.
+            # Gateways of release 0.5.0 and earlier do not publish up to which day they have shared their usage. If one
+            # is down, use the day of its failure instead.
             failed = {name: day_of(at) for name, at in self._peers.failed_gateways().items()}
             days = {**failed, **self._peer_days}
             reasons += missing_usage(days, self._peers.live_gateways(), since, until, today)
@@ -122,7 +126,8 @@ class UsageMeter:
         return UsageDocument(since=since, until=until, by=tuple(by), rows=rows, incomplete=incomplete)
 
     async def share_progress(self) -> None:
-        """Publish up to which day this gateway has shared its usage, and read the same date of the other gateways."""
+        """Publish the day up to which this gateway has shared its API key usage, and read the days that the other
+        gateways have published."""
         if self._progress is None or self.shared is None:
             return
         today = self._today
@@ -130,8 +135,8 @@ class UsageMeter:
             await self._flush()
             self._shared_day = today
         days = await self._progress.sync(today)
-        # When another gateway's date advances, copy its newly shared days first. Otherwise a report would lose its
-        # warning while it is still incomplete.
+        # When another gateway reports more days as shared, copy those days before accepting its new date. Otherwise a
+        # usage report could lack them without being marked as incomplete.
         if advanced := [day for name, day in self._peer_days.items() if days.get(name) != day]:
             first = max(min(advanced), self.shared.first_day(today))
             for age in range((today - first).days + 1):
@@ -139,7 +144,8 @@ class UsageMeter:
         self._peer_days = days
 
     async def _flush(self) -> None:
-        """Share all that HAProxy has counted, also on days when the daemon was down."""
+        """Write all API key usage that HAProxy has counted to the cluster's store, including that of days on which the
+        daemon was down."""
         if self.shared is not None:
             days = sorted(self._files.counter_files(), reverse=True)
             await self.collect()

@@ -1,7 +1,7 @@
 """Events about API keys' quotas and expiry, each emitted once in a cluster.
 
-One value in the store has a mark (a short id) for each emitted notice. A gateway adds its marks by compare-and-set
-before it emits anything, so neither another gateway nor a restart repeats an event."""
+One value in the key-value store lists a short id for each event that was emitted. A gateway adds the id by
+compare-and-set before it emits the event, so neither another gateway nor a restart repeats it."""
 
 from __future__ import annotations
 
@@ -36,15 +36,18 @@ _NO_CALLS = CallTotals()
 
 
 class _Sent(BaseModel):
-    """The marks, by the day on which they become obsolete."""
+    """The stored ids (`marks`) of the quota and expiry events already emitted, grouped by the day on which they can be
+    forgotten."""
 
     format: Literal[1] = 1
     marks: dict[date, set[str]] = {}
 
 
 class KeyNotices:
-    """Emits the events about quotas and expiry. `totals` returns a recent day with all keys' usage on that day and in
-    its month, or None until that is known."""
+    """Emits the events about API keys' quotas and expiry.
+
+    The callback `totals` returns the day of the latest usage collection, and each key's daily and monthly usage as of
+    then. It returns None before the first collection."""
 
     def __init__(
         self,
@@ -65,19 +68,21 @@ class KeyNotices:
         """Check for due notices and emit them, until cancelled."""
         while True:
             await asyncio.sleep(max(CHECK_INTERVAL, IDLE_FACTOR * self._check_seconds))
-            with suppress(NodegateError):  # the stores report their faults, and the next round tries again
+            # Ignore a failure: the key stores report their own faults, and the next round tries again.
+            with suppress(NodegateError):
                 if self._due():
                     await wait_for_turn(peers, "key notices")
                     await self.send_due()
 
     async def send_due(self) -> None:
-        """Mark the due notices in the store, and emit them. Raises Conflict if another gateway does so at the same
-        time, and Unavailable."""
+        """Record the due quota and expiry events as sent in the store, and then emit them. Raises Conflict if another
+        gateway records events at the same time, and Unavailable if the store fails."""
         store = self._keys.backing
         entry = await store.get(KEY)
         sent = _Sent()
         if entry is not None:
-            with suppress(ValidationError):  # a damaged value is replaced
+            # If the stored value is damaged, start with no sent events, and overwrite it.
+            with suppress(ValidationError):
                 sent = _Sent.model_validate_json(entry.value)
         today = day_of(self._clock.now())
         marks = {day: each for day, each in sent.marks.items() if day > today}

@@ -1,7 +1,7 @@
-"""Serves a key's own usage and limits to its holder.
+"""Lets the holder of an API key read that key's usage and limits.
 
-HAProxy has checked the key and the rate limit, and passes the key's name (`haproxy.config.firewall.own_usage`). Nothing
-else of the request is read, so a client has no way to name another key.
+HAProxy has already checked the key and the rate limit, and passes the key's name in a header
+(`haproxy.config.firewall.own_usage`). Nothing else in the request is read, so a client cannot ask about another key.
 """
 
 from __future__ import annotations

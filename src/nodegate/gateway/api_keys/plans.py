@@ -1,4 +1,5 @@
-"""Operators' changes of plans, and the upkeep of the links between keys and plans."""
+"""Manages plans, the named sets of limits that API keys share: applies operators' changes, and keeps keys consistent
+with their plans."""
 
 from __future__ import annotations
 
@@ -22,8 +23,10 @@ UPKEEP_INTERVAL = 2.0
 
 
 class PlanService:
-    """The operations on plans (`context.KeyPlans`). `publish` gives the keys to the guard, and `check_pools` raises
-    BadDocument for an unknown pool."""
+    """Lists, adds, changes and deletes API key plans. Implements `context.KeyPlans`.
+
+    The callback `publish` sends the current API keys to the guard. The callback `check_pools` raises BadDocument for an
+    unknown pool."""
 
     def __init__(
         self,
@@ -78,8 +81,8 @@ class PlanService:
         return await self._change(name, "changed", apply)
 
     async def delete(self, name: str) -> KeyPlanRow:
-        """Delete a plan that no key uses. The store cannot check the keys and delete in one step, so they are checked
-        before and after."""
+        """Delete a plan that no API key uses. The store has no transactions, so the keys are checked both before and
+        after the deletion. If a key got the plan in between, the plan is restored."""
 
         def apply(old: PlanRecord | None) -> PlanRecord:
             plan = self._require(name, old)
@@ -103,13 +106,15 @@ class PlanService:
             raise BadDocument.at("request", str(error), key="plan") from error
 
     async def keep_up(self, peers: Peers | None) -> None:
-        """Maintain the links between keys and plans, until cancelled.
+        """Keep API keys consistent with their plans, until cancelled.
 
-        A plan that was deleted while another gateway assigned it is restored. The keys' copies of their plans' limits
-        are refreshed; in a cluster that takes one write per key, so it is done only while a gateway runs 0.4.0."""
+        A plan that was deleted while another gateway assigned it to a key is restored. Each key's stored copy of its
+        plan's limits is refreshed. In a cluster, refreshing costs one write per key, so it is done only while a gateway
+        runs release 0.4.0, which needs the copies."""
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL)
-            with suppress(NodegateError):  # the stores report their faults, and the next round tries again
+            # Ignore a failure: the key and plan stores report their own faults, and the next round tries again.
+            with suppress(NodegateError):
                 if self._deleted_in_use():
                     await wait_for_turn(peers, "plans")
                     await self._restore_used()
@@ -126,7 +131,7 @@ class PlanService:
 
         await self._keys.sync()
         for name in self._deleted_in_use():
-            with suppress(Conflict):  # another gateway was faster
+            with suppress(Conflict):  # another gateway has just changed or restored this plan
                 await self._store.change(name, "restored", restore)
 
     async def _change(

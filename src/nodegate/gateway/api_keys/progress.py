@@ -16,7 +16,8 @@ from nodegate.common.errors import Conflict
 from nodegate.common.ports import KeyValues, version_of
 
 KEY = "nodegate/key-usage/progress"
-"""The key of a JSON object with a date for each gateway. That gateway has shared its usage of all earlier days."""
+"""The store key of a JSON object that maps each gateway's name to a date. The gateway has shared all its API key usage
+from before that date."""
 
 MAX_UNATTENDED = timedelta(31)
 """How long an absent gateway's HAProxy is assumed to keep serving. Without a limit, one lost machine would put a
@@ -31,7 +32,8 @@ _VALUE = TypeAdapter(dict[str, date])
 def missing_usage(
     days: Mapping[str, date], alive: Collection[str], since: date, until: date, today: date
 ) -> Iterator[str]:
-    """A warning for each gateway that may not have shared all its usage of a period."""
+    """Yield a warning for each gateway whose calls between `since` and `until` may be missing from a usage report.
+    `days` maps each gateway to the first day whose usage it has not fully shared."""
     for name, day in sorted(days.items()):
         if until < day:
             continue
@@ -48,11 +50,12 @@ class Progress:
         self._others: dict[str, date] = {}
 
     async def sync(self, own: date | None) -> Mapping[str, date]:
-        """Publish this gateway's date, or None if it has no usage left to share. Returns the others' dates. Raises
-        Unavailable."""
+        """Publish `own`, the first day whose usage this gateway has not fully shared, and return that day for each
+        other gateway. `own` is None if nothing is left to share. Raises Unavailable."""
         for _ in range(MAX_ATTEMPTS):
             entry = await self._shared.get(KEY)
-            days = dict(self._others)  # to write back if the store has lost the value
+            # If the store has lost the other gateways' dates, write back the ones last read.
+            days = dict(self._others)
             if entry is not None:
                 with suppress(ValidationError):
                     days = _VALUE.validate_json(entry.value)
@@ -61,7 +64,8 @@ class Progress:
             if own == stored:
                 break
             value = self._others if own is None else self._others | {self._me: own}
-            with suppress(Conflict):  # all gateways write at midnight
+            # Try again after a conflict. Conflicts are common, because all gateways write their new date at midnight.
+            with suppress(Conflict):
                 await self._shared.put(KEY, _VALUE.dump_json(value), version=version_of(entry))
                 break
         return self._others

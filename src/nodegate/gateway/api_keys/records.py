@@ -1,9 +1,10 @@
-"""Named records in a key-value store. Each has its own value, so that concurrent changes of different records do not
-conflict.
+"""Keeps API keys and plans in a key-value store, one value per record, so that concurrent changes of different records
+do not conflict.
 
-In a cluster that store is the shared one, and each gateway keeps a local copy, from which it starts. It uploads the
-records that the cluster has never had: those of a single gateway that joins it, and revocations that a restored backup
-lacks. Data that the store itself loses is written back by `nodes.registry.recovery` before this module reads it."""
+In a cluster, the records are in the shared store, and each gateway keeps a local copy from which it starts. A gateway
+uploads the records that the shared store has never had, such as its own keys when it joins, or revocations that a
+restored backup lacks. If the shared store loses data, `nodes.registry.recovery` writes it back before this module reads
+it."""
 
 from __future__ import annotations
 
@@ -31,12 +32,14 @@ R = TypeVar("R", KeyRecord, PlanRecord)
 WATCH_TIMEOUT = Seconds(30.0)
 RETRY_INTERVAL = 2.0
 BATCH_INTERVAL = 0.1
-"""Seconds between two listings, so that many changes in a row are read together."""
+"""Seconds to pause between two reads of the cluster's records, so that a burst of changes is read at once."""
 
 
 class RecordStore(ABC, Generic[R]):
-    """A store of keys or plans. `local` (in `file`) has this gateway's records, and `shared` the cluster's, if any.
-    `changed` is called when `records` has changed."""
+    """The base class of the stores of API keys and of plans.
+
+    The argument `local` is this gateway's database at the path `file`, and `shared` is the cluster's store, if any. The
+    callback `changed` runs after any record has changed."""
 
     prefix: str
     noun: str
@@ -75,7 +78,8 @@ class RecordStore(ABC, Generic[R]):
 
     @abstractmethod
     def _audit(self, action: str, old: R | None, new: R) -> None:
-        """Emit an event with the old and the new value."""
+        """Emit an audit event for a change of a record, with its old and new value. `action` is a word such as
+        "revoked"."""
 
     @abstractmethod
     def _peer_action(self, old: R | None, new: R) -> str | None:
@@ -106,8 +110,9 @@ class RecordStore(ABC, Generic[R]):
         await self._local.check()
 
     async def change(self, name: str, action: str, update: Callable[[R | None], R]) -> R:
-        """Replace a record with `update(record)`, and emit an event. Every operator's change is made here. Raises what
-        `update` raises, Conflict after a concurrent change, and Unavailable."""
+        """Replace the record `name` with `update(record)`, and emit an audit event for `action`. All changes by
+        operators go through this method. Raises what `update` raises, Conflict after a concurrent change, and
+        Unavailable."""
         async with self._lock:
             await self.load()
             entry = await self.backing.get(self.prefix + name)
@@ -116,7 +121,9 @@ class RecordStore(ABC, Generic[R]):
                 if entry is not None:
                     old = self._newest(old, self._parse(entry))
             except Malformed:
-                if old is None:  # with a known record, the change overwrites the invalid value
+                # The stored value is invalid. Fail only if no valid version of the record is in memory; otherwise the
+                # change starts from that version, and overwrites the invalid value.
+                if old is None:
                     raise
             new = update(old)
             if new == old:
@@ -130,7 +137,8 @@ class RecordStore(ABC, Generic[R]):
         return new
 
     async def sync(self) -> None:
-        """Make `records` current. Raises NodegateError."""
+        """Bring the in-memory `records` up to date from the cluster's store, or without a cluster from the local file.
+        Raises NodegateError."""
         if self._shared is None:
             await self.load()
         else:
@@ -154,7 +162,7 @@ class RecordStore(ABC, Generic[R]):
             await asyncio.sleep(BATCH_INTERVAL)
 
     async def forget_obsolete(self) -> None:
-        """Delete the records that ended before the oldest usage that is kept. Raises Unavailable."""
+        """Delete revoked keys or deleted plans once they are older than all retained usage. Raises Unavailable."""
         today = day_of(retention_time(self._clock))
         for name in [name for name, record in self.records.items() if record.is_obsolete(today)]:
             async with self._lock:
@@ -170,7 +178,8 @@ class RecordStore(ABC, Generic[R]):
         theirs = self._read(entries)
         today = day_of(self._clock.now())
         async with self._lock:
-            with suppress(NodegateError):  # `_copy` reports the error; the cluster's records suffice
+            # If the local file is unreadable, go on with the cluster's records. `_copy` reports the file's fault.
+            with suppress(NodegateError):
                 await self.load()
             newest = {name: self._newest(self.records.get(name), record) for name, record in theirs.items()}
             with acting(peer()):
@@ -184,13 +193,15 @@ class RecordStore(ABC, Generic[R]):
             entry = entries.get(self.prefix + name)
             is_lost = entry is None or (name in theirs and record.supersedes(theirs[name]))
             if is_lost and not record.is_obsolete(today):
-                with suppress(Conflict):  # the listing is already outdated
+                # A conflict means that the record was just changed; the next read of the store merges that change.
+                with suppress(Conflict):
                     await shared.put(self.prefix + name, self._encode(record), version=_version(entry))
 
     def _audit_peer(self, old: R | None, new: R) -> None:
         if old is new or old == new:
             return
-        if old is None and new.created_at < self._started_at:  # an existing record, first seen on joining
+        if old is None and new.created_at < self._started_at:
+            # A record from before this daemon's start is not a change. This gateway merely sees it for the first time.
             return
         if action := self._peer_action(old, new):
             self._audit(action, old, new)

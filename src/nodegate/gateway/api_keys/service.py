@@ -90,7 +90,7 @@ class ApiKeyService:
         self._notes: tuple[str, ...] = ()
         self._published_plans: Mapping[str, PlanRecord] = {}
         self._publishing = asyncio.Lock()
-        # The keys against which open connections were last checked, and the time of that check.
+        # The API keys as they were when open connections were last checked for lost access, and the time of that check.
         self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None
         self._published: Mapping[str, KeyRecord] = {}
         self._pool_keys: Sequence[KeyRecord] = ()
@@ -139,7 +139,7 @@ class ApiKeyService:
         await self._meter.close()
         await self._store.close()
 
-    # Reading
+    # Reading API keys and their usage
 
     async def rows(self) -> Sequence[KeyRow]:
         await self._store.load()
@@ -226,7 +226,7 @@ class ApiKeyService:
             await self.row(key)
         return report
 
-    # Changing
+    # Adding, changing, rotating and revoking API keys
 
     async def add(self, name: str, settings: KeySettings) -> IssuedKey:
         secret, stored = _new_secret()
@@ -329,7 +329,7 @@ class ApiKeyService:
         policies = (each.loaded.policy for each in self._context.policies.in_use())
         return {name: key for policy in policies for name, key in policy.keys.items()}
 
-    # The guard's keys and counters
+    # Sending API keys to the guard, and collecting its usage counters
 
     @property
     def _today(self) -> date:
@@ -362,7 +362,8 @@ class ApiKeyService:
             await self._attempt("the usage of API keys cannot be stored", self._collect)
             await self._attempt("API keys cannot be stored", self._store.check_file)
             await self._attempt("old usage of API keys cannot be deleted", self._clean_up)
-            with suppress(NodegateError):  # the steps above or the reconciler report the cause
+            # Ignore a failure here: its cause is already reported, by the `_attempt` calls above or by the reconciler.
+            with suppress(NodegateError):
                 await self._close_exhausted_tunnels()
 
     async def _close_exhausted_tunnels(self) -> None:
@@ -437,7 +438,8 @@ class ApiKeyService:
 
 
 def _new_secret() -> tuple[str, dict[str, Any]]:
-    """A secret of 190 random bits, and the fields of its record."""
+    """Generate an API key's secret of 190 random bits. Returns the secret, and the fields to store for it: its hash and
+    its last four characters."""
     secret = KEY_PREFIX + "".join(secrets.choice(_SECRET_CHARS) for _ in range(_SECRET_LENGTH))
     return secret, {"hash": key_hash(secret.encode()), "ends_with": secret[-4:]}
 
@@ -457,7 +459,8 @@ def _policy_row(name: str, key: ApiKey, totals: CallTotals) -> KeyRow:
 
 
 def _with_companions(key: EnforcedKey, companions: Mapping[str, str]) -> EnforcedKey:
-    """Add the companions of a key's pools, so that a key for a pool is valid for its gRPC API too."""
+    """Extend a key's allowed pools by their companions, the pools that serve the same nodes' gRPC API. `companions`
+    maps a pool's name to its companion's."""
     added = [companions[pool] for pool in key.pools if pool in companions]
     if not added:
         return key

@@ -1,12 +1,12 @@
-"""The usage of API keys in a cluster's key-value store: each `UsagePart` is one value, under
-`nodegate/key-usage/DAY/SOURCE`.
+"""Shares the usage of API keys through the cluster's key-value store.
 
-Every gateway copies all parts, so its queries need no other gateway, and the usage of a gateway that is gone stays. A
-gateway writes each part in which its counts are higher than the store's: normally only its own, and all if the store
-has lost them.
+Each part (`UsagePart`: some of one gateway's counts of one day) is one value under `nodegate/key-usage/DAY/SOURCE`.
+Every gateway copies all parts, so it can answer queries alone, and a lost gateway's usage survives. A gateway writes a
+part if its counts are higher than the stored ones. Normally those are its own parts, but this also restores parts that
+the store has lost.
 
-The totals of each past month are shared in the same way, under `nodegate/key-usage/MONTH/NUMBER`. They outlive the days
-in a store whose capacity is too small for all."""
+Each past month's totals are shared in the same way, under `nodegate/key-usage/MONTH/NUMBER`. They remain when a small
+store has to drop the daily counts."""
 
 from __future__ import annotations
 
@@ -30,19 +30,21 @@ from nodegate.gateway.api_keys.usage import UsageStore
 PREFIX = "nodegate/key-usage/"
 
 SYNC_INTERVAL = 5.0
-"""Seconds between syncs. Each writes one value per 5,000 counters of this gateway, if they have changed."""
+"""Seconds between two exchanges of API key usage with the cluster's store. An exchange writes one value per 5,000 of
+this gateway's counters, and skips unchanged values."""
 
 EXPIRED_DAYS = 62
-"""How many days before the oldest retained one are searched for values to delete."""
+"""How many days beyond the retention period the cluster's store is searched for expired usage to delete."""
 
 MAX_PART_BYTES = 4 * 2**20
 """The size limit of one stored value after decompression."""
 
 MONTH_VALUES = 16
-"""The number of values over which a month's totals are spread, by key. Part of the stored format."""
+"""The number of stored values into which one month's usage totals are split, by a hash of the API key's name. It is
+part of the stored format."""
 
-# A value is the format's number and the counts, as JSON before compression. Release 0.4.0 ignores all formats but the
-# first.
+# The format numbers of stored usage values. A value is the compressed JSON array `[format, counts]`. Release 0.4.0
+# reads only format 1.
 _CALLS = 1
 _NOTIFICATIONS = 2
 _MONTH = 3
@@ -51,8 +53,8 @@ _MONTH_VALUE = TypeAdapter(tuple[Literal[3], list[MonthlyCount]])
 
 
 class SharedUsage:
-    """Exchanges usage with the cluster's store. With `days`, the store keeps only that many days up to today, and only
-    monthly totals for the time before."""
+    """Exchanges API key usage with the cluster's store. If the argument `days` is set, the store keeps daily counts
+    only for that many recent days, and monthly totals for the time before."""
 
     def __init__(
         self, usage: UsageStore, shared: KeyValues, clock: Clock, *, days: int | None = None
@@ -61,7 +63,8 @@ class SharedUsage:
         self._usage = usage
         self._shared = shared
         self._clock = clock
-        self._known: dict[str, tuple[int, int]] = {}  # by key: the version last seen, and its sum
+        # By store key: the version of the value last seen there, and the sum of the counts in that value.
+        self._known: dict[str, tuple[int, int]] = {}
         self._lock = asyncio.Lock()
         self._copied_since = date.max  # all usage from this day on has been read at least once
         self.fault: str | None = None
@@ -71,8 +74,10 @@ class SharedUsage:
         return self.fault is None and self._copied_since <= since
 
     async def follow(self, after_sync: Callable[[], Awaitable[None]]) -> None:
-        """Sync the usage with the store until cancelled. Today and yesterday are synced at each interval. Older days
-        and past months follow in rotation: quickly in the first round, and then one of each per interval."""
+        """Exchange API key usage with the cluster's store until cancelled, and call `after_sync` after each round.
+
+        Every round covers today and yesterday. After a start, older days and past months are caught up in large
+        batches. From then on, each round covers one older day and one past month, in rotation."""
         age = 2
         for turn in count():
             today = day_of(self._clock.now())
@@ -119,7 +124,8 @@ class SharedUsage:
                 version, stored = self._known[key] if key in entries else (0, 0)
                 if calls > stored:
                     value = await asyncio.to_thread(encode, await self._usage.part(day, source))
-                    with suppress(Conflict):  # another gateway has just restored it
+                    # A conflict is harmless: another gateway has just written its copy of these counts.
+                    with suppress(Conflict):
                         self._known[key] = await self._shared.put(key, value, version=version), calls
 
     async def sync_month(self, month: date) -> None:
@@ -128,7 +134,7 @@ class SharedUsage:
             await self._sync_month(month)
 
     def first_day(self, today: date) -> date:
-        """The oldest day that the store keeps."""
+        """The oldest day for which the cluster's store keeps daily usage counts."""
         if self._days is None:
             return first_retained_day(today)
         return today - timedelta(self._days - 1)
@@ -153,7 +159,8 @@ class SharedUsage:
             version, stored = self._known[key] if key in entries else (0, 0)
             if (total := _month_sum(counts)) > stored:
                 value = await asyncio.to_thread(_encode, _MONTH, counts)
-                with suppress(Conflict):  # another gateway has just written it
+                # A conflict is harmless: another gateway has just written these monthly totals.
+                with suppress(Conflict):
                     self._known[key] = await self._shared.put(key, value, version=version), total
 
     def _is_new(self, entry: Entry) -> bool:
@@ -172,7 +179,8 @@ class SharedUsage:
 
 
 def _past_months(today: date) -> Iterator[date]:
-    """The first day of each past month, newest first: all retained months, and two expired ones."""
+    """Yield the first day of each past month, newest first: every month whose usage is still retained, and then two
+    expired months, so that their leftovers get deleted."""
     month = today.replace(day=1)
     while month > first_retained_day(today) - timedelta(32):
         month = (month - timedelta(1)).replace(day=1)
@@ -196,7 +204,8 @@ def _encode(form: int, counts: Sequence[object]) -> bytes:
 
 
 def _decode(form: TypeAdapter[Any], value: bytes) -> list[Any]:
-    """The counts in a value. A damaged one has none, so the gateways that have a copy replace it."""
+    """Decompress and parse the usage counts in a stored value. A damaged value yields an empty list, so that any
+    gateway that has the counts overwrites it."""
     try:
         _, counts = form.validate_json(zlib.decompressobj().decompress(value, MAX_PART_BYTES))
     except (zlib.error, ValidationError):

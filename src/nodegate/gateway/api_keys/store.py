@@ -80,7 +80,8 @@ class KeyStore(RecordStore[KeyRecord]):
         self._effective: dict[str, tuple[KeyRecord, PlanRecord, KeyRecord]] = {}
 
     def effective(self, record: KeyRecord) -> KeyRecord:
-        """The key with its plan's current limits. Until the plan has reached this gateway, the key's copy applies."""
+        """Return the API key with its plan's current limits. If this gateway has not received the plan yet, the limits
+        stored in the key's record apply."""
         plan = self.plans.records.get(record.settings.plan or "")
         if plan is None:
             return record
@@ -95,7 +96,8 @@ class KeyStore(RecordStore[KeyRecord]):
     async def change(
         self, name: str, action: str, update: Callable[[KeyRecord | None], KeyRecord]
     ) -> KeyRecord:
-        """As `RecordStore.change`; a changed key also gets a current copy of its plan's limits."""
+        """Replace the API key `name` with `update(key)`, and emit an audit event. A changed key is stored with a fresh
+        copy of its plan's limits. Raises what `update` raises, Conflict and Unavailable."""
 
         def with_current_copy(old: KeyRecord | None) -> KeyRecord:
             new = update(old)
@@ -108,8 +110,9 @@ class KeyStore(RecordStore[KeyRecord]):
         return [name for name, record in self.records.items() if self.effective(record) is not record]
 
     async def refresh_copies(self) -> None:
-        """Store the plans' current limits in their keys, for release 0.4.0, which knows no plans. The revisions stay,
-        so that this never supersedes an operator's change. Raises Unavailable."""
+        """Copy each plan's current limits into the records of its API keys, for gateways of release 0.4.0, which know
+        no plans. The keys' revision numbers are not raised, so this never supersedes an operator's change. Raises
+        Unavailable."""
         if self._shared is None:
             async with self._lock:
                 refreshed = {name: self.effective(self.records[name]) for name in self.outdated()}
@@ -120,7 +123,8 @@ class KeyStore(RecordStore[KeyRecord]):
             entry = await self._shared.get(PREFIX + name)
             if entry is None:
                 continue
-            with suppress(Conflict, Malformed):  # `follow` picks up newer values and reports invalid ones
+            # Skip a key that was just changed or is invalid. The `follow` task reads the change, or reports the error.
+            with suppress(Conflict, Malformed):
                 stored = self._parse(entry)
                 if (current := self.effective(stored)) is not stored:
                     await self._shared.put(entry.key, encode(current), version=entry.version)
@@ -156,6 +160,7 @@ class KeyStore(RecordStore[KeyRecord]):
             return "revoked"
         if new.hash != old.hash:
             return "rotated"
-        if self._values(old) == self._values(new):  # only the copy of the plan's limits differs
+        if self._values(old) == self._values(new):
+            # The key's effective settings are the same: only its stored copy of its plan's limits was refreshed.
             return None
         return "changed"

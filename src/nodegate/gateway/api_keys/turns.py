@@ -1,4 +1,4 @@
-"""Work on API keys that one gateway of a cluster does for all."""
+"""Lets the gateways of a cluster take turns at API key tasks that only one of them needs to do."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Peers(Protocol):
         """The number of live gateways that are ahead of this one in the failover order for `task`."""
 
     def has_gateway_without_plans(self) -> bool:
-        """True if another live gateway runs 0.4.0."""
+        """True if another live gateway runs release 0.4.0, which has API keys but does not know their plans."""
 
 
 async def wait_for_turn(peers: Peers | None, task: str) -> None:

@@ -1,5 +1,5 @@
-"""The usage of API keys by day, pool and method, and its monthly totals, in SQLite: this gateway's, and a copy of that
-of all others."""
+"""The SQLite database of API key usage: counts by day, pool and method, and monthly totals. It holds this gateway's
+counts, and copies of the other gateways' counts."""
 
 # ruff: noqa: S608 -- statements are built from our own words only
 
@@ -28,8 +28,8 @@ from nodegate.core.views.key_usage import Dimension, UsageRow
 MAX_ROWS = 400_000
 """The row limit of one query: 10,000 keys on each day of a month, and a margin."""
 
-# Rows with the method '' count a key's calls of all methods. `parts.calls` is the sum of a part's counts, and so grows
-# with each change.
+# In `counts`, a row with the method '' is an API key's total over all methods. `parts.calls` is the sum of all counts
+# with the same day and source. Counts only grow, so a higher sum means newer data.
 _TABLES = """
     CREATE TABLE counts (
         day TEXT NOT NULL, source TEXT NOT NULL, key TEXT NOT NULL, method TEXT NOT NULL,
@@ -41,15 +41,16 @@ _TABLES = """
         day TEXT NOT NULL, source TEXT NOT NULL, calls INTEGER NOT NULL, PRIMARY KEY (day, source)
     ) WITHOUT ROWID;
 """
-# The application id is "nodu" in ASCII. Commits are fully synchronous (the default), because a counter file is deleted
-# once it is stored here.
+# The application id is "nodu" in ASCII. Commits stay fully synchronous (the default), because the guard's counter files
+# are deleted once their counts are in this database.
 _FORM = DatabaseSpec(name="API key usage", application=0x6E6F6475, schema=1, tables=_TABLES)
 
 _POOL = "iif(instr({0}, '@'), substr({0}, instr({0}, '@') + 1), '')"
-"""An SQL expression for the pool in a part's source; empty if the source names none."""
+"""An SQL expression that extracts POOL from a `source` column of the form `ID@POOL`, or gives '' if there is no `@`.
+`{0}` stands for the column."""
 
-# Triggers keep the monthly sums of the daily counts in the table `months`. Its `shared_` columns are the cluster's
-# totals, which are higher if this gateway lacks some days.
+# The table `months` holds monthly usage. Triggers keep its plain columns equal to the sums of the local daily counts.
+# Its `shared_` columns hold the cluster's totals, which are higher if this gateway lacks some days.
 _MONTHS = f"""
     CREATE TABLE notifications (
         day TEXT NOT NULL, source TEXT NOT NULL, key TEXT NOT NULL, method TEXT NOT NULL,
@@ -145,8 +146,8 @@ class Period(NamedTuple):
 
 class _UsageFile(SqliteFile):
     def _connect(self) -> sqlite3.Connection:
-        """Add the monthly totals to a file that lacks them. The schema's number stays, because release 0.4.0 can still
-        use the file after a rollback, and the triggers then keep the totals right."""
+        """Open the database, and add the table of monthly totals if it is missing. The schema version is not raised, so
+        that release 0.4.0 can still use the file after a downgrade. Triggers keep the totals correct even then."""
         db = super()._connect()
         try:
             if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'months'").fetchone():
@@ -158,8 +159,8 @@ class _UsageFile(SqliteFile):
 
 
 class UsageStore(SqliteStore):
-    """The usage database at `path`, which is created with the first usage. A month is given by any of its days. All
-    methods raise Unavailable."""
+    """The SQLite database of API key usage. Its file is created when the first usage is stored. A `month` argument is
+    any date in that month. All methods raise Unavailable if the database fails."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(_UsageFile(path, _FORM), "key-usage")
@@ -168,7 +169,8 @@ class UsageStore(SqliteStore):
         self._earlier: tuple[date, Mapping[str, tuple[int, int]]] | None = None
 
     async def merge(self, parts: Sequence[UsagePart]) -> None:
-        """Store the parts. Counts never decrease, so the order of calls does not matter."""
+        """Store these daily usage counts. A stored count is replaced only by a higher one, so the parts may be merged
+        in any order."""
 
         def work(db: sqlite3.Connection) -> None:
             for part in parts:
@@ -183,7 +185,8 @@ class UsageStore(SqliteStore):
             await self.transact(work)
 
     async def sums(self, day: date) -> dict[str, int]:
-        """The sum of the counts in each of a day's parts, by source."""
+        """The total of the counts stored for `day`, by source. A source names one chunk of one gateway's usage
+        counters."""
         return dict(await self._select(_SUMS, day, day))
 
     async def part(self, day: date, source: str) -> UsagePart:
@@ -208,7 +211,8 @@ class UsageStore(SqliteStore):
         return sum(total or 0 for (total,) in found)
 
     async def totals(self, today: date, without: str = "") -> dict[str, CallTotals]:
-        """Each key's usage today and in this month, except that in the counter file with the id `without`."""
+        """Each API key's usage today and in this month. `without` is the id of one of the guard's counter files, whose
+        counts of today are left out."""
 
         def work(db: sqlite3.Connection) -> dict[str, CallTotals]:
             if self._earlier is None or self._earlier[0] != today:
@@ -227,8 +231,8 @@ class UsageStore(SqliteStore):
         return await self.transact(work, write=False)
 
     async def rows(self, period: Period, key: str | None, by: Sequence[Dimension]) -> tuple[UsageRow, ...]:
-        """The usage of one key or all, grouped and sorted `by` at least one dimension. Raises Unsafe beyond
-        `MAX_ROWS`."""
+        """The usage of the API key `key`, or of all keys if it is None. Rows are grouped and sorted by the dimensions
+        in `by`, which must not be empty. Raises Unsafe if there are more than `MAX_ROWS` rows."""
         selects = [(_OF_MONTHS, list(map(_month_name, span))) for span in period.months]
         selects += [(sql, list(map(str, span))) for span in period.days for sql in _day_selects(by)]
         if key is not None:
@@ -285,8 +289,8 @@ def _sum_by_key(db: sqlite3.Connection, since: date, until: date, without: str) 
 
 
 def _day_selects(by: Sequence[Dimension]) -> tuple[str, str]:
-    """The queries for the calls and the notifications of some days. Without `day`, they have the columns of
-    `_OF_MONTHS`."""
+    """Return two SQL queries over a range of days: one for calls, and one for subscription notifications. Unless `by`
+    includes "day", they have the same columns as the monthly query `_OF_MONTHS`."""
     day = "day," if "day" in by else ""
     # Use the per-key totals (method '') where they suffice, because they have far fewer rows.
     methods = "method != ''" if "method" in by or "pool" in by else "method = ''"
