@@ -1,1 +1,1 @@
-"""Records changes in the audit log: those of nodes and policies, and those of commands that bypass the daemon."""
+"""Writes audit log entries for changes of nodes and policies, and for CLI commands that bypass the daemon."""

@@ -18,10 +18,11 @@ from nodegate.nodes.registry.embedded.losses import Recoverable
 
 
 class AuditedRegistry:
-    """A `ports.Registry` that writes audit entries.
+    """Wraps a registry (`ports.Registry`), and writes an audit log entry for each change of a node.
 
-    Its own writes are attributed to the current actor, and the differences between two reads to another gateway or the
-    node's source. Nodes that others add are left to event detection, which also knows the nodes of earlier runs."""
+    A write through this object is attributed to the current actor. A difference between two reads is attributed to
+    another gateway, or to the node's discovery source. Nodes that others add are not logged here, but by the alerting's
+    event detection, which also knows the nodes from before a restart."""
 
     def __init__(self, inner: Recoverable, alerting: Alerting, clock: Clock) -> None:
         self._inner = inner
@@ -40,7 +41,8 @@ class AuditedRegistry:
         inventory = await self._inner.read()
         if began > self._last_read:
             self._last_read = began
-            # This read may predate a write that overlapped with it.
+            # Do not compare nodes that were written during this read: the read may show their old state, which would be
+            # logged as somebody else's change.
             self._written_at = {name: at for name, at in self._written_at.items() if at > began}
             self._compare(inventory, skipped={*self._writing, *self._written_at})
         return inventory

@@ -35,7 +35,8 @@ def spool(directory: Path, entry: Event) -> None:
 
 async def collect_forever(directory: Path, alerting: Alerting, sleep: Sleep = asyncio.sleep) -> None:
     while True:
-        if alerting.fault is None:  # while the event log is unwritable, entries are safer in their files
+        # Leave the audit entries in their files while the event log is unwritable, so that none is lost.
+        if alerting.fault is None:
             alerting.emit(*collect(directory))
         await sleep(POLL_INTERVAL)
 
