@@ -1,1 +1,2 @@
-"""Backups of the state directory: their archive, and the restrictions that outlast a restore."""
+"""Creates and restores backups of the state directory. A restore keeps the revocations and bans made since the
+backup."""

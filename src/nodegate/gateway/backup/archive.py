@@ -37,7 +37,8 @@ CONFIG = "config"
 SHARED_KEYS = "consul.json"
 
 RESTORED_CONFIG = "restored-config"
-"""The folder of the state directory that receives the backup's configuration, which must not replace the host's."""
+"""The folder in the state directory into which a restore puts the backup's configuration files, so that they do not
+overwrite the host's current ones."""
 
 LOCK_TIMEOUT = 10.0
 """Seconds to wait for a database's write lock."""
@@ -49,12 +50,14 @@ _NOT_STATE = re.compile(
 """Matches the files that are not state: caches, logs, files of running processes, and temporary files. Everything else
 is state, so new files are never forgotten."""
 _DERIVED = re.compile(r".*\.db-(?:wal|shm|journal)|(?:backup|shared)-registry\.db|.*\.damaged-[0-9]+")
-"""Files that belong to the current state, but that a backup does not need."""
+"""Matches the state files that a backup leaves out: SQLite's journals, local copies of the registry, and damaged files
+that were set aside."""
 _ALIAS_KEY = Paths(directory=Path("haproxy")).alias_key.as_posix()
 
 
 class Manifest(BaseModel):
-    """`version` is nodegate's; `files` maps each member's name to its SHA-256."""
+    """A backup's table of contents. `version` is the nodegate release that wrote it, and `files` maps each archive
+    member's name to its SHA-256."""
 
     format: int
     version: str
@@ -76,8 +79,11 @@ def _state_files(directory: Path) -> list[str]:
 
 
 def create(state: StateDir, file: Path, extra: Mapping[str, bytes], *, created: str) -> Manifest:
-    """Write a backup of `state` and the `extra` members to `file` (mode 0600), atomically, while the gateway runs.
-    Raises NotFound without state, Refused for another user's, and Unavailable."""
+    """Write a backup of the state directory and the `extra` archive members to `file` (mode 0600), atomically. The
+    gateway may keep running.
+
+    Raises NotFound if the directory has no state, Refused if it belongs to another user, and Unavailable on an I/O
+    error."""
     state.owner()
     try:
         if not state.path.is_dir() or not _state_files(state.path):
@@ -104,8 +110,10 @@ def create(state: StateDir, file: Path, extra: Mapping[str, bytes], *, created: 
 
 
 def _snapshot(directory: Path, target: Path) -> None:
-    """Copy the state as of one instant. Writers are blocked until each database has a read transaction. Writers of a
-    database without a WAL are blocked until it is copied, so small databases are copied first."""
+    """Copy the state files from `directory` to `target`, all as of the same instant.
+
+    All writers are blocked until a read transaction is open on each database. A database without a write-ahead log
+    stays blocked until it has been copied, so the small databases are copied first."""
     names = [name for name in _state_files(directory) if not _DERIVED.fullmatch(name)]
     databases = [name for name in names if name.endswith(".db")]
     with ExitStack() as transactions:
@@ -116,7 +124,8 @@ def _snapshot(directory: Path, target: Path) -> None:
                 name: transactions.enter_context(_transaction(directory / name, "BEGIN"))
                 for name in databases
             }
-            for name in sorted(set(names) - set(databases)):  # each of these is replaced atomically
+            # Plain files need no lock, because the gateway replaces each of them atomically.
+            for name in sorted(set(names) - set(databases)):
                 _copy_if_present(directory / name, target / name)
         for name in sorted(databases, key=lambda name: (directory / name).stat().st_size):
             with closing(sqlite3.connect(_created(target / name))) as copy:
@@ -139,7 +148,8 @@ def _transaction(path: Path, begin: str) -> Iterator[sqlite3.Connection]:
     with closing(sqlite3.connect(path, isolation_level=None, timeout=LOCK_TIMEOUT)) as db:
         try:
             db.execute(begin)
-            db.execute("SELECT count(*) FROM sqlite_schema").fetchone()  # pins the snapshot
+            # SQLite takes a transaction's snapshot only at its first read, so read something now.
+            db.execute("SELECT count(*) FROM sqlite_schema").fetchone()
         except sqlite3.Error as error:
             raise sqlite3.Error(f"{path}: {error}") from error
         yield db
@@ -234,7 +244,8 @@ def install(root: Path, state: StateDir, *, aside: Path) -> None:
 
 
 def _give_away(path: Path, state: StateDir) -> None:
-    """Under sudo, give `path` and the folders above it to the state directory's owner."""
+    """When run under sudo, change the owner of `path` to the state directory's owner. Its parent folders inside the
+    state directory are changed too."""
     if (owner := owner_for(state.lock)) is not None:
         for each in (path, *path.parents[: len(path.relative_to(state.path).parts) - 1]):
             os.chown(each, *owner, follow_symlinks=False)

@@ -1,7 +1,8 @@
 """Keeps a restore from giving back access that was taken away after the backup.
 
-Later revocations, credentials, bans and decisions about third parties are carried over into the extracted backup, from
-the state that it replaces and from the cluster's registry. Access that neither source can verify causes a warning."""
+Revocations, new credentials, bans and sanctions against third parties since the backup are copied into the extracted
+backup. They are taken from the state directory that is being replaced, and from the cluster's registry. If neither
+shows that some access is still valid, the restore warns of it."""
 
 from __future__ import annotations
 
@@ -36,7 +37,7 @@ EVENTS_FILE = "events.db"
 MAX_LISTED = 20
 
 _CREDENTIALS = (
-    # Each entry has the file's name, a description, and the subject prefix of its audit entries.
+    # Each entry is (file name, description for messages, prefix of the `subject` in its audit log entries).
     ("token", "the admin token", "token/admin"),
     ("metrics-token", "the metrics token", "token/metrics"),
     (passwords.FILE, "the dashboard's passwords", "password/"),
@@ -45,11 +46,14 @@ _CREDENTIALS = (
 
 @dataclass(kw_only=True)
 class LaterRestrictions:
-    """Applies later restrictions to `backup`, the extracted state as of `created`.
+    """Copies the access restrictions made since a backup into the extracted backup, before it is installed.
 
-    `previous` is the state that the backup will replace. It may be empty or damaged, and is read only through copies in
-    the folder `scratch`. Afterwards, `kept` describes what was carried over, and `warnings` which access may be open
-    again."""
+    Fields:
+
+    - `backup`: the extracted state, which was saved at the time `created`.
+    - `previous`: the state that is being replaced. It may be empty or damaged, and is read only through copies in the
+      folder `scratch`.
+    - `kept`, `warnings`: the results, which say what was carried over and which access may be open again."""
 
     backup: StateDir
     previous: StateDir
@@ -60,9 +64,11 @@ class LaterRestrictions:
     warnings: list[str] = field(default_factory=list)
 
     async def carry_over(self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]) -> dict[str, bytes]:
-        """Apply all later restrictions to the backup. `saved` has the cluster's keys as of the backup, and `registry`
-        the current ones. Returns `saved` with the restrictions. Raises OSError, and Unavailable if the backup cannot be
-        changed."""
+        """Apply the restrictions made since the backup to the extracted files, and return `saved` with them applied
+        too.
+
+        `saved` has the entries of the cluster's key-value store as of the backup, and `registry` has its current
+        entries. Raises OSError, and Unavailable if the backup cannot be changed."""
         self.scratch.mkdir(mode=0o700)
         newer_keys = await self._carry_over_keys(saved, registry)
         await self._carry_over_credentials()
@@ -91,8 +97,8 @@ class LaterRestrictions:
     async def _carry_over_keys(
         self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]
     ) -> dict[str, bytes]:
-        """Carry over the API keys and plans that were restricted after the backup. Returns their records, by key in the
-        store."""
+        """Copy into the backup the API keys and plans that were revoked or restricted after it was made. Returns the
+        copied records, by their key in the key-value store."""
         local: Mapping[str, bytes] = {}
         try:
             self._copy(f"{KEYS_FILE}*")
@@ -147,7 +153,8 @@ class LaterRestrictions:
             entries = [entry for entry in changes if entry.subject.startswith(subject)]
             if entries and current.exists():
                 shutil.copy(current, restored)
-                spool.spool(self.backup.path, entries[-1])  # the next restore needs it in the audit log
+                # Keep the audit entry too: a later restore needs it to see that this credential was replaced.
+                spool.spool(self.backup.path, entries[-1])
                 self.kept.append(description)
             elif restored.exists():
                 reverted.append(description)
@@ -161,7 +168,8 @@ class LaterRestrictions:
         kinds = (Kind.TOKEN_CHANGED.value, Kind.PASSWORD_CHANGED.value)
         entries: list[Event] = []
         store = EventStore(self.scratch / EVENTS_FILE, keep_events=MAX_ROWS, keep=Seconds(0))
-        with suppress(Unavailable, OSError):  # without entries, the credentials get a warning
+        # If the audit log is unreadable, go on without it. The restore then warns of each credential that it reverts.
+        with suppress(Unavailable, OSError):
             self._copy(f"{EVENTS_FILE}*")
             entries += await store.events(Query(kinds=kinds, limit=MAX_ROWS))
         await store.close()
@@ -188,8 +196,8 @@ class LaterRestrictions:
             raise Unavailable(restored.fault)
 
     def _compare_policies(self) -> None:
-        """Warn of each policy that differs from the backup's. The current one is not kept, because an older policy is
-        often the purpose of a restore."""
+        """Warn of each current policy that differs from the backup's. The backup's policy is restored all the same,
+        because getting an older policy back is often the purpose of a restore."""
         for current in sorted(self.previous.policies.glob("*.toml")):
             if _content(current) != _content(self.backup.policies / current.name):
                 self.warnings.append(
@@ -215,7 +223,8 @@ class LaterRestrictions:
 
 
 def _newest(kind: type[R], *stores: Mapping[str, bytes]) -> dict[tuple[str, float], R]:
-    """The latest version of each valid key or plan among the values, by its name and creation time."""
+    """The latest version of each valid record of the type `kind` (API key or plan) in the `stores`. The result is keyed
+    by the record's name and creation time."""
     newest: dict[tuple[str, float], R] = {}
     for record in (parse_record(key, value) for store in stores for key, value in store.items()):
         if isinstance(record, kind):

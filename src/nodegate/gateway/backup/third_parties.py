@@ -49,8 +49,11 @@ def suspended_owners(keys: Collection[str]) -> set[str]:
 
 @dataclass(kw_only=True)
 class LaterDistrust:
-    """Applies later decisions about third parties to the extracted state in `backup`. `previous` has copies of the
-    `FILES` that the backup will replace. `kept` describes what was carried over, and `warnings` what may be lost."""
+    """Copies into an extracted backup the sanctions that third parties got after it was made, such as suspensions and
+    drains.
+
+    The field `backup` is the extracted directory, and `previous` holds copies of the databases that are being replaced.
+    Afterwards, `kept` describes what was carried over, and `warnings` what may be lost."""
 
     backup: Path
     previous: Path
@@ -62,8 +65,10 @@ class LaterDistrust:
     _expelled: Collection[str] = ()
 
     async def carry_over(self, saved: Mapping[str, bytes], registry: Mapping[str, bytes]) -> dict[str, bytes]:
-        """Return the cluster's keys to replace or add in `saved`. Raises Unavailable if the backup cannot be
-        changed."""
+        """Update the backup's extracted files with the sanctions that third parties got after it was made.
+
+        `saved` has the entries of the cluster's store as of the backup, and `registry` has its current entries. Returns
+        the entries to replace or add in `saved`. Raises Unavailable if the backup cannot be changed."""
         later = {**await self._read_previous(), **registry}
         self._nodes = _nodes(later)
         self._suspensions = {key: value for key, value in later.items() if key.startswith(suspensions.PREFIX)}
@@ -108,8 +113,8 @@ class LaterDistrust:
             self.kept.append(what)
 
     async def _read_previous(self) -> dict[str, bytes]:
-        """The previous state's nodes and suspensions, in the format of a cluster's keys. Newer files take precedence,
-        so that a file left behind by a registry move does not win."""
+        """Read the nodes and suspensions of the state that is being replaced, as entries of a key-value store. The most
+        recently modified file wins, because a move to another registry may have left an outdated file behind."""
         files = [self.previous / name for name in FILES if name != queries.FILE]
         values: dict[str, bytes] = {}
         for file in sorted(filter(Path.exists, files), key=_changed_at):
@@ -120,9 +125,9 @@ class LaterDistrust:
                     values |= {NODES_PREFIX + node.id: _record(node, None) for node in nodes}
                 elif file.name == copy.FILE:
                     values |= await copy.values_of(file, PREFIXES)
-                elif (
-                    file.name == suspensions.FILE
-                ):  # skip what the backup has too: a move may have left this file behind
+                elif file.name == suspensions.FILE:
+                    # Skip the suspensions that the backup's copy of this file has too. They may be outdated, because a
+                    # move to another registry leaves the file behind.
                     saved = await self._keys(self.backup, file.name)
                     values |= dict((await self._keys(self.previous, file.name)).items() - saved.items())
                 else:
@@ -132,8 +137,8 @@ class LaterDistrust:
         return values
 
     async def _carry_over_registrations(self) -> set[str]:
-        """Carry over the registration page's later bans and ended registrations. Returns the ids of the nodes whose
-        registrations end."""
+        """Copy into the backup the bans from the registration page, and end the volunteers' registrations there that
+        were ended after it was made. Returns the node ids of those registrations."""
         if not (self.previous / queries.FILE).exists():
             return set()
         try:
@@ -190,7 +195,7 @@ def _nodes(values: Mapping[str, bytes]) -> list[Node]:
 
 
 def _record(node: Node, former: bytes | None) -> bytes:
-    """Serialise a node for the store. The Consul agent that holds the node's service is kept from the `former`
-    record."""
+    """Serialise a node as a registry record. The `agent` field, which names the Consul agent that holds the node's
+    service, is copied from the node's `former` record."""
     agent = {name: value for name, value in json.loads(former or b"{}").items() if name == "agent"}
     return json.dumps(json.loads(write_record(node)) | agent).encode()
