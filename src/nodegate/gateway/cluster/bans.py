@@ -1,7 +1,8 @@
-"""Cluster-wide bans.
+"""Applies bans of clients on all gateways of a cluster.
 
-With `cluster.peers`, HAProxy replicates every ban to its peers. Bans by operators and nodes are also stored in the
-registry, to cover gateways without peers, network partitions, and a restart of all HAProxy processes."""
+If the setting `cluster.peers` is on, HAProxy itself replicates every ban. Bans requested by operators or nodes are also
+stored in the registry. That covers gateways without this setting, network partitions, and a restart of all HAProxy
+processes at once."""
 
 from __future__ import annotations
 
@@ -34,11 +35,11 @@ log = logging.getLogger("nodegate.cluster")
 RETRY_INTERVAL = Seconds(2.0)
 WATCH_TIMEOUT = Seconds(30.0)
 EXPIRED_BAN_TTL = 3600.0
-"""Seconds for which a ban's record is kept after the ban has ended. If it replaced a longer ban, that one's end
-counts."""
+"""Seconds for which a ban's record stays in the registry after the ban has ended. If the record has shortened or lifted
+a longer ban, the time counts from the end of that longer ban."""
 UNBAN_TTL = 600.0
-"""Seconds for which an unban that this gateway has missed also lifts an automatic ban. After that, such a ban is
-probably a new one."""
+"""The maximum age, in seconds, at which an unban that reaches this gateway late still lifts an automatic ban. With an
+older unban, the automatic ban was probably imposed afterwards."""
 ROUNDING = 2.0
 """Seconds by which the end of one ban may differ between gateways."""
 
@@ -46,20 +47,25 @@ _PENDING = TypeAdapter(dict[str, BanRecord])
 
 
 def is_lifted(ban: Ban, record: BanRecord, now: Instant, *, is_new: bool) -> bool:
-    """Whether a client's shared `record`, which holds no current ban, lifts this gateway's `ban`. `is_new` means that
-    the record has not been applied here yet. Pure."""
-    if abs(ban.until - record.replaced) <= ROUNDING:  # the replaced ban, even if a peer has brought it back
+    """Whether this gateway must lift its local `ban` because of the client's `record` in the registry, which is an
+    unban or an expired ban. `is_new` means that the record has not been applied here yet. Pure."""
+    if abs(ban.until - record.replaced) <= ROUNDING:
+        # This is the very ban that the record has ended. Lift it every time, because HAProxy's replication may bring it
+        # back.
         return True
     return is_new and (not ban.automatic or (record.until <= 0 and now - record.at < UNBAN_TTL))
 
 
 @dataclass(eq=False)
 class SharedBans:
-    """The admin API's firewall, with cluster-wide bans.
+    """Wraps this gateway's firewall (`local`), so that bans and unbans apply to the whole cluster.
 
-    `living` returns the live gateways. `incarnation` changes when HAProxy may have lost its tables. `file` keeps the
-    changes that are not in the registry yet across a restart. `audited` wraps `local` with audit entries, for changes
-    by other gateways' operators."""
+    Other fields:
+
+    - `living` returns the names of the live gateways.
+    - `incarnation` returns a value that changes when HAProxy may have lost its bans.
+    - `file` keeps, across a restart, the changes that are not in the registry yet.
+    - `audited` is `local` plus audit log entries. It applies operators' changes from other gateways."""
 
     local: Firewall
     keys: KeyValues
@@ -74,7 +80,8 @@ class SharedBans:
     _listed: bool = False
     _pending: dict[str, BanRecord] = field(default_factory=dict)
     _written: set[str] = field(default_factory=set)
-    """The keys written since the current listing was requested. The listing may be outdated for them."""
+    """The keys of the bans that this gateway has written since it began its current read of the registry. That read may
+    return outdated values for them."""
     _saved: dict[str, BanRecord] = field(default_factory=dict)
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     _read_error: str | None = None
@@ -112,7 +119,8 @@ class SharedBans:
         return await self.local.refusals()
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Ban a client on all gateways; locally at once, even without the registry. Raises like the local firewall."""
+        """Ban a client on all gateways. The ban applies here at once, even if the registry is unreachable. Errors of
+        the local firewall are passed on."""
         async with self._lock:
             ban = await self.local.ban(client, seconds, node=node)
             record = BanRecord(
@@ -123,7 +131,8 @@ class SharedBans:
         return ban
 
     async def unban(self, client: str) -> bool:
-        """Lift a ban on all gateways; False if none had it. Raises like the local firewall."""
+        """Lift a client's ban on all gateways; False if the client was not banned. Errors of the local firewall are
+        passed on."""
         client = client_id(client)
         async with self._lock:
             own = await self.local.ban_of(client)
@@ -165,7 +174,8 @@ class SharedBans:
             index = listing.index if listing.index >= index else 0
 
     async def _publish(self, client: str, record: BanRecord) -> None:
-        """Write the pending ban or unban; `follow` retries a failed write."""
+        """Write a client's pending ban or unban to the registry. If that fails, it is saved on disk, and the `follow`
+        task tries again."""
         try:
             await self._write(client, is_late=False)
         except NodegateError as error:
@@ -173,7 +183,8 @@ class SharedBans:
         await self._save_pending({*self._saved, *([client] if self._pending.get(client) is record else [])})
 
     async def _write(self, client: str, *, is_late: bool) -> None:
-        """Write the client's pending record. One that `is_late` is dropped if the registry has a newer one."""
+        """Write a client's pending ban or unban to the registry. `is_late` marks a retry of a failed write, which is
+        dropped if the registry has a newer record by now."""
         key = ban_key(client)
         while (record := self._pending.get(client)) is not None:
             version, stored = await self._stored(client)
@@ -191,7 +202,8 @@ class SharedBans:
                 del self._pending[client]
 
     async def _stored(self, client: str) -> tuple[int, BanRecord | None]:
-        """The version and the content of the client's record. Raises NodegateError."""
+        """The version and the content of a client's ban record in the registry; None as the content if it is missing or
+        invalid. Raises NodegateError."""
         if (entry := await self.keys.get(ban_key(client))) is None:
             return 0, None
         with suppress(Malformed):
@@ -199,7 +211,7 @@ class SharedBans:
         return entry.version, None
 
     async def _save_pending(self, clients: Collection[str]) -> None:
-        """Store the pending records of these clients, whose write has failed."""
+        """Save on disk the bans and unbans of these clients that could not be written to the registry yet."""
         before = self._saved
         self._saved = {client: self._pending[client] for client in clients if client in self._pending}
         if self.file is not None and self._saved != before:
@@ -227,7 +239,8 @@ class SharedBans:
                 now = self.clock.now()
                 try:
                     record = read_record(BanRecord, key, entry.value)
-                    # A ban that is restored after a restart is not a change.
+                    # Only operators' new bans and unbans go to the audit log. The first read after a start merely
+                    # restores existing ones.
                     is_change = self._listed and is_new and record.node is None
                     bans = self.audited if self.audited is not None and is_change else self.local
                     with acting(peer(record.by), record.reason):

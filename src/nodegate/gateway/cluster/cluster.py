@@ -69,10 +69,11 @@ log = logging.getLogger("nodegate.cluster")
 
 SECRET_FILE = "cluster.secret"  # noqa: S105 -- the file's name
 NO_FINGERPRINT = "-"
-"""The value of `Member.peers_tls` for a gateway that uses an operator's certificate, or does not have the cluster
-secret yet."""
+"""What a gateway publishes in place of the fingerprint of its peers certificate (`Member.peers_tls`) if it uses an
+operator's certificate, or does not have the cluster secret yet."""
 PARTITIONED_RANK = 15
-"""Rank of a gateway that cannot reach the lease holder: it defers to the holder for a long but finite time."""
+"""The place in a task's failover order for a gateway that cannot reach the leader (the Kubernetes Lease's holder). It
+is high, so the gateway waits long for the leader, but does act in the end."""
 STALLED_AFTER = 15.0
 """Seconds without a reconciliation after which the daemon counts as stalled, so that changes no longer reach HAProxy.
 An idle gateway reconciles every five seconds."""
@@ -80,12 +81,17 @@ An idle gateway reconciles every five seconds."""
 
 @dataclass(eq=False, kw_only=True)
 class Cluster:
-    """This gateway and its peers. Replaces the context's policies and firewall with cluster-wide ones.
+    """This gateway's part in a cluster. Creating it replaces the context's policies and firewall with cluster-wide
+    ones.
 
-    `store` is the shared store, and `shared` has its keys if it is external. `add_observation` and `probe_soon` belong
-    to the prober. `own_usage` returns this gateway's quota usage and `own_alerts` its alert record; `chains` holds the
-    chains of its pools. `stage_policy` stores a document for a kind without a pool. `standings` is the HAProxy table in
-    which gateways publish their `Standing`."""
+    Fields:
+
+    - `store`: the cluster's store. If that is Consul or Kubernetes, `shared` wraps it with recovery from data loss.
+    - `add_observation`, `probe_soon`: pass a peer's probe result to the prober, and ask it to probe a node.
+    - `own_usage`, `own_alerts`: return this gateway's use of provider quotas and its alert state, for publishing.
+    - `chains`: remembers which chain each pool is on.
+    - `stage_policy`: stores a policy document for a kind that has no pool here yet.
+    - `standings`: the HAProxy table in which each gateway publishes whether the cluster's changes reach it."""
 
     context: GatewayContext
     store: ConsulClient | ReplicatedKeys | KubernetesKeys
@@ -109,7 +115,9 @@ class Cluster:
         if self.shared is not None:
             self.shared.gateway = self.me
             self.shared.is_joining = lambda: not self.first_sync.done
-            if not self.first_sync.has_moved:  # a moved gateway serves clients, so it must not wait
+            # Only a new gateway waits for its peers to check the registry. One that comes from another registry already
+            # has clients to serve.
+            if not self.first_sync.has_moved:
                 self._joining = Joining(
                     self.shared, lambda: self.live_gateways() - {self.me}, self._settings.join_wait
                 )
@@ -245,15 +253,15 @@ class Cluster:
             await self._certificate.update(cached.encode())
 
     async def require_state(self) -> None:
-        """Raises Unavailable while the shared keys may be an incomplete copy."""
+        """Raise Unavailable while this gateway cannot be sure that it sees the cluster's complete state."""
         if self._replica is not None:
             self._replica.require_state()
         if self._joining is not None:
             await self._joining.require_verified()
 
     def confirm(self) -> None:
-        """With `gateways://`: dismiss the reports of lost changes, and accept this gateway's copy of the keys as
-        complete."""
+        """On an operator's request, accept this gateway's copy of the replicated registry (`gateways://`) as complete,
+        and dismiss the reports of lost changes."""
         self._lost.dismiss()
         if self._replica is not None:
             self._replica.confirm()
@@ -267,7 +275,8 @@ class Cluster:
         return ""
 
     def standing(self) -> Standing:
-        """Whether the cluster's changes reach this gateway's HAProxy."""
+        """Whether the cluster's changes reach this gateway's HAProxy. The result is `CUT_OFF` if reconciliation has
+        stalled, or if the registry or HAProxy is unreachable."""
         snapshot = self.context.snapshot()
         is_reconciling = snapshot.passes and self.context.clock.now() - snapshot.at < STALLED_AFTER
         if not is_reconciling or snapshot.awaits_cluster or snapshot.haproxy_error or snapshot.registry_error:
@@ -277,7 +286,8 @@ class Cluster:
         return Standing.CONNECTED if self._usage.is_current else Standing.CUT_OFF
 
     async def secret(self) -> bytes:
-        """The cluster secret. Raises like `shared_secret`."""
+        """Read the cluster secret from the operator's file, the shared store, or a local copy. Raises Unavailable if
+        none has it."""
         cache = self.context.directory / SECRET_FILE
         return await shared_secret(self._settings.secret_file, self.keys, cache)
 
@@ -316,11 +326,12 @@ class Cluster:
 
     @property
     def _holder(self) -> str:
-        """The lease holder, or "" if there is none."""
+        """The name of the gateway that holds the Kubernetes Lease for leader election, or "" if there is none."""
         return "" if self._lease is None else self._lease.holder
 
     def sharing(self) -> Sharing:
-        """HAProxy's peers for shared counters. Dead ones are included, because removing one needs a reload."""
+        """HAProxy's settings for sharing bans and rate limit counters with other gateways. Dead gateways stay listed,
+        because removing one would need a reload."""
         if self._settings.peers is None:
             return Sharing()
         certificate = self._settings.peers_certificate
@@ -387,8 +398,8 @@ class Cluster:
             self.context.alerting.emit(event(self.context.clock.now(), Kind.CHANGE_AT_RISK, "gateway", text))
 
     async def _unconfirmed(self, subject: str) -> str | None:
-        """Wait for the other gateways to confirm a change of `subject`. Returns a warning that names those that did
-        not, or None. Implements `GatewayContext.unconfirmed`."""
+        """Wait for the other gateways to confirm that they enforce a change of `subject`, such as `key/NAME`. Returns a
+        warning that names the gateways that did not confirm, or None if all did."""
         warning = unconfirmed_warning(await self._confirmations.unconfirmed(subject))
         if warning is not None:
             text = f"{subject} was changed, but {warning}"
@@ -397,8 +408,8 @@ class Cluster:
         return warning
 
     async def _enforced_rule(self, subject: str) -> Rule | None:
-        """The rule that this gateway enforces for `subject`; None if the subject does not apply here. Implements
-        `Confirmations.enforced`."""
+        """What this gateway now enforces for `subject`, such as `key/NAME`: the version of an API key, plan or policy,
+        or the end of a client's ban. None for a policy that no pool here uses."""
         context = self.context
         match subject.split("/", 1):
             case ["key", name] if context.api_keys is not None:

@@ -1,8 +1,8 @@
 """Asks the other gateways to confirm that they enforce a change that restricts access.
 
-Each gateway has one record in the shared keys: its own requests, and the ids of the others' requests that it has
-confirmed. A gateway confirms by comparing the request with what its HAProxy enforces, however the change has reached
-it."""
+Each gateway keeps one record in the shared store. It holds that gateway's requests for confirmation, and the ids of
+other gateways' requests that it has confirmed. A gateway confirms a request once its HAProxy enforces the requested
+state, no matter how the change reached it."""
 
 from __future__ import annotations
 
@@ -27,13 +27,14 @@ PREFIX = "nodegate/confirmations/"
 TIMEOUT = 5.0
 """Seconds for which a change waits for the confirmations of live gateways."""
 CHECK_INTERVAL = 0.1
-"""Seconds between checks of a request whose change has not arrived yet."""
+"""Seconds between two checks whether a change that another gateway wants confirmed has arrived here."""
 RETRY_INTERVAL = 1.0
 WATCH_TIMEOUT = Seconds(30.0)
 
 
 class Rule(BaseModel):
-    """What a gateway enforces for a subject: the `version` of a key or policy, or `until` when a client is banned."""
+    """What a gateway enforces for one API key, plan, policy or client. `version` identifies the key, plan or policy.
+    `until` is the time at which the client's ban ends."""
 
     version: str = ""
     until: float = 0.0
@@ -43,14 +44,16 @@ class Rule(BaseModel):
 
 
 class Request(BaseModel):
-    """`subject` is as in the audit log: `key/NAME`, `plan/NAME`, `client/ADDRESS` or `policy/KIND`."""
+    """A gateway's request that the others confirm that they enforce `rule`. `subject` names what was changed:
+    `key/NAME`, `plan/NAME`, `client/ADDRESS` or `policy/KIND`."""
 
     subject: str
     rule: Rule
 
 
 class Record(BaseModel):
-    """A gateway's record, under `nodegate/confirmations/NAME`. Requests are identified by random ids."""
+    """What one gateway stores under `nodegate/confirmations/NAME`: its own requests for confirmation, by random id, and
+    the ids of other gateways' requests that it has confirmed."""
 
     requests: dict[str, Request] = {}
     confirmed: set[str] = set()
@@ -67,8 +70,10 @@ def unconfirmed_warning(gateways: Sequence[Member]) -> str | None:
 
 @dataclass(eq=False, kw_only=True)
 class Confirmations:
-    """The requests and confirmations of gateway `me`. `members` returns the known gateways by name, dead ones included.
-    `enforced` returns this gateway's rule for a subject, or None if it does not apply here; it may raise
+    """Asks the other gateways to confirm that they enforce a change, and answers their requests in turn.
+
+    The callback `members` returns the known gateways by name, dead ones included. The callback `enforced` returns what
+    this gateway enforces for a subject such as `key/NAME`, or None if the subject does not apply here. It may raise
     NodegateError."""
 
     keys: KeyValues
@@ -87,8 +92,9 @@ class Confirmations:
         return {"other gateways' confirmations": self._follow, "confirmations": self._publish_forever}
 
     async def unconfirmed(self, subject: str) -> list[Member]:
-        """The other gateways that do not confirm this gateway's rule for `subject`. It waits up to TIMEOUT, but neither
-        for dead gateways nor for an unreachable registry."""
+        """Ask the other gateways to confirm that they enforce the same as this one for `subject`, such as `key/NAME`.
+        Returns those that have not confirmed. Waits up to `TIMEOUT`, but not for dead gateways or an unreachable
+        registry."""
         request_id = secrets.token_hex(8)
 
         def missing() -> list[Member]:
@@ -120,7 +126,7 @@ class Confirmations:
         while True:
             try:
                 listing = await self.keys.below(PREFIX, index=index, wait=WATCH_TIMEOUT)
-            except NodegateError:  # the other readers of the registry report it
+            except NodegateError:  # other tasks already report an unreadable registry
                 self._is_readable = False
                 index = 0
             else:
@@ -160,7 +166,8 @@ class Confirmations:
                     await self._wake.wait()
 
     async def _check_requests(self) -> bool:
-        """Confirm the others' requests that this gateway satisfies. True if any are left."""
+        """Confirm each request of another gateway whose change this gateway already enforces. Returns True if any
+        request remains unconfirmed."""
         requests = {key: each for record in self._others.values() for key, each in record.requests.items()}
         self._own.confirmed &= requests.keys()
         for request_id in requests.keys() - self._own.confirmed:

@@ -37,8 +37,13 @@ RETRY_INTERVAL = 1.0
 
 @dataclass(eq=False)
 class Exchange:
-    """Server and client of the exchange, over `link`. `addresses` returns the peers' addresses by name, `on_report`
-    receives each response, and `statuses` returns the nodes that are not up here, by id, with their digest."""
+    """Serves this gateway's probe results to the other gateways, and polls theirs.
+
+    Callbacks:
+
+    - `addresses` returns the other gateways' addresses, by name.
+    - `on_report` receives each response from one of them.
+    - `statuses` returns the status of each node that is not up here, by node id, and a digest of that mapping."""
 
     shared_probes: SharedProbes
     link: Link
@@ -90,7 +95,8 @@ class Exchange:
             self.on_report(name, report)
 
     async def _respond(self, query: Mapping[str, str]) -> tuple[bytes, str]:
-        """Wait for new probe results or statuses; return them with the digest of the statuses."""
+        """Answer another gateway's long poll once there are new probe results or node statuses, or the poll times out.
+        Returns the JSON body, and a digest of the node statuses."""
         cursor = query.get("after", "")
         known = query.get("known", "")
         loop = asyncio.get_running_loop()
@@ -105,8 +111,9 @@ class Exchange:
 
 
 async def shared_secret(file: Path | None, keys: KeyValues, cache: Path) -> bytes:
-    """Read the cluster secret from the operator's file; else from the shared `keys`, where the first gateway stores
-    one; else from `cache`, a local copy of that. Raises Unavailable if none has it."""
+    """Read the cluster secret. The operator's `file` is used if there is one. Otherwise the secret is in the shared
+    store `keys`, where the first gateway generates it. `cache` is a local copy for when that store is unreachable.
+    Raises Unavailable if none has the secret."""
     if file is not None:
         try:
             text = (await asyncio.to_thread(read_text, file)).strip()
@@ -120,7 +127,7 @@ async def shared_secret(file: Path | None, keys: KeyValues, cache: Path) -> byte
         cached = (await asyncio.to_thread(read_token, cache)).encode()
     try:
         while (entry := await keys.get(SECRET)) is None:
-            with suppress(Conflict):  # another gateway was quicker
+            with suppress(Conflict):  # another gateway has just stored a secret; read that one
                 # Prefer the cached secret: if the registry has lost its copy, the other gateways still use it.
                 await keys.put(SECRET, cached or secrets.token_urlsafe(32).encode(), version=0)
     except NodegateError:

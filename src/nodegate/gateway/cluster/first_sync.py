@@ -27,10 +27,10 @@ Fetch = Callable[[], Awaitable[None]]
 
 
 class FirstSync:
-    """Tracks whether the gateway in `directory` has received the cluster's state.
+    """Tracks whether this gateway has ever received the cluster's state.
 
-    `done` is True if it has, from this type of registry. `has_moved` is True if it has not, but has so far served from
-    another registry."""
+    The attribute `done` is True if it has, from the type of registry that is configured now. `has_moved` is True if it
+    has not, but has served clients with another registry before."""
 
     def __init__(self, directory: Path, registry: RegistrySettings) -> None:
         self._file = directory / FILE
@@ -59,7 +59,8 @@ class FirstSync:
         return f"this gateway serves no clients without the cluster's state: {self._error}"
 
     async def attempt(self, fetch: Fetch) -> None:
-        """Call `fetch` once, unless the first sync is done already."""
+        """Try once to get the cluster's state with `fetch`, and record a success on disk. Does nothing if this gateway
+        has had the state before."""
         if self.done:
             return
         try:
@@ -82,8 +83,9 @@ class FirstSync:
         await self.save()
 
     async def save(self) -> None:
-        """Write the file. It must exist before the replica and the list of members do; otherwise `_has_old_copy` would
-        take a new gateway for an upgraded one."""
+        """Record on disk whether the first sync is done. Call this before the replicated registry and the member list
+        create their files. Otherwise a new gateway would look like a synced one from a release that kept no such
+        record."""
         document = {"format": FORMAT, "registry": self._type, "done": self.done}
         try:
             await asyncio.to_thread(write_private, self._file, json.dumps(document) + "\n")
@@ -99,8 +101,8 @@ class FirstSync:
 
 
 def _has_served(directory: Path, text: str | None) -> bool:
-    """Whether the gateway has had the state of any registry. `text` is the content of `FILE`, or None if that is
-    missing."""
+    """Whether the gateway has served from any registry before. `text` is the content of the file that records its first
+    sync. If that file is missing (None), the registries' files in `directory` decide."""
     if text is None:
         return any((directory / name).exists() for name in (SQLITE_FILE, REPLICATED_FILE, CACHE_FILE))
     try:
@@ -110,6 +112,7 @@ def _has_served(directory: Path, text: str | None) -> bool:
 
 
 def _has_old_copy(directory: Path, registry: str) -> bool:
-    """Whether the directory is that of a cluster member from a release that did not write `FILE`."""
+    """Whether the state directory belongs to a cluster member of an older release, which did not record its first sync.
+    Such a directory has a member list, and a local copy of the registry."""
     copy = {"gateways": REPLICATED_FILE, "consul": CACHE_FILE}.get(registry)
     return copy is not None and (directory / copy).exists() and (directory / MEMBERS_FILE).exists()

@@ -1,5 +1,5 @@
-"""Publishes this gateway's `Standing` to its peers, and stops forwarding clients to home gateways that are dead or cut
-off from the registry."""
+"""Stops forwarding clients to home gateways that are dead or cut off from the registry. For that, each gateway
+publishes heartbeats that say whether the cluster's changes reach it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ HEARTBEAT_INTERVAL = 1.0
 
 @dataclass(eq=False, kw_only=True)
 class Homes:
-    """Exchanges heartbeats for the gateway `me`, and decides which peers get no forwarded clients.
+    """Exchanges heartbeats with the other gateways, and decides to which of them no clients are forwarded.
 
-    `started` is the daemon's start time in epoch seconds. `members` returns the known gateways by name, and
-    `incarnation` changes when HAProxy has a new worker."""
+    The field `started` is the daemon's start time in epoch seconds. `members` returns the known gateways by name.
+    `incarnation` returns a value that changes when HAProxy has a new worker process."""
 
     table: StandingsTable
     me: str
@@ -36,7 +36,8 @@ class Homes:
     clock: Clock
     _verdicts: dict[str, Verdict] = field(default_factory=dict)
     _released: object = None
-    """The HAProxy worker and the excluded gateways, as of the last time that nothing was still forwarded to those."""
+    """The HAProxy worker and the set of excluded gateways for which all forwarded WebSockets have been closed. When
+    either changes, the closing is repeated."""
 
     @property
     def excluded(self) -> frozenset[str]:
@@ -57,7 +58,7 @@ class Homes:
         heartbeats, in_table = await self.table.read(self.me, others)
         own = self.standing()
         now = self.clock.now()
-        # A new daemon continues with the exclusions of its predecessor.
+        # Without a decision in memory, as after a restart, start from the exclusions that HAProxy's table still has.
         before = {name: self._verdicts.get(name, Verdict(name in in_table)) for name in others}
         self._verdicts = {
             name: judge(before[name], own, member, heartbeats.get(name), now)
@@ -72,8 +73,8 @@ class Homes:
             renews_lease=keeps_lease(own, heartbeats.values()),
             exclusions={name: name in excluded for name in excluded | in_table},
         )
-        # Close WebSockets to excluded gateways after a reload too: a new worker may have forwarded one before it
-        # received the table.
+        # Close the WebSockets that were forwarded to excluded gateways. Repeat this after an HAProxy reload, because
+        # the new worker may have forwarded one before it learned of the exclusions.
         state = self.incarnation(), excluded
         if state != self._released and (not excluded or await self.table.close_websockets(excluded)):
             self._released = state

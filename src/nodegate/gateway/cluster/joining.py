@@ -19,8 +19,10 @@ does no such check."""
 def reason_to_wait(
     own_key: str, checkpoints: Mapping[str, Checkpoint], live: Set[str], *, waited: float, join_wait: float
 ) -> str | None:
-    """Why the gateway whose checkpoint is at `own_key` cannot trust the store yet; None if it can. `live` has the other
-    gateways' names, and `waited` the seconds for which the store has had that checkpoint. Pure."""
+    """Why a new gateway cannot trust the registry yet; None if it can. Pure.
+
+    `checkpoints` are the records in which gateways announce themselves and report their checks for lost data. The new
+    gateway's record is at `own_key`, and has existed for `waited` seconds. `live` names the other live gateways."""
     peers = [each for key, each in checkpoints.items() if key != own_key]
     responses = [each for each in peers if own_key in each.verified_for]
     expected = {each.gateway for each in peers if not each.joining} & live
@@ -34,8 +36,10 @@ def reason_to_wait(
 
 @dataclass(eq=False)
 class Joining:
-    """A new gateway's wait for its peers to verify the registry. `live` returns the names of the other live gateways,
-    and `join_wait` is `cluster.join_wait`."""
+    """Makes a new gateway wait until the others have checked the registry for lost data.
+
+    The callback `live` returns the names of the other live gateways. `join_wait` is how many seconds to wait if no
+    established gateway responds."""
 
     keys: RecoveringKeys
     live: Callable[[], Set[str]]
@@ -50,7 +54,9 @@ class Joining:
                 self._asked_at = None
                 await self.keys.write_checkpoint()
         except NodegateError:
-            self._asked_at = None  # restart the wait: the others may not have reached the store either
+            # Restart the waiting period: while the store was failing, the other gateways may not have been able to
+            # check it.
+            self._asked_at = None
             raise
         now = asyncio.get_running_loop().time()
         if self._asked_at is None:

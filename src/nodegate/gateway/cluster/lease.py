@@ -36,7 +36,8 @@ def micro_time(utc: datetime) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ObservedLease:
-    """A version of the lease, first observed `at` this time on the process's clock."""
+    """One version of the Kubernetes Lease, with its holder. `at` is when this process first saw that version, on its
+    monotonic clock."""
 
     version: str
     holder: str
@@ -46,7 +47,8 @@ class ObservedLease:
 def desired_lease(
     lease: Any, seen: ObservedLease, me: str, now: float, wall: datetime
 ) -> dict[str, Any] | None:
-    """The lease that this gateway should write; None if another one holds it. Pure."""
+    """The Lease object to write so that gateway `me` acquires or renews `lease`; None if another gateway holds it.
+    `now` is on the monotonic clock, and `wall` is the timestamp to write. Pure."""
     spec = lease.get("spec") or {}
     free = not seen.holder or now - seen.at >= spec.get("leaseDurationSeconds", LEASE_DURATION)
     if seen.holder != me and not free:
@@ -103,7 +105,8 @@ class Lease:
             try:
                 self._observe(await api.request("POST", leases, mine), now())
                 return
-            except Refused:  # RBAC allows only requests that name this Lease
+            except Refused:
+                # RBAC may allow only requests with this Lease's name in the path, so create it under that path.
                 lease = await api.create(f"{leases}/{self._name}", LEASE_API, "Lease", {})
         self._observe(lease, now())
         if mine := desired_lease(lease, self._seen, self._me, now(), datetime.now(UTC)):

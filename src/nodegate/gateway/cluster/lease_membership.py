@@ -36,8 +36,8 @@ the allowed clock skew."""
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """One of the membership Leases, at the resourceVersion `version`. `expires_at` is on the process's clock. `member`
-    is None if the Lease is free."""
+    """One of the Kubernetes Leases that gateways hold to show that they are alive. `version` is its resourceVersion,
+    and `member` its holder, or None if it is free. `expires_at` is on this process's monotonic clock."""
 
     version: str
     member: Member | None
@@ -45,7 +45,8 @@ class Slot:
 
 
 def observe(lease: Any, before: Slot | None, now: float, wall: float) -> Slot:
-    """The slot that a listed Lease stands for; an unreadable one is free. Pure."""
+    """Parse a Kubernetes Lease object into a `Slot`; an unreadable Lease counts as free. `before` is the previous
+    result for this Lease, `now` the monotonic time, and `wall` the epoch time. Pure."""
     version = lease["metadata"]["resourceVersion"]
     if before is not None and before.version == version:
         return before
@@ -61,7 +62,8 @@ def observe(lease: Any, before: Slot | None, now: float, wall: float) -> Slot:
 
 
 def choose_slot(names: Sequence[str], slots: Mapping[str, Slot], me: str, now: float) -> str | None:
-    """The Lease for gateway `me`: the one that has its name, else the first free or expired one. Pure."""
+    """The name of the Lease that gateway `me` should hold: the one that it has already, or else the first free or
+    expired one. None if all are taken. Pure."""
     own = (name for name, slot in slots.items() if slot.member is not None and slot.member.id == me)
     free = (name for name in names if name not in slots or slots[name].expires_at <= now)
     return next(own, None) or next(free, None)
@@ -69,8 +71,13 @@ def choose_slot(names: Sequence[str], slots: Mapping[str, Slot], me: str, now: f
 
 @dataclass(eq=False, kw_only=True)
 class LeaseMembership:
-    """This gateway's membership. `describe` returns its metadata; `health` returns why it is unhealthy, or "".
-    `others` returns further gateways, which hold no Lease. `listed` has the gateways with a current Lease."""
+    """Keeps this gateway in the cluster by renewing a Kubernetes Lease, and tracks the other gateways by theirs.
+
+    Fields:
+
+    - `describe` returns this gateway's metadata, and `health` why it is unhealthy, or "".
+    - `others` returns gateways that count as members without holding a Lease, as during a migration.
+    - `listed` has the gateways whose Lease is current, by name."""
 
     keys: KubernetesKeys
     describe: Callable[[], Member]
@@ -95,7 +102,8 @@ class LeaseMembership:
         return {"gateways": self.follow}
 
     async def start(self) -> None:
-        """Join, so that HAProxy starts with its peers. A failure is reported, and `follow` tries again."""
+        """Take a Lease and read the other gateways' Leases, so that HAProxy's first configuration lists its peers. A
+        failure is reported as a fault, and the `follow` task tries again."""
         with suppress(NodegateError):
             await self.keys.create_secrets()
         await self.sync()
@@ -111,11 +119,13 @@ class LeaseMembership:
         try:
             await self._list()
             if not self._leaving:
-                with suppress(Conflict, NotFound):  # another gateway took the Lease; the next round finds one
+                # If another gateway has just taken the chosen Lease, the next round chooses another.
+                with suppress(Conflict, NotFound):
                     await self._renew()
         except NodegateError as error:
             self._error = f"the gateways' Leases cannot be read or renewed: {error}"
-            # The others may have been unable to renew as well, so they get a full duration after the outage.
+            # Extend the other gateways' Leases in memory. The outage may keep them from renewing too, so they get a
+            # full Lease duration after it before they count as dead.
             for name, slot in self._slots.items():
                 if slot.member is not None and slot.member.id in self.listed:
                     self._slots[name] = replace(slot, expires_at=now() + RENEW_INTERVAL + LEASE_DURATION)

@@ -33,11 +33,13 @@ MAX_RESPONSE_BYTES = 16_777_216
 PeerKey = TypeVar("PeerKey", bound=Hashable)
 
 PeerHandler = Callable[[Mapping[str, str]], Awaitable[tuple[bytes, str]]]
-"""Receives the query; returns the JSON body and the value of the state header."""
+"""A handler for other gateways' requests. It gets the query parameters, and returns the JSON body and the value of the
+`X-Nodegate-Known` response header."""
 
 
 class Link:
-    """This gateway's endpoint. It listens on `address`; `secret` returns the cluster secret."""
+    """The HTTP server and client for signed requests between gateways. The server listens on the argument `address`.
+    The callback `secret` returns the cluster secret."""
 
     def __init__(self, address: str, secret: Callable[[], Awaitable[bytes]]) -> None:
         self._address = address
@@ -55,7 +57,8 @@ class Link:
         runner = web.AppRunner(app, access_log=None, handle_signals=False, shutdown_timeout=0.2)
         await runner.setup()
         host, port = split_host_port(self._address)
-        # None listens on both address families. `*` means both for this setting, and asyncio would limit `::` to IPv6.
+        # For a wildcard address, pass None, so that asyncio listens on both IPv4 and IPv6. Given `::`, it would listen
+        # on IPv6 only.
         interface = None if host in {"*", "::"} else host
         try:
             site = web.TCPSite(runner, interface, port, reuse_address=True)
@@ -141,11 +144,12 @@ def _handler(handler: PeerHandler, secret: bytes) -> Callable[[web.Request], Awa
             return web.Response(
                 status=403, text="the signature is wrong: the gateways have different secrets"
             )
-        if abs(time.time() - float(timestamp)) > MAX_CLOCK_SKEW:  # a signed timestamp is a number
+        # `float` cannot fail here: the signature has just proven that a gateway wrote the timestamp.
+        if abs(time.time() - float(timestamp)) > MAX_CLOCK_SKEW:
             return web.Response(status=403, text=f"the clocks differ by more than {MAX_CLOCK_SKEW:g} s")
         try:
             body, state = await handler(request.query)
-        except Unavailable as error:  # such as a long poll whose store a reload has closed
+        except Unavailable as error:  # for example, a reload has closed the store during a long poll
             return web.Response(status=503, text=str(error))
         signed = {SIGNATURE_HEADER: response_signature(secret, nonce=nonce, body=body), STATE_HEADER: state}
         return web.Response(body=body, content_type="application/json", headers=signed)

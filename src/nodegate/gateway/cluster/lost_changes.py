@@ -1,4 +1,5 @@
-"""Reports of operators' changes that `gateways://` may lose, or has lost."""
+"""Reports operators' changes that the replicated registry (`gateways://`) may lose or has lost, for example to a
+concurrent change on another gateway."""
 
 from __future__ import annotations
 
@@ -31,7 +32,8 @@ _SHOWN_FIELDS = ("intent", "weight", "tier", "pool")
 
 
 def subject_of(key: str) -> str | None:
-    """The thing that an operator changes by this key, such as "node eu-1"; None for the gateways' own records."""
+    """Describe for operators what a registry key holds, such as "node eu-1". None for the keys that only gateways write
+    for themselves."""
     group, _, name = key.removeprefix("nodegate/").partition("/")
     if group in _NOUNS:
         return f"{_NOUNS[group]} {unquote(name)}"
@@ -82,7 +84,8 @@ class LostChanges:
             self._report(text)
 
     def discarded(self, keys: list[str]) -> None:
-        """Report the keys of an outdated copy that the cluster no longer has."""
+        """Report the registry `keys` that this gateway has dropped after a long absence, because the rest of the
+        cluster no longer has them."""
         if subjects := list(filter(None, map(subject_of, keys))):
             listed = ", ".join(subjects[:MAX_FAULTS]) + (", …" if len(subjects) > MAX_FAULTS else "")
             text = f"this gateway's copy was older than deletions are remembered; it has dropped {listed}"

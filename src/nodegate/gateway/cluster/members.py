@@ -39,12 +39,16 @@ _EPOCH = Instant(0.0)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One gateway. `id` is its cluster-wide name, `address` and `port` its client endpoint, `admin` its admin API's
-    URL. `peers` and `exchange` are `HOST:PORT`, or empty if disabled. `peers_tls` is the fingerprint of
-    the peers port's default certificate or a placeholder, and empty in releases without one. `policies` has the active
-    version by kind. `documents` and `kind_files` are `format_digests` of the policies' documents and of the kind files,
-    and empty in earlier releases. `fault` describes what it could not apply. `alive` is Consul's health result, `why`
-    the reason if it is dead, and `since` when this gateway saw that change."""
+    """One gateway of the cluster, as the others see it.
+
+    - `id`: its name in the cluster.
+    - `address`, `port`: where clients reach it. `admin`: its admin API's URL.
+    - `peers`, `exchange`: its `HOST:PORT` for HAProxy's replication and for other daemons' requests; empty if disabled.
+    - `peers_tls`: the fingerprint of the default certificate on `peers`, or a placeholder. Empty in older releases.
+    - `policies`: the active policy's version, by kind.
+    - `documents`, `kind_files`: digests of its policy documents and kind files, by kind. Empty in older releases.
+    - `fault`: the shared policies that it could not apply.
+    - `alive`: whether it is healthy. `why`: the reason if not. `since`: when this gateway saw `alive` change."""
 
     id: str
     address: str
@@ -71,10 +75,11 @@ GONE = "not registered any more"
 def merge_members(
     known: Mapping[str, Member], listed: Iterable[Member], now: Instant, *, me: str, forget_after: Seconds
 ) -> dict[str, Member]:
-    """Merge Consul's list into the known members, sorted by id. Members that disappeared less than `forget_after` ago
-    are kept as dead.
+    """Merge the currently `listed` gateways into the `known` ones, sorted by id. A gateway that is no longer listed is
+    kept as dead for `forget_after` seconds.
 
-    A list without `me` proves nothing about missing members: Consul may have lost its data, or the token its access."""
+    If the list lacks this gateway (`me`), missing gateways stay unchanged. Consul may have lost its data, or the ACL
+    token may have lost its access."""
     after: dict[str, Member] = {}
     for member in listed:
         before = known.get(member.id)
@@ -118,8 +123,8 @@ def meta_of(member: Member) -> dict[str, str]:
 
 
 def parse_members(document: object) -> tuple[Member, ...]:
-    """Parse `/v1/health/service/NAME`, sorted by id. Instances without a Meta name are no gateways. Raises
-    Malformed."""
+    """Parse Consul's response to `/v1/health/service/NAME` into gateways, sorted by id. Service instances without
+    `name` in their Meta are skipped. Raises Malformed."""
     if not isinstance(document, list):
         raise Malformed(f"Consul's list of gateways is not a list but a {type(document).__name__}")
     found = []
@@ -141,7 +146,8 @@ def parse_members(document: object) -> tuple[Member, ...]:
 
 
 def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> Member:
-    """The inverse of `meta_of`. A non-empty `why` marks the member as dead. Raises KeyError and ValueError."""
+    """Build a `Member` from the metadata that a gateway has published. A non-empty `why` is the reason why the gateway
+    is dead. Raises KeyError and ValueError for invalid metadata."""
     return Member(
         id=meta["name"],
         address=address,
@@ -163,8 +169,8 @@ def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> 
 
 
 def format_digests(digests: Mapping[str, str]) -> str:
-    """Join digests by kind into one Meta value, because Consul allows only 64 such values. If the text is too long, a
-    single digest stands for all."""
+    """Join a digest per kind into one string of `KIND=DIGEST` pairs, because Consul allows a service only 64 Meta
+    values. If the string is too long for one value, the result is `*=DIGEST` with a digest of the whole."""
     text = " ".join(f"{kind}={digest}" for kind, digest in sorted(digests.items()))
     if len(text) > MAX_META_BYTES:
         return f"*={sha256(text.encode()).hexdigest()[:8]}"
@@ -172,7 +178,8 @@ def format_digests(digests: Mapping[str, str]) -> str:
 
 
 def differing_digests(own: str, other: str) -> tuple[str, ...]:
-    """The kinds that differ between two results of `format_digests`, or that only one of them has."""
+    """Compare two strings of `KIND=DIGEST` pairs. Returns the kinds whose digests differ, or that only one string has.
+    If `other` is empty, as from an older release, nothing differs."""
     if not other:
         return ()
     kinds = {each.partition("=")[0] for each in {*own.split()} ^ {*other.split()}} - {""}
@@ -180,8 +187,11 @@ def differing_digests(own: str, other: str) -> tuple[str, ...]:
 
 
 def differing_policies(own: Member, other: Member, earlier_versions: Mapping[str, str]) -> tuple[str, ...]:
-    """The kinds whose policies differ between two gateways. The same document is the same policy, whatever its version.
-    `earlier_versions` has the versions that this gateway's documents had before an upgrade, by kind."""
+    """The kinds whose policies differ between two gateways. Policies from the same document count as equal, even if two
+    releases compile them to different versions.
+
+    `earlier_versions` has, by kind, the policy versions that this gateway had before its upgrade. They are compared if
+    `other` runs a release that publishes no document digests."""
     different_documents = differing_digests(own.documents, other.documents)
 
     def differs(kind: str, version: str) -> bool:
@@ -195,7 +205,8 @@ def differing_policies(own: Member, other: Member, earlier_versions: Mapping[str
 
 
 def comparison_with(own: Member, others: Collection[Member]) -> Comparison:
-    """Choose a comparison of policies that all gateways understand."""
+    """Choose how the gateways check that they have the same policies: by compiled version, by source document, or by
+    the version from before an upgrade. The choice must work with the release of each of the `others`."""
     if not all(other.documents for other in others):
         return Comparison.EARLIER_VERSION
 
@@ -207,7 +218,7 @@ def comparison_with(own: Member, others: Collection[Member]) -> Comparison:
 
 
 def expand_endpoint(endpoint: str, address: str) -> str:
-    """Expand `:PORT` to that port at the gateway's own address."""
+    """Complete an endpoint of the form `:PORT` with the host `address`. Any other endpoint is returned unchanged."""
     if not endpoint.startswith(":"):
         return endpoint
     return f"{bracketed(address)}{endpoint}"
@@ -219,7 +230,7 @@ def expand_endpoint(endpoint: str, address: str) -> str:
 def to_json(known: Mapping[str, Member]) -> str:
     """The known members as JSON, for the state directory."""
     records = [asdict(each) for each in known.values()]
-    # Newer fields are stored beside `member`, not in it: older releases refuse unknown fields there.
+    # Store the newer fields next to the `member` object, because older releases refuse unknown fields inside it.
     members = [
         {
             "since": record.pop("since"),
@@ -233,7 +244,7 @@ def to_json(known: Mapping[str, Member]) -> str:
 
 
 def from_json(text: str) -> dict[str, Member]:
-    """The inverse of `to_json`. Raises Malformed."""
+    """Parse the JSON file of remembered gateways into members, by name. Raises Malformed."""
     try:
         entries = json.loads(text)["members"]
         members = [
@@ -268,11 +279,11 @@ def instance_id(service: str, name: str) -> str:
 def service_definition(
     cluster: ClusterSettings, checked: CheckTargets | None, member: Member
 ) -> dict[str, Any]:
-    """The service definition that is written to the Consul agent.
+    """The service definition that registers this gateway with the Consul agent.
 
-    If the agent runs the checks, there are two: the control plane is ready, and HAProxy accepts connections. Both are
-    needed: without the control plane, dead nodes would stay in HAProxy. Otherwise a TTL check expects the gateway to
-    report its health within three intervals."""
+    With addresses in `checked`, the agent checks both that the daemon is ready and that HAProxy accepts connections.
+    The daemon matters too, because without it dead nodes would stay in HAProxy. If `checked` is None, a TTL check
+    expects the gateway to report its own health within three check intervals."""
     key = instance_id(cluster.service, member.id)
     interval = cluster.check_interval
     after = {"DeregisterCriticalServiceAfter": f"{round(cluster.forget_after)}s"}
@@ -299,11 +310,13 @@ def service_definition(
 
 
 MAX_DIFFERENCES = 100
-"""Maximum number of listed differences: more indicate a general problem, not one with single nodes."""
+"""The maximum number of nodes listed as having another status on another gateway. More than that indicate a general
+problem, not one with single nodes."""
 
 
 class NodeStatuses:
-    """Node statuses of the latest snapshot, computed once per snapshot."""
+    """Summarises which nodes this gateway sees as not up, and compares that with other gateways' views. The summary is
+    cached until the nodes' health changes."""
 
     def __init__(self, snapshot: Callable[[], Snapshot]) -> None:
         self._snapshot = snapshot
@@ -314,7 +327,7 @@ class NodeStatuses:
         return {node.id: node for node in self._snapshot().nodes}
 
     def not_up(self) -> tuple[Mapping[str, str], str]:
-        """The nodes that are not up, by id with their status, and a digest of that."""
+        """Return the status of each node that is not up, by node id, and a digest of that mapping."""
         fleet_health = self._snapshot().health
         if fleet_health is not self._fleet_health:
             self._fleet_health = fleet_health
@@ -325,8 +338,8 @@ class NodeStatuses:
         return self._not_up
 
     def differences(self, theirs: Mapping[str, str]) -> dict[str, str]:
-        """The nodes whose status differs on a peer, as `up here, down there`. `theirs` has the nodes that are not up
-        there; nodes unknown to this gateway are omitted."""
+        """The nodes whose status differs on another gateway, by id, each with a text such as `up here, down there`.
+        `theirs` has the statuses of the nodes that are not up there. Nodes unknown to this gateway are omitted."""
         here, _ = self.not_up()
         found: dict[str, str] = {}
         for name in sorted((here.keys() | theirs.keys()) & self.nodes().keys()):
@@ -344,8 +357,8 @@ def default_name(host: str, directory: Path) -> str:
 
 
 def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
-    """Targets for the Consul agent at that URL. None (a TTL check) if it is remote and the admin address is
-    loopback."""
+    """The readiness URL and the HAProxy address that the Consul agent at the URL `agent` should check. None if a TTL
+    check is used instead, as when the agent is remote and the admin API listens only on loopback."""
     cluster = settings.cluster
     gateway = settings.gateway
     admin_host, admin_port = split_host_port(gateway.admin)
@@ -365,7 +378,8 @@ def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
 
 
 def advertised(listen: str | None) -> str:
-    """A listen address as published to peers: `:PORT` for a wildcard address."""
+    """The form in which a listen address is published to other gateways. A wildcard address becomes `:PORT`, and None
+    becomes ""."""
     if listen is None:
         return ""
     host, port = split_host_port(listen)
@@ -375,7 +389,8 @@ def advertised(listen: str | None) -> str:
 
 
 def admin_url(admin: str, address: str | None) -> str:
-    """The admin API's URL as others may use it."""
+    """The URL of the admin API that listens on `admin` (`HOST:PORT`). A wildcard host is replaced by the gateway's
+    `address`, if known."""
     host, port = split_host_port(admin)
     if host in WILDCARDS:
         host = address or WILDCARDS[host]

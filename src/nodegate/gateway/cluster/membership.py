@@ -40,7 +40,8 @@ registration, so more frequent checks would write it twice."""
 MIN_RETRY_DELAY = 1.0
 MAX_RETRY_DELAY = 10.0
 COALESCE_INTERVAL = 0.05
-"""Seconds between reads of a changing list, to coalesce checks that change together."""
+"""Seconds to pause between two reads of Consul's list of gateways, so that several health checks that change together
+are read at once."""
 WATCH_TIMEOUT = Seconds(30.0)
 """Seconds that a blocking query waits for a change."""
 LEAVE_TIMEOUT = 3.0
@@ -48,7 +49,8 @@ LEAVE_TIMEOUT = 3.0
 
 
 class KnownGateways:
-    """All gateways by name in `members`, including this one (`me`) once listed. Calls `changed` after each change."""
+    """The cluster's gateways by name (`members`), kept in a file across restarts. This gateway is among them once the
+    registry lists it. The callback `changed` runs after each change."""
 
     def __init__(
         self, file: Path, *, me: str, forget_after: Seconds, clock: Clock, changed: Callable[[], None]
@@ -95,8 +97,10 @@ def _log_changes(before: Mapping[str, Member], after: Mapping[str, Member], me: 
 
 @dataclass(eq=False)
 class Membership:
-    """This gateway's membership in Consul. `describe` returns its metadata; `health` returns why it is unhealthy, or ""
-    (reported to the TTL check when there are no check targets)."""
+    """Keeps this gateway registered in Consul, and tracks the other gateways there.
+
+    The callback `describe` returns this gateway's metadata. `health` returns why it is unhealthy, or "". That result is
+    sent to Consul's TTL check, unless the agent runs the checks itself."""
 
     client: ConsulClient
     settings: ClusterSettings
@@ -146,7 +150,8 @@ class Membership:
             self._same_name = len(mine)
             self._listed = next(iter(mine), None)
             await self.gateways.update(members)
-            # An index that goes backwards means that Consul's state was rebuilt.
+            # Restart the blocking query from index 0 if the reply is stale, or if the index went backwards because
+            # Consul's state was rebuilt.
             index = reply.index if reply.index >= index and reply.fresh else 0
             pause = COALESCE_INTERVAL if index else MIN_RETRY_DELAY
             await asyncio.sleep(pause)

@@ -1,8 +1,9 @@
-"""A rolling migration from `gateways://` to the registry in Kubernetes (`registry.migrate_from`).
+"""Migrates a running cluster from the registry that the gateways replicate (`gateways://`) to the one in Kubernetes.
+The setting is `registry.migrate_from`.
 
-While old gateways run, a new one also takes part in their replication, and copies changes between its replica and
-Kubernetes in both directions. When none is left, the migration is marked as done in Kubernetes. From then on nothing is
-imported, so the setting may stay, and a replica on an old volume cannot bring anything back."""
+While old gateways run, each new gateway also takes part in their replication, and copies changes between its replica
+and Kubernetes in both directions. When no old gateway is left, the migration is marked as done in Kubernetes. From then
+on nothing is imported, so the setting may stay, and a replica on an old volume cannot bring old data back."""
 
 from __future__ import annotations
 
@@ -30,20 +31,21 @@ SYNC_INTERVAL = 0.25
 """Seconds between checks of the replica for new changes."""
 RETRY_INTERVAL = 1.0
 START_TIMEOUT = 60.0
-"""Seconds that a gateway without any state waits for an old gateway's."""
+"""Seconds that a starting gateway without any state waits to get the cluster's state from a gateway that is not
+migrated yet."""
 SETTLE_TIME = 60.0
 """Seconds without an old gateway after which the migration is done. This is longer than DNS caches a record."""
 
 SHARDS = tuple(shard for group in GROUPS if group is not KEY_USAGE for shard in group.shards)
-"""The shards that are migrated. The usage of API keys is not, because the gateways share it again by themselves. The
-last shard's migration mark stands for the whole state."""
+"""The shards (parts of the Kubernetes registry) that the migration fills. API key usage is left out, because the
+gateways share it again by themselves. The last shard records the migration's progress for all of them."""
 assert SHARDS[-1] == OTHER.name
 
 
 @dataclass(eq=False)
 class Migration:
-    """The membership during a migration: the Kubernetes `leases`, plus the `replication` with old gateways until the
-    migration is done."""
+    """Tracks the cluster's gateways during a migration to Kubernetes. New gateways are found by their Kubernetes
+    `leases`. Old ones are found through `replication`, until the migration is done."""
 
     leases: LeaseMembership
     replication: Replication
@@ -72,14 +74,17 @@ class Migration:
         await self.leases.leave()
 
     async def start(self) -> None:
-        """Import the old gateways' state before any local decision. Raises Unavailable if there may be old gateways,
-        but neither they, nor this gateway's replica, nor Kubernetes has the state."""
+        """Import the state of the gateways that are not migrated yet, before this gateway acts on the registry. Raises
+        Unavailable if such gateways may exist, but the state cannot be read from them, from the local replica or from
+        Kubernetes."""
         await self.leases.start()
         try:
             await self._keys.refresh([OTHER.name])
         except NodegateError:
             if self._keys.shards[NODES.name].contents.migration:
-                return  # an earlier run has imported and cached the nodes, and `follow` tries again
+                # Start without Kubernetes: an earlier run has imported and cached the nodes. The `follow` task tries
+                # again.
+                return
             raise
         loop = asyncio.get_running_loop()
         deadline = loop.time() + START_TIMEOUT
@@ -102,7 +107,8 @@ class Migration:
         try:
             if self._state != "done":
                 await self._migrate()
-            await asyncio.Event().wait()  # the replica stays open, because peers finish a moment later
+            # Idle until cancelled, with the replica still open: other gateways finish migrating a moment later.
+            await asyncio.Event().wait()
         except asyncio.CancelledError:
             await self.replication.keys.close()
             raise
@@ -119,12 +125,14 @@ class Migration:
     def _old_gateways(self) -> list[Member]:
         if self._state == "done":
             return []
-        # Until the replication has a list, the gateways of the last run count, so that none is reported as gone.
+        # Until replication has found the old gateways, use those remembered from before the restart, so that none is
+        # reported as gone.
         members = (self.replication.gateways.members or self.leases.gateways.members).values()
         return [member for member in members if member.alive and member.id not in self.leases.listed]
 
     async def _unaccounted(self) -> list[str]:
-        """The addresses in DNS at which an old gateway may run, and the names that do not resolve."""
+        """The addresses in `registry.migrate_from` at which an unmigrated gateway may still run, because no gateway
+        with a Lease has them. Names that do not resolve are included."""
         new = {member.exchange for member in self.leases.listed.values()}
         found = []
         for seed in self.replication.seeds:
@@ -143,7 +151,8 @@ class Migration:
             if self.faults or self._old_gateways() or await self._unaccounted():
                 last_seen = loop.time()
             elif loop.time() - last_seen >= SETTLE_TIME:
-                with suppress(NodegateError):  # `_copy_forever` reports it
+                # On a failure, try again in the next round. The `_copy_forever` task reports errors from Kubernetes.
+                with suppress(NodegateError):
                     for part in SHARDS:
                         await self._keys.shards[part].change(
                             partial(Contents.end_migration, now=self.clock.now())

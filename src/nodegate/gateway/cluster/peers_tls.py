@@ -23,14 +23,17 @@ CHECK_INTERVAL = 10.0
 
 
 def derive_pem(secret: bytes) -> bytes:
-    """The certificate and its key. Gateways of different versions must derive the same bytes. Pure."""
+    """Derive the self-signed certificate and private key of HAProxy's peers port from the cluster secret, as PEM. All
+    releases must derive the same bytes. Pure."""
     return self_signed_pem(hmac.digest(secret, b"HAProxy peers", "sha256"), "nodegate peers")
 
 
 @dataclass(eq=False)
 class PeersCertificate:
-    """The certificate's `file` in `directory`, None while the secret is unknown. Its name contains the `fingerprint`,
-    so that a new secret changes HAProxy's configuration; `changed` is called then."""
+    """Writes the certificate of HAProxy's peers port, which is derived from the cluster secret, to a file.
+
+    The attribute `file` is None while the secret is unknown. The file's name contains the certificate's fingerprint, so
+    that a new secret changes HAProxy's configuration. The callback `changed` runs for each new file."""
 
     directory: Path
     secret: Callable[[], Awaitable[bytes]]

@@ -31,13 +31,15 @@ PERMANENT_ERRORS = (BadDocument, Malformed, Conflict)
 
 
 class _Attempt(NamedTuple):
-    """The result of applying a peer's document here: why it is not active, and whether to try `again`."""
+    """The result of applying one `version` of a shared policy document on this gateway. `fault` says why it is not
+    active, and `again` whether to retry."""
 
     version: int
     fault: str = ""
     again: bool = False
     missing: bool = False
-    """True if a pool of the kind would serve without the document."""
+    """True if this gateway could not apply or store the shared document, so that a pool of its kind would serve with
+    another policy."""
 
 
 async def _no_staging(kind: str, document: Document | None) -> None:
@@ -46,7 +48,8 @@ async def _no_staging(kind: str, document: Document | None) -> None:
 
 @dataclass(eq=False)
 class SharedPolicies(Policies):
-    """The admin API's policies, cluster-wide. `me` names this gateway; `changed` is called on activation or failure."""
+    """Wraps this gateway's policies (`local`), so that a change applies to the whole cluster. The field `me` is this
+    gateway's name. The callback `changed` runs when a policy becomes active, or fails to."""
 
     local: Policies
     keys: KeyValues
@@ -75,14 +78,14 @@ class SharedPolicies(Policies):
         return self.local.in_use()
 
     async def enforced_document(self, kind: str) -> Document | None:
-        """The operator's document for `kind`. Unlike `operator`, this waits while a document is being applied, because
-        HAProxy may still reject it."""
+        """The operator's policy document that is in force for `kind`; None for the shipped policy. If a new document is
+        being applied, this waits for the outcome, because HAProxy may still reject it."""
         async with self._lock:
             return self.operator(kind)
 
     async def sync(self, kinds: Collection[str] = ()) -> None:
-        """Apply the cluster's documents once. Raises Unavailable if the document of one of the `kinds` could not be
-        applied here."""
+        """Read the cluster's policy documents once, and apply them here. Raises Unavailable if the document for one of
+        the `kinds` could not be applied."""
         async with self._lock:
             await self._apply_entries((await self.keys.below(POLICIES)).entries)
         for kind, tried in self._attempts.items():
@@ -107,10 +110,10 @@ class SharedPolicies(Policies):
                 await self._apply_entries(listing.entries)
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
-        """Activate a document here, then on all gateways.
+        """Activate a policy document here, then on all gateways.
 
-        Raises like the local `put`; Unavailable if the registry is unreachable; Conflict if a peer's document is not
-        active here yet. Nothing is changed in those cases."""
+        Raises Unavailable if the registry is unreachable, and Conflict if another gateway has just changed this policy.
+        Errors from applying the document here are passed on. After any error, the document is not active."""
         async with self._lock:
             key = f"{POLICIES}{kind}"
             stored = await self.keys.get(key)
@@ -155,7 +158,7 @@ class SharedPolicies(Policies):
                     entry.version,
                     fault,
                     again=not isinstance(error, PERMANENT_ERRORS),
-                    # Conflict means that the pool has its own policy file.
+                    # A Conflict means that the pool has its own policy file, and so does not need the shared document.
                     missing=not isinstance(error, Conflict),
                 )
                 if tried is None or tried.fault != fault:

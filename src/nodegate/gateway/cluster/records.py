@@ -30,8 +30,10 @@ _EPOCH = Instant(0.0)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyRecord:
-    """The operator's document for one kind, under `nodegate/policies/KIND`. `toml` None means the shipped policy
-    as it is; `file` is the document's name for messages; `by` and `at` record which gateway wrote it and when."""
+    """An operator's policy document for one kind, stored under `nodegate/policies/KIND`.
+
+    `toml` is its text, or None for the unchanged shipped policy. `file` is its name in messages. `by` is the gateway
+    that wrote the record, and `at` the time."""
 
     toml: str | None = None
     file: str = "document"
@@ -41,9 +43,12 @@ class PolicyRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BanRecord:
-    """A client's ban, under `nodegate/bans/CLIENT`. `until` is 0 for an unban. `by` and `at` are as in `PolicyRecord`;
-    `node` is the node that requested it, None for an operator. `replaced` is the end of a longer ban that this record
-    has lifted or shortened."""
+    """A client's ban or unban, stored under `nodegate/bans/CLIENT`.
+
+    - `until`: when the ban ends; 0 for an unban.
+    - `by`, `at`: the gateway that wrote the record, and the time.
+    - `node`: the node that requested the ban; None for an operator.
+    - `replaced`: when a longer ban, which this record has lifted or shortened, would have ended."""
 
     until: Time
     by: str = ""
@@ -62,7 +67,7 @@ def record_json(record: PolicyRecord | BanRecord) -> bytes:
 
 
 def read_record(record_type: type[R], key: str, value: bytes) -> R:
-    """The inverse of `record_json`. Raises Malformed, naming the key."""
+    """Parse a policy or ban record from the JSON `value` that is stored at `key`. Raises Malformed, naming the key."""
     try:
         record: R = _ADAPTERS[record_type].validate_json(value)
     except ValidationError as error:
@@ -87,9 +92,14 @@ OVERDUE_AFTER = 2.5 * SYNC_INTERVAL
 
 @dataclass(eq=False)
 class GatewayRecords:
-    """One record per gateway under `prefix`. `own` returns this gateway's, or None if it has none; `written` is its
-    published value, and `others` has the peers' by name, as last read. `what` names the records in error messages.
-    `tried` is set after the first sync, successful or not."""
+    """Publishes one record of this gateway under a prefix in the shared store, and reads the other gateways' records.
+
+    Fields:
+
+    - `own` returns the record to publish, or None. `written` is the one last published.
+    - `others` has the other gateways' records as last read, by gateway name.
+    - `what` names the records in error messages.
+    - `tried` is True after the first sync, even a failed one."""
 
     keys: KeyValues
     prefix: str
@@ -124,7 +134,8 @@ class GatewayRecords:
         own = self.own()
         stored = records.pop(self.me, None)
         self.others = records
-        # Compare with the stored value, not with our last write: the store may have lost it.
+        # Publish this gateway's record unless the store has it. Comparing with the stored value, instead of the last
+        # one written, also repairs a store that has lost it.
         if own not in {None, stored}:
             await self.keys.put(self.prefix + quote(self.me, safe=""), own)
         self.written = own
@@ -136,8 +147,11 @@ USAGE = "nodegate/usage/"
 
 
 def shared_usage(records: GatewayRecords, gateways: int) -> SharedUsage:
-    """Quota usage across `gateways` gateways. Between syncs each uses at most its share of the remaining quota; one
-    that cannot reach the registry continues with that share."""
+    """The cluster's use of providers' quotas, from the gateways' published `records`. `gateways` is the number of live
+    gateways.
+
+    Between two syncs, each gateway uses at most its share of the remaining quota. A gateway that cannot reach the
+    registry keeps its last share."""
     others = tuple(map(read_usage, records.others.values()))
     return SharedUsage(others=others, own=read_usage(records.written or b"{}"), gateways=gateways)
 
@@ -148,7 +162,8 @@ def usage_json(usage: Mapping[str, Usage]) -> bytes:
 
 @lru_cache(maxsize=64)
 def read_usage(record: bytes) -> Mapping[str, Usage]:
-    """The inverse of `usage_json`; a malformed record is logged and ignored."""
+    """Parse a gateway's published JSON record of its use of providers' quotas. A malformed record is logged, and counts
+    as empty."""
     try:
         return {str(name): Usage(**each) for name, each in json.loads(record).items()}
     except (ValueError, TypeError, AttributeError) as error:

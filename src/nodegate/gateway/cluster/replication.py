@@ -1,8 +1,9 @@
-"""Membership and key replication without Consul.
+"""The `gateways://` registry: gateways track each other and replicate a key-value store, without an external one.
 
 Peers are discovered by DNS. Each gateway long-polls every peer, which responds as soon as a key changes, or after one
 second. A peer that responds is alive. A returning peer exchanges missed updates in both directions; conflicts are
-last-write-wins. This registry is frozen: it reports what it cannot guarantee, and gets no new features."""
+last-write-wins. This type of registry gets no new features. Where it cannot guarantee that a change is safe, it
+warns."""
 
 from __future__ import annotations
 
@@ -51,9 +52,12 @@ MAX_CHANGES = 5000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Response:
-    """A peer's identity and new changes. `run` changes at each start; the next poll continues at `cursor`. `has_state`
-    is False for a new gateway that still waits for the cluster's state. `outdated` is non-zero if the peer's copy may
-    have missed deletions (`ReplicatedKeys.outdated`)."""
+    """Another gateway's response to a replication poll: its identity, and its new changes.
+
+    - `run`: a random id that changes whenever that gateway starts.
+    - `cursor`: where the next poll continues.
+    - `has_state`: False for a new gateway that still waits for the cluster's state.
+    - `outdated`: non-zero if it was offline so long that it may have missed deletions (`ReplicatedKeys.outdated`)."""
 
     run: str
     member: Member
@@ -64,15 +68,16 @@ class _Response:
 
     @property
     def is_last(self) -> bool:
-        """False if the peer may have held back further changes."""
+        """Whether this response has all of the peer's remaining changes. False if it has reached a size limit, so that
+        more may follow."""
         size = sum(len(change.value or b"") for change in self.changes)
         return len(self.changes) < MAX_CHANGES and size < MAX_CHANGE_BYTES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Peer:
-    """A peer, its address, and the time of its last response. `listed` are the seeds' addresses at which it has
-    responded."""
+    """Another gateway, its address, and the time of its last response. `listed` has the addresses from the configured
+    DNS names at which it has responded."""
 
     member: Member
     endpoint: str
@@ -82,9 +87,15 @@ class _Peer:
 
 @dataclass(eq=False)
 class Replication:
-    """Replication with the peers at `seeds`; this gateway listens on `exchange`. `describe` returns its metadata;
-    `health` returns why it is unhealthy, or "". `has_state` is False until it has had the cluster's state, and
-    `on_discard` gets the keys that an outdated copy has dropped."""
+    """Replicates the registry with the other gateways, and tracks which of them are alive.
+
+    Fields:
+
+    - `seeds`: the `HOST:PORT` names by which the gateways are found. `exchange`: this gateway's listen address.
+    - `describe` returns this gateway's metadata, and `health` why it is unhealthy, or "".
+    - `has_state` returns whether this gateway has ever had the cluster's state.
+    - `on_discard` gets the keys that this gateway drops after a long absence, because the others no longer have
+      them."""
 
     keys: ReplicatedKeys
     link: Link
@@ -98,11 +109,11 @@ class Replication:
     on_discard: Callable[[list[str]], None] = lambda keys: None
     _outdated: int = 0
     _is_complete: bool = False
-    """True once the whole copy of a peer with the cluster's state has been merged, or an operator has confirmed this
-    one."""
+    """Whether the local replica is known to hold the cluster's state. That is so once all keys of a gateway with that
+    state have been merged, or an operator has confirmed the replica."""
     _empty: set[str] = field(default_factory=set)
-    """The addresses that cannot supply the cluster's state: this gateway's own, and those of gateways that wait for it
-    too."""
+    """The addresses from which the cluster's state cannot be fetched: this gateway's own, and those of other new
+    gateways that are waiting for the state themselves."""
     _run: str = field(default_factory=partial(secrets.token_hex, 8))
     _own_endpoint: str = ""
     _responding: set[str] = field(default_factory=set)
@@ -160,7 +171,7 @@ class Replication:
         return standing_among(len(self._heard()), len(self._expected()))
 
     def require_state(self) -> None:
-        """Raises Unavailable unless this copy has the cluster's state, or all gateways are known to be new."""
+        """Raise Unavailable unless the local replica has the cluster's state, or all gateways are known to be new."""
         unknown = sorted(self._seed_addresses() - self._empty - self._duplicates())
         if not self._is_complete and (unknown or self._lookup_error or not self._listed):
             why = self._lookup_error or f"no copy from {', '.join(unknown)}"
@@ -170,7 +181,7 @@ class Replication:
             )
 
     def confirm(self) -> None:
-        """Accept this copy as the cluster's state."""
+        """Treat the local replica as the cluster's complete state, without waiting for other gateways."""
         self._is_complete = True
 
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
@@ -211,7 +222,7 @@ class Replication:
                     async with asyncio.timeout(RETRY_INTERVAL):
                         await self._wake.wait()
 
-    # Discovery
+    # Finding the other gateways by DNS, and tracking which are alive
 
     async def _look_up(self) -> None:
         faults = []
@@ -227,8 +238,10 @@ class Replication:
         return {endpoint for endpoints in self._listed.values() for endpoint in endpoints}
 
     def _duplicates(self) -> set[str]:
-        """The seed addresses that need not respond, because they are second addresses of dual-stack gateways. This is
-        assumed if a name has equally many IPv4 and IPv6 addresses, and all of one family respond."""
+        """The addresses in DNS that need not respond, because they are second addresses of dual-stack gateways.
+
+        A name's gateways count as dual-stack if it has equally many IPv4 and IPv6 addresses, and all addresses of one
+        family respond."""
         duplicates: set[str] = set()
         for endpoints in self._listed.values():
             ipv6 = set(filter(_is_ipv6_endpoint, endpoints))
@@ -241,8 +254,10 @@ class Replication:
         return duplicates
 
     def _prefers(self, current: str, endpoint: str) -> bool:
-        """Whether a gateway that has responded at `endpoint` keeps its `current` one. Alternating between its two
-        address families would reload HAProxy each time. IPv4 wins, because `*` listens only there."""
+        """Whether to keep a gateway's `current` address although it has also responded at `endpoint`.
+
+        Alternating between its IPv4 and IPv6 address would reload HAProxy each time. A working IPv4 address wins,
+        because HAProxy's wildcard `*` listens only on IPv4."""
         return current in self._responding and _is_ipv6_endpoint(endpoint) and not _is_ipv6_endpoint(current)
 
     def _is_scaled_away(self, peer: _Peer) -> bool:
@@ -257,13 +272,13 @@ class Replication:
         }
 
     def _expected(self) -> set[str]:
-        """The names of the gateways that should respond. A forgotten one counts while its address is among the seeds,
-        because it may be running behind a partition."""
+        """The names of the gateways that should respond. A gateway that has been silent for long still counts while DNS
+        lists its address, because it may be running behind a network partition."""
         peers = (name for name, peer in self._peers.items() if not self._is_scaled_away(peer))
         return {*self._heard(), *peers, *(self.gateways.members.keys() - self._peers.keys())}
 
     def _endpoints(self) -> frozenset[str]:
-        """The addresses to poll: those in DNS, and those of live peers that are not."""
+        """The addresses to poll for changes: all that DNS lists, plus those of live gateways that DNS does not list."""
         now = self.clock.now()
         self._inbound = {
             endpoint: at for endpoint, at in self._inbound.items() if now - at < 10 * PEER_TIMEOUT
@@ -289,7 +304,7 @@ class Replication:
                 del self._peers[name]
         return found
 
-    # Polling
+    # Polling the other gateways for changes, and answering their polls
 
     async def _poll_forever(self, session: aiohttp.ClientSession, endpoint: str) -> None:
         cursor = ""
@@ -347,8 +362,8 @@ class Replication:
         keys = set[str]()
         while (response := await self._request(session, endpoint, cursor)).run != self._run:
             if response.outdated and response.outdated < (self._outdated or inf) and self.has_state():
-                # The peer's copy is outdated, so merging it could bring back deleted keys. The peer discards them when
-                # it polls this gateway.
+                # Do not merge from a peer that has been offline for too long: it could bring back deleted keys. That
+                # peer drops such keys when it polls this gateway.
                 await asyncio.sleep(RETRY_INTERVAL)
                 return replace(response, cursor="")
             await self.keys.merge(response.changes)
@@ -373,8 +388,10 @@ class Replication:
         return response
 
     async def _compare(self, outdated: int, keys: set[str]) -> None:
-        """If a peer's copy is newer than this outdated one, drop the keys that it lacks. `keys` and `outdated` describe
-        the peer's copy."""
+        """Drop the keys that a peer lacks, if this replica may have missed deletions and the peer's is more recent.
+
+        `keys` are all of the peer's keys. `outdated` is 0 if the peer is current, or else the newest version that it
+        had before its own long absence."""
         if outdated == 0 or outdated > self._outdated:
             self.on_discard(await self.keys.discard(keep=keys, outdated=outdated))
             self._outdated = outdated
@@ -390,7 +407,8 @@ class Replication:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LONG_POLL_TIMEOUT):
                     await self.keys.changed("", after)
-        # Read these two before the changes, so that they cannot claim a newer state than the changes have.
+        # Read `has_state` and `outdated` before the changes. Otherwise the response could claim to be complete or
+        # current while its changes are not.
         has_state = self.has_state()
         outdated = self._outdated
         changes, latest = await self.keys.changes(after, MAX_CHANGES)
@@ -410,7 +428,7 @@ def _is_ipv6_endpoint(endpoint: str) -> bool:
     return endpoint.startswith("[")
 
 
-# Wire format between gateways of different versions: the keys must not change.
+# The JSON below is exchanged between gateways of different releases, so its field names must not change.
 
 
 def response_json(response: _Response) -> bytes:
@@ -434,7 +452,7 @@ def response_json(response: _Response) -> bytes:
 
 
 def parse_response(raw: bytes, endpoint: str) -> _Response:
-    """The inverse of `response_json`, for the gateway at `endpoint`. Raises Malformed."""
+    """Parse the JSON response of the gateway at `endpoint` to a replication poll. Raises Malformed."""
     try:
         data = json.loads(raw)
         seen = data.get("seen", {})

@@ -1,7 +1,7 @@
-"""Rolls back a recovery from data loss: restores the older state that the registry had before the gateways wrote their
-changes back.
+"""Undoes the automatic recovery from a data loss in the registry.
 
-It covers nodes, policies and bans. API keys stay as they are, so that a revoked key never works again."""
+When the registry reverts to an older state, the gateways write their newer data back. This module restores that older
+state for nodes, policies and bans. API keys stay as they are, so that a revoked key never works again."""
 
 from __future__ import annotations
 
@@ -16,8 +16,11 @@ from nodegate.nodes.registry.recovery.store import NODES_PREFIX
 
 
 async def roll_back(keys: RecoveringKeys, clock: Clock) -> tuple[str, ...]:
-    """Undo the write-back and end the alert; return what was reverted, such as "node eu-1". Raises NotFound without an
-    open report, Refused if that lacks the older values, and Unavailable. After an error it can be repeated."""
+    """Restore the registry's state from before the gateways repaired its data loss, and end the alert about that loss.
+    Returns what was reverted, such as "node eu-1".
+
+    Raises NotFound if no data loss is open, Refused if the older values were not kept, and Unavailable. After an error,
+    the call can be repeated."""
     report = await keys.read_report()
     if report is None:
         raise NotFound("the registry has no open data loss to roll back")
@@ -39,8 +42,9 @@ async def roll_back(keys: RecoveringKeys, clock: Clock) -> tuple[str, ...]:
 
 
 def _value_for_missing(key: str, gateway: str, now: Instant) -> bytes | None:
-    """The value for a key that the older state lacks; None deletes it. Gateways keep a policy or a ban whose key is
-    deleted, so those get a record that ends them."""
+    """The value that a rollback writes for a key that did not exist in the restored state; None deletes the key.
+    Deleting the key of a policy or ban would leave it in force on the gateways, so those get a record that ends
+    them."""
     if key.startswith(POLICIES):
         return record_json(PolicyRecord(by=gateway, at=now))
     if key.startswith(BANS):

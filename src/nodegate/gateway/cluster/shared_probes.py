@@ -36,7 +36,8 @@ class _LocalProbe:
 
 
 class SharedProbes:
-    """One gateway's shared probes. `living` returns the participating gateways; results expire after `max_age`."""
+    """Decides which probes this gateway may skip because another gateway shares its results, and holds the results to
+    share in turn. The callback `living` returns the participating gateways. Results expire after `max_age` seconds."""
 
     def __init__(self, *, me: str, living: Callable[[], Collection[str]], max_age: Seconds) -> None:
         self._me = me
@@ -52,8 +53,10 @@ class SharedProbes:
         self.not_up: dict[str, Mapping[str, str]] = {}
 
     def may_skip(self, node: Node, now: Instant) -> bool:
-        """Return True, and count it, if the due probe may be skipped: a live peer owns the node and probed it
-        successfully within `max_age`, and the latest local probe succeeded too."""
+        """Whether this gateway may skip the node's due probe; a True result is counted as a skip.
+
+        The node must be assigned to another gateway, whose probe succeeded within `max_age`. This gateway's latest own
+        probe must have succeeded too."""
         own = self._own.get(node.id)
         shared_at = self._received.get(node.id)
         if own is None or not own.ok or own.skipped >= OWN_PROBE_PERIOD - 1 or shared_at is None:
@@ -79,8 +82,11 @@ class SharedProbes:
     def receive(
         self, observations: Iterable[SharedObservation], nodes: Mapping[str, Node], now: Instant
     ) -> tuple[list[Observation], list[str]]:
-        """Process a peer's results; return the observations to use, and the ids of nodes to probe immediately.
-        Only a fresh success for the same node record is used, and only if it is newer than a successful local probe."""
+        """Process another gateway's probe results. Returns the results to use here, and the ids of the nodes to probe
+        at once because they failed there.
+
+        A result counts only if it is recent, and both gateways define the node alike. This gateway's latest own probe
+        must also be older, and must have succeeded."""
         accepted: list[Observation] = []
         to_probe: list[str] = []
         for digest, sent in observations:
@@ -105,14 +111,16 @@ class SharedProbes:
                 del known[node_id]
 
     def parse_cursor(self, cursor: str) -> int:
-        """A cursor's sequence number; 0 if the cursor predates this gateway's restart."""
+        """The sequence number of the last probe result that a peer has received, from its `cursor` (`EPOCH:NUMBER`). It
+        is 0 if the cursor predates this gateway's restart."""
         epoch, _, number = cursor.partition(":")
         if epoch == self._epoch and number.isdecimal():
             return int(number)
         return 0
 
     def report(self, cursor: str, now: Instant, not_up: Mapping[str, str] | None) -> ProbeReport:
-        """All unexpired results since the cursor."""
+        """Build the response to a peer's poll: this gateway's unexpired probe results after `cursor`. The node statuses
+        in `not_up` are passed along."""
         after = self.parse_cursor(cursor)
         observations = []
         for number, digest, observation in reversed(self._published.values()):
@@ -127,7 +135,8 @@ class SharedProbes:
 
 
 def _at_distance(observation: Observation, round_trip: Seconds | None) -> Observation:
-    """A peer's observation, with the latency that it would have at this gateway's `round_trip` to the node."""
+    """Adjust the latency in another gateway's probe result to this gateway's distance from the node. The other
+    gateway's network round-trip time is replaced by `round_trip`."""
     if round_trip is None or observation.round_trip is None or observation.latency is None:
         return replace(observation, round_trip=round_trip)
     service_time = max(0.0, observation.latency - observation.round_trip)
@@ -151,7 +160,8 @@ def owner(node_id: str, gateways: Collection[str]) -> str | None:
 
 
 def rendezvous_rank(task: str, gateways: Collection[str], me: str) -> int:
-    """The number of `gateways` ahead of `me`, which is one of them, for a task; the owner has rank 0."""
+    """The place of gateway `me` in the order in which the `gateways`, which include it, take on `task`. The first has
+    rank 0. All gateways compute the same order."""
     mine = _score(me, task), me
     return sum((_score(gateway, task), gateway) > mine for gateway in gateways)
 
@@ -161,8 +171,9 @@ def _score(gateway: str, node_id: str) -> bytes:
 
 
 class SharedObservation(NamedTuple):
-    """A peer's probe result. Its time is relative to when it was sent, because clocks may differ. `fingerprint` is the
-    digest of the node's record on that peer, where the same id may have another URL."""
+    """A probe result from another gateway. Its timestamp is relative to the moment of sending, because clocks may
+    differ. `fingerprint` is a digest of that gateway's definition of the node, where the same id may have another
+    URL."""
 
     fingerprint: str
     observation: Observation
@@ -170,8 +181,8 @@ class SharedObservation(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeReport:
-    """One response. The next poll continues at `cursor`. `not_up` has the status of each node that is not up on that
-    gateway, by id; None if unchanged since the cursor."""
+    """A gateway's response to a poll for its probe results. The next poll continues at `cursor`. `not_up` has the
+    status of each node that is not up on that gateway, by node id; None if unchanged since the last poll."""
 
     cursor: str
     observations: tuple[SharedObservation, ...]
@@ -179,14 +190,15 @@ class ProbeReport:
 
 
 def fingerprint(node: Node) -> str:
-    """The digest by which gateways tell that they probe a node in the same way. Other releases must compute the same
-    value, so it covers neither the node's headers and key nor its pinned address."""
+    """A digest of the node's URL, kind, pool and probe options, by which two gateways tell that they probe the same
+    thing. All releases must compute the same value, so the node's headers, API key and pinned IP address are left
+    out."""
     parts = (node.url, node.kind, node.pool, node.tls_verify, sorted(node.options.items()))
     return hashlib.blake2b(repr(parts).encode(), digest_size=8).hexdigest()
 
 
 # ---- JSON ----------------------------------------------------------------------------------------------
-# Wire format between gateways of different versions: the keys must not change.
+# The JSON below is exchanged between gateways of different releases, so its field names must not change.
 
 
 def report_json(report: ProbeReport) -> bytes:
@@ -200,7 +212,7 @@ def report_json(report: ProbeReport) -> bytes:
 
 
 def read_report(raw: bytes) -> ProbeReport:
-    """The inverse of `report_json`. Raises Malformed."""
+    """Parse another gateway's JSON response with its probe results. Raises Malformed."""
     try:
         document = json.loads(raw)
         not_up = document.get("others")

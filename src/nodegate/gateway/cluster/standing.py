@@ -1,8 +1,9 @@
 """Decides which other gateways may serve as clients' home gateways. Pure.
 
-A home gateway serves its clients with its own copy of the nodes, keys and suspensions. So a gateway *excludes* a peer
-that is *behind* it: one that is dead, or has a worse connection to the registry. The comparison is relative, so an
-outage of the whole registry excludes nobody, and a gateway that is cut off itself excludes no working one."""
+A home gateway serves its clients with its own copy of the nodes, API keys and suspensions, so that copy must be
+current. A gateway therefore excludes a peer (forwards no clients to it) if the peer is dead, or has a worse connection
+to the registry than the gateway itself. So an outage of the whole registry excludes nobody, and a gateway that is cut
+off excludes no working peer."""
 
 from __future__ import annotations
 
@@ -27,22 +28,23 @@ class Standing(IntEnum):
 
     CUT_OFF = 1
     HALF = 2
-    """With `gateways://`: the gateway reaches exactly half of all gateways, including itself."""
+    """The gateway reaches exactly half of all gateways, counting itself. This occurs only with the registry that the
+    gateways replicate (`gateways://`)."""
     CONNECTED = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The decision whether another gateway is excluded. `contradicted_at` is the time since which all evidence has
-    contradicted the decision; None if the latest evidence does not."""
+    """Whether this gateway has stopped forwarding clients to another gateway. `contradicted_at` is the time since which
+    every check has suggested the opposite; None if the latest check did not."""
 
     is_excluded: bool = False
     contradicted_at: Instant | None = None
 
 
 def standing_among(heard: int, expected: int) -> Standing:
-    """With `gateways://`: the standing of a gateway that reaches `heard` of the `expected` gateways, counting
-    itself."""
+    """Rate a gateway's connection to the replicated registry (`gateways://`) by whether it reaches a majority. It
+    reaches `heard` of the `expected` gateways, counting itself."""
     if 2 * heard == expected:
         return Standing.HALF
     return Standing.CONNECTED if 2 * heard > expected else Standing.CUT_OFF
@@ -55,11 +57,13 @@ def is_behind(own: Standing, other: Member, heartbeat: Heartbeat | None) -> bool
             return heartbeat.standing < own
         if own is Standing.CUT_OFF:
             return None
-        # In an even split, both halves accept changes, so each misses those of the other.
+        # When a partition splits the cluster evenly, both halves accept changes. So a gateway in the other half misses
+        # this half's changes.
         return own is Standing.HALF and not other.alive
     if _is_from(other, heartbeat):
         return True
-    # Release 0.6.0 writes no heartbeats. The list of members is reliable only if this gateway is not cut off.
+    # The other gateway sends no heartbeats, as in release 0.6.0, so go by the member list. That list proves a gateway
+    # dead only if this gateway is not cut off itself.
     if other.alive:
         return False
     return None if own is Standing.CUT_OFF else True
@@ -68,12 +72,14 @@ def is_behind(own: Standing, other: Member, heartbeat: Heartbeat | None) -> bool
 def judge(
     before: Verdict, own: Standing, other: Member, heartbeat: Heartbeat | None, now: Instant
 ) -> Verdict:
-    """Update the verdict on the `other` gateway. It changes only after the evidence has contradicted it for long
-    enough."""
+    """Decide again whether clients may be forwarded to the `other` gateway. The previous decision (`before`) is
+    reversed only after every check has contradicted it for a grace period."""
     if is_behind(own, other, heartbeat) in {None, before.is_excluded}:
         return Verdict(before.is_excluded)
     since = now if before.contradicted_at is None else before.contradicted_at
-    if heartbeat is not None and _is_from(other, heartbeat):  # it may have died before this daemon started
+    if heartbeat is not None and _is_from(other, heartbeat):
+        # Count the grace period from when the other gateway's heartbeats became overdue, which may be before this
+        # daemon started.
         since = min(since, Instant(now - heartbeat.age + SILENT_AFTER))
     if now - since >= (READMIT_AFTER if before.is_excluded else GRACE):
         return Verdict(not before.is_excluded)
@@ -81,14 +87,14 @@ def judge(
 
 
 def keeps_lease(own: Standing, heartbeats: Iterable[Heartbeat]) -> bool:
-    """Whether gateways of release 0.6.0 may forward clients to this one. That release ignores standings, and goes by a
-    lease entry instead. So a gateway that is cut off renews its lease only if the others' `heartbeats` show a general
-    outage."""
+    """Whether this gateway should renew its lease, the table entry that lets gateways of release 0.6.0 forward clients
+    to it. A gateway that is cut off from the registry renews it only if the `heartbeats` show that all others are cut
+    off too."""
     standings = {each.standing for each in heartbeats if each.age < SILENT_AFTER}
     return own is not Standing.CUT_OFF or standings == {Standing.CUT_OFF}
 
 
 def _is_from(member: Member, heartbeat: Heartbeat | None) -> bool:
-    """Whether the heartbeat is from the member's current daemon. A rollback to a release without heartbeats leaves an
-    earlier daemon's behind."""
+    """Whether the heartbeat comes from the daemon that the `member` gateway runs now. After a downgrade to a release
+    without heartbeats, the last heartbeat of the replaced daemon stays visible."""
     return heartbeat is not None and heartbeat.started == int(member.started_at or 0)
