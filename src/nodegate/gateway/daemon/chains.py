@@ -1,4 +1,5 @@
-"""Each pool's chain, persisted in a file across restarts and shared in a per-gateway record across the cluster."""
+"""Remembers which blockchain each pool is on. The records are kept in a file across restarts, and shared with the other
+gateways of a cluster."""
 
 from __future__ import annotations
 
@@ -20,11 +21,13 @@ from nodegate.core.facts import ReconcileFacts
 log = logging.getLogger("nodegate.daemon")
 
 MAX_FORMER_POOLS = 1000
-"""Maximum number of removed pools to remember: a node source may be empty for a while, or keep inventing names."""
+"""The maximum number of removed pools whose chains are remembered. They are kept because service discovery may list no
+nodes for a while, and limited because it may keep producing new pool names."""
 
 
 class ChainRecord(BaseModel):
-    """A pool's chain, since when it has it (seconds since the epoch), and whether an operator set it."""
+    """The blockchain that a pool is on. `since` is when that was recorded, in epoch seconds. `configured` is True if an
+    operator set the chain, and False if it was taken from the pool's nodes."""
 
     model_config = ConfigDict(frozen=True, allow_inf_nan=False)
 
@@ -34,24 +37,31 @@ class ChainRecord(BaseModel):
 
     @property
     def precedence(self) -> tuple[bool, float, str]:
-        """The sort key for merging records, the same on all gateways. The greatest wins: the most recently configured
-        chain, else the earliest elected one."""
+        """The sort key by which all gateways pick the same one of two conflicting records; the greatest wins.
+
+        A chain set by an operator beats one taken from the nodes. Of two set by operators, the newer wins. Of two taken
+        from the nodes, the older wins."""
         if self.configured:
             return True, self.since, self.chain
         return False, -self.since, self.chain
 
 
 class _Document(BaseModel):
-    """The file, and a gateway's record in the cluster. Keys are `POOL/KIND`: each kind names chains in its own way."""
+    """The pools' chains, as stored on disk and published to other gateways. The keys of `pools` are `POOL/KIND`,
+    because each kind of node names chains in its own way."""
 
     version: Literal[1]
     pools: dict[str, ChainRecord]
 
 
 class ChainMemory:
-    """The chains of all pools. `peers` returns the peers' documents, or None before the first sync. `faults` explains
-    why the file cannot be written; the chains stay active in memory. `conflicts` lists the pools that a peer has
-    configured differently."""
+    """Remembers which blockchain each pool is on, in a file and across the cluster.
+
+    Attributes:
+
+    - `peers` returns the other gateways' records, or None until they have been read.
+    - `faults` says why the file cannot be written. The chains still apply from memory.
+    - `conflicts` describes the pools that another gateway has configured with a different chain."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -63,7 +73,8 @@ class ChainMemory:
         self.conflicts: tuple[str, ...] = ()
 
     def load(self) -> None:
-        """Read the file; blocks. An unreadable file is set aside, and its pools elect their chains again."""
+        """Read the pools' saved chains from disk; blocks. An unreadable file is renamed, and the pools then take their
+        chains from their nodes again."""
         try:
             if (text := read_private(self._file)) is not None:
                 self._saved = _Document.model_validate_json(text).pools
@@ -77,7 +88,8 @@ class ChainMemory:
                 set_aside(self._file)
 
     def recall(self, kinds: Mapping[str, str]) -> dict[str, str]:
-        """The chains of the pools with these `kinds`, by pool, after merging the other gateways' records."""
+        """Merge the other gateways' records, and return each pool's remembered chain. `kinds` maps the names of the
+        current pools to their kinds."""
         keys = {pool: _key(pool, kind) for pool, kind in kinds.items()}
         for document in (self.peers() or {}).values():
             theirs = _peer_records(document)
@@ -87,9 +99,10 @@ class ChainMemory:
         return {pool: self._records[key].chain for pool, key in keys.items() if key in self._records}
 
     def learn(self, facts: ReconcileFacts, kinds: Mapping[str, str]) -> None:
-        """Record the pools' chains from the evaluated `facts`. A configured chain is recorded only when a node is on
-        it, so a corrected typo leaves no trace, and only once per run, so gateways with different settings do not
-        flap."""
+        """Record each pool's chain from the health evaluation in `facts`.
+
+        A chain from the settings is recorded only once a node is on it, so that a corrected typo leaves no trace. It is
+        also recorded only once per run, so that gateways with different settings do not keep overwriting each other."""
         conflicts = []
         for pool, view in facts.health.pools.items():
             if view.chain is None:
@@ -107,7 +120,8 @@ class ChainMemory:
                 )
             elif _has_node_on(view.chain, pool, facts):
                 self._configured.add(key)
-                # The new record must win even if the other gateway's clock is ahead.
+                # Date the new record after the known one, so that it wins even if that came from a gateway whose clock
+                # is ahead.
                 since = facts.now if known is None else max(facts.now, known.since + 1)
                 self._put(key, ChainRecord(chain=view.chain, since=since, configured=True))
         self.conflicts = tuple(conflicts)
@@ -117,7 +131,7 @@ class ChainMemory:
                 del self._records[key]
 
     def document(self) -> bytes | None:
-        """All records as JSON; None without any."""
+        """The chains of all pools as a JSON document; None if none is known."""
         if not self._records:
             return None
         return _Document(version=1, pools=self._records).model_dump_json().encode()

@@ -11,8 +11,8 @@ SLEW_RATE = 0.2
 minutes; ages and intervals are off by this fraction meanwhile, which is harmless."""
 
 CONFIRM_AFTER = 3600.0
-"""Seconds after the daemon's start during which the system's time is not trusted, because a machine may boot with a
-wrong one."""
+"""Seconds after the daemon's start during which the system clock is not trusted for expiring stored data, because a
+machine may boot with the wrong time."""
 
 
 class SystemClock:
@@ -23,24 +23,26 @@ class SystemClock:
 
 
 class CheckedSystemClock(SystemClock):
-    """The system's time, plus a `confirmed` time that is checked against the `steady` clock."""
+    """The system clock, with an extra method `confirmed` for a time that is safe against forward jumps of that
+    clock."""
 
     def __init__(self, steady: SteadyClock) -> None:
         self._steady = steady
         self._started = time.monotonic()
 
     def confirmed(self) -> Instant:
-        """A time that has certainly passed, even if the system clock has jumped ahead; 0 during `CONFIRM_AFTER`. It
-        decides when stored data expires (`ports.retention_time`)."""
+        """A time that has certainly passed, even if the system clock has jumped ahead. It is used to decide which
+        stored data has expired. For the first `CONFIRM_AFTER` seconds after the start it is 0, so nothing expires."""
         if time.monotonic() - self._started < CONFIRM_AFTER:
             return Instant(0.0)
         return min(self.now(), self._steady.now())
 
 
 class SteadyClock:
-    """Seconds since the epoch without jumps: a corrected system clock must not look like an outage.
+    """A clock in epoch seconds that never jumps, so that a correction of the system clock does not look like an outage.
 
-    It is for durations. Blocks, certificates, dates and other processes' times are compared with `system`."""
+    Use it for durations. To compare with outside times, such as those of blocks, certificates, dates or other
+    processes, use its attribute `system`."""
 
     def __init__(self) -> None:
         self.system = CheckedSystemClock(self)

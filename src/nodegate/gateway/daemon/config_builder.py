@@ -36,14 +36,16 @@ class DesiredConfigBuilder:
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()
         self._paid: frozenset[str] = frozenset()
-        # These pools are configured for third parties in advance, and stay so. Thus neither the first registration nor
-        # the last volunteer's departure needs a reload.
+        # The pools whose HAProxy config supports third parties' nodes. The registration page's pools are included from
+        # the start, and no pool is ever removed. So neither the first volunteer's arrival nor the last one's departure
+        # needs a reload.
         self._open_to_third_parties = frozenset(portal_pools(settings) if settings.portal.listen else ())
         self._chosen_nodes: dict[str, frozenset[str]] = {}
         self._crowded: frozenset[str] = frozenset()
 
     def learn(self, nodes: Sequence[Node]) -> None:
-        """Record the upstream paths, headers, metering and audits that the current `nodes` need."""
+        """Record what the current `nodes` require of their pools' HAProxy config: URL paths, custom headers, counting
+        of providers' calls, and audits of third parties."""
         self._driver.set_nodes(nodes)
         self._paths = upstream_paths(nodes, self._paths)
         self._headers = custom_header_names(nodes, self._paths, self._settings)
@@ -56,8 +58,10 @@ class DesiredConfigBuilder:
         }
 
     def desired(self, shared: SharedRoutes, sharing: Sharing, running: Routing | None = None) -> StaticConfig:
-        """The desired static config; `sharing` has HAProxy's peer settings. Which pools are too large for lanes is
-        decided when HAProxy starts or has to reload anyway, and when a pool has grown far too large."""
+        """The static config that HAProxy should have; `sharing` has its settings for other gateways.
+
+        Very large pools get no lanes. To avoid reloads, that set of pools is updated only when HAProxy starts or
+        reloads anyway, or when a pool has grown far too large."""
         config = self._build(shared, sharing, self._crowded)
         crowded = self._memo.call(crowded_pools, shared.inventory)
         if crowded == self._crowded:
@@ -88,7 +92,8 @@ class DesiredConfigBuilder:
         return self._driver.static_config(pools, traffic, guarded, shared.routes)
 
     def _traffic(self, pool: str, kind: str, *, routed: bool) -> Traffic:
-        """The pool's traffic profile; `routed` means that services' routes lead to it."""
+        """Describe how HAProxy must handle the pool's requests. `routed` is True if a route that a service has
+        published in the registry leads to the pool."""
         default = adapter_of(kind).traffic
         needs_host = not routed and bool(named_pools(self._settings, [pool], None))
         rewrites_host = needs_host and self._driver.needs_second_trip(http2=default.http2)
@@ -110,8 +115,10 @@ class DesiredConfigBuilder:
 
 
 def _needs_once_lane(traffic: Traffic, *, is_crowded: bool) -> bool:
-    """Whether a pool without a policy gets a second lane, for the requests that must not be sent twice."""
-    # In a pool whose requests pass through HAProxy twice, only that lane can move such a request off a dead node.
+    """Whether a pool without a policy gets an extra lane for the requests that must not be sent twice. `is_crowded`
+    means that the pool has too many nodes for lanes."""
+    # Rewriting the Host header sends each request through HAProxy twice. In such a pool, only the extra lane can move a
+    # non-repeatable request from a dead node to another one.
     if traffic.rewrites_host:
         return True
     return (traffic.method_key is None or traffic.metered) and not is_crowded

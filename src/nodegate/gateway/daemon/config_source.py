@@ -1,4 +1,4 @@
-"""nodegate.toml of a running gateway: loads it again, and notices when it or a file that it names has changed."""
+"""Reloads a running gateway's nodegate.toml, and notices changes of that file and of the files that it names."""
 
 from __future__ import annotations
 
@@ -31,8 +31,10 @@ class LoadedConfig:
 
 @dataclass(eq=False)
 class ConfigSource:
-    """`read` returns the settings of the file at `path`, with the variables and options of `nodegate up` applied.
-    It also activates the kind files that belong to it."""
+    """The nodegate.toml of a running gateway, which can be read again for a reload.
+
+    The callback `read` returns the file's settings, with the environment variables and options of `nodegate up`
+    applied. It also activates the kind files (definitions of node kinds) that belong to these settings."""
 
     path: Path
     read: Callable[[], Settings]
@@ -45,8 +47,11 @@ class ConfigSource:
         return LoadedConfig(settings=settings, digests=self._digests(files))
 
     def load(self, kinds: Mapping[str, str]) -> LoadedConfig:
-        """Read and validate the files again; `kinds` are those of the running pools. Blocks. Raises BadDocument, also
-        for an invalid policy, which a start would replace by the shipped one. The active kind files stay the same."""
+        """Read and validate the configuration files again, without activating anything. `kinds` maps the running pools
+        to their kinds. Blocks.
+
+        Raises BadDocument for an invalid file. That includes an invalid policy, although a start would fall back to the
+        shipped policy."""
         with kind_files_on_trial():
             return self._load(kinds)
 
@@ -67,7 +72,8 @@ class ConfigSource:
 
     def changed(self, loaded: LoadedConfig) -> list[Path]:
         """The files whose content differs from what was `loaded`. Only those with a new timestamp are read."""
-        system = system_ca_bundle()  # ignored: package updates change it, but seldom for a node's CA
+        # Ignore the system's CA bundle: package updates change it, but seldom in a way that affects a node.
+        system = system_ca_bundle()
         paths = [path for path in loaded.digests if path != system]
         paths += kind_paths(loaded.kind_files.folder).values()
         return [path for path, digest in self._digests(paths).items() if digest != loaded.digests.get(path)]

@@ -1,5 +1,5 @@
-"""The daemon's job for clients' connections: it closes idle and banned connections and unwanted uploads, and reports
-addresses whose connections are refused."""
+"""Watches clients' connections to HAProxy. It closes idle connections, those of banned clients, and unwanted uploads.
+It also reports the addresses that exceed their connection limits."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ MAX_REPORTED = 10
 
 
 class ConnectionWatch:
-    """Checks the clients' connections regularly. An address is reported once, and again after a minute without
-    refusals."""
+    """Regularly closes unwanted client connections, and reports the addresses whose connections HAProxy refuses. An
+    address is reported once, and again only after it has had a minute without refusals."""
 
     def __init__(
         self, context: GatewayContext, connections: ClientConnections, uploads: ClientUploads

@@ -1,4 +1,5 @@
-"""Runs the rounds that compare each pool's nodes, and keeps their results across restarts."""
+"""Regularly compares the data of each pool's nodes, to find nodes with wrong data. The results are kept across
+restarts."""
 
 from __future__ import annotations
 
@@ -40,14 +41,15 @@ log = logging.getLogger("nodegate.daemon")
 TICK_INTERVAL = 0.25
 """Seconds between two checks whether a round of comparisons is due."""
 TICK_INTERVAL_PER_NODE = 0.0002
-"""The same interval per node, which applies to large fleets, because each check reads every node's latest probe."""
+"""In a large fleet, the interval between checks whether a comparison is due grows to this many seconds times the number
+of nodes. The reason is that each check reads every node's latest probe."""
 
 MAX_CONCURRENT_NODES = 64
 """The maximum number of nodes that are checked at once, in all pools together."""
 
 PROBE_STEP_INTERVAL = 0.03
-"""Seconds between two non-urgent requests to nodes, in all pools together. The tests of hundreds of new nodes would
-otherwise delay health checks and comparisons by many seconds."""
+"""Seconds between two non-urgent requests that test nodes' data, in all pools together. Without this pacing, testing
+hundreds of new nodes would delay health checks and comparisons by many seconds."""
 
 MAX_CONNECTION_AGE = 900.0
 """Seconds for which a connection to a node is reused. This can be long, because the probes detect a node that accepts
@@ -67,8 +69,8 @@ class _PoolRecord(BaseModel):
 
 
 def _file_types(checks: Iterable[type[DataChecks[Any]]]) -> tuple[type[_PoolRecord], Any]:
-    """Create the pydantic models of a pool's record and of the whole file. The record has a list of stored findings for
-    each type of `checks`."""
+    """Create the pydantic models for consensus.json: one for a pool's record, and one for the whole file. A pool's
+    record gets a list of per-node results for each class in `checks` that stores any."""
     stored = dict(each.stored for each in checks if each.stored)
     lists: dict[str, Any] = {key: (GenericAlias(tuple, (entry, ...)), ()) for key, entry in stored.items()}
     record = create_model("Record", __base__=_PoolRecord, **lists)
@@ -77,12 +79,14 @@ def _file_types(checks: Iterable[type[DataChecks[Any]]]) -> tuple[type[_PoolReco
 
 
 class ConsensusChecker:
-    """Compares the nodes of each pool. The reconciler passes its facts through `apply`, and `run` schedules the
-    comparisons. This object is also the `Link` through which the pools send their requests.
+    """Compares the data of each pool's nodes. `run` schedules the comparisons, and `apply` hands their results to the
+    reconciler. The comparisons send their requests to nodes through this object.
 
-    `subject` returns a node's probe target. `count_calls` gets the calls sent to a node, for its quota, and `wake`
-    requests a reconciliation. The `idle_pools` are checked less often. `faults` explains why the file cannot be
-    written; the results stay active in memory."""
+    - `subject` (callback) returns how to reach a node.
+    - `count_calls` (callback) counts the calls sent to a node against its provider's quota.
+    - `wake` (callback) requests a reconciliation.
+    - `idle_pools` names the pools that are compared less often.
+    - `faults` says why the results cannot be saved. They still apply from memory."""
 
     def __init__(
         self,
@@ -113,7 +117,7 @@ class ConsensusChecker:
         self.faults: tuple[str, ...] = ()
 
     def load(self) -> None:
-        """Read the file; blocks. An unreadable file is set aside."""
+        """Read the comparison results saved before the restart; blocks. An unreadable file is renamed and ignored."""
         try:
             if (text := read_private(self._file)) is not None:
                 self._saved = self._document_type.model_validate_json(text).pools
@@ -125,7 +129,8 @@ class ConsensusChecker:
                 set_aside(self._file)
 
     def inherit(self, previous: ConsensusChecker, unchanged: Collection[str]) -> None:
-        """After a reload: keep the pools' states, with the results of the `unchanged` nodes."""
+        """After a reload of the settings, take over each pool's comparison state from the `previous` checker. Results
+        about single nodes are kept only for the node ids in `unchanged`."""
         self._pools = {
             name: replace(pool, link=self, settings=self._settings.pool(name), checks=copy(pool.checks))
             for name, pool in previous._pools.items()
@@ -141,8 +146,8 @@ class ConsensusChecker:
             pool.checks.forget(node_ids)
 
     def apply(self, facts: ReconcileFacts, with_clients: Collection[str] = ()) -> ReconcileFacts:
-        """Add each pool's consensus to `facts`, whose health must be that from probes alone. `with_clients` are
-        the ids of the nodes that have served clients lately."""
+        """Return `facts` with the results of comparing each pool's nodes added. The health in `facts` must come from
+        probes alone. `with_clients` has the ids of the nodes that have served clients lately."""
         views = dict(facts.health.pools)
         providers = by_pool(node for node in facts.index.providers if node.kind in self._checks)
         pools = {}
@@ -154,7 +159,8 @@ class ConsensusChecker:
             pool = self._pools.get(name)
             if pool is None or (pool.view.chain is not None and pool.view.chain != view.chain):
                 pool = self._restore(view, facts.criteria[name], nodes)
-            if type(pool.checks) is not self._checks[nodes[0].kind]:  # nodes of another kind have taken over
+            if type(pool.checks) is not self._checks[nodes[0].kind]:
+                # The pool's nodes are of another kind now, so start over with that kind's checks.
                 pool.checks = self._checks[nodes[0].kind]()
             pool.view = view
             pool.criteria = facts.criteria[name]
@@ -162,9 +168,12 @@ class ConsensusChecker:
             pool.candidates = candidates_of(pool.nodes, facts, with_clients)
             if ejected := pool.state.disputes.ejected:
                 serving = {node.id for node in nodes if node.intent is Intent.SERVE}
-                if len(serving) == 1 and serving <= ejected:  # the operator has made it the only node
+                # If the operator has left an ejected node as the pool's only one, clear its record so that it can
+                # serve.
+                if len(serving) == 1 and serving <= ejected:
                     pool.state = pool.state.without(serving)
-            # The first node to be probed must not define the pool's history alone.
+            # Hold comparisons back until the pool has an agreed height. Otherwise the first node to be probed would
+            # alone define which blocks are correct.
             pool.is_probed = pool.is_probed or view.height is not None
             pools[name] = pool
             consensus = pool.checks.report(pool, pool.state.consensus(pool.candidates))
@@ -192,7 +201,8 @@ class ConsensusChecker:
             pool.nodes = [with_standby_quota(node) if node.id in idle else node for node in nodes]
 
     async def run(self) -> None:
-        """Run each pool's rounds and tests until cancelled. A slow pool does not delay the others."""
+        """Until cancelled, start the comparisons of each pool's nodes, and the tests of single nodes, when they are
+        due. A slow pool does not delay the others."""
         rounds: dict[str, asyncio.Task[None]] = {}
         tests: dict[str, asyncio.Task[None]] = {}
         async with (
@@ -218,13 +228,15 @@ class ConsensusChecker:
         await pool.run_round(planned)
         old = before.history
         new = pool.state.history
-        # After a start, the persistent cache is bypassed until the nodes have confirmed the stored history.
+        # Request a reconciliation when the pool's known chain history changes or is confirmed. After a start, the
+        # persistent cache is bypassed until the nodes have confirmed the stored history.
         history_changed = (new.identity, new.is_current) != (old.identity, old.is_current)
         if history_changed or pool.state.disputes.open or before.disputes.open:
             self._wake()
 
     async def _run_test(self, pool: CheckedPool, test: NodeTest[object]) -> None:
-        """Keep the test's finding, unless the chain was reset or the node has left meanwhile."""
+        """Run a test of one node, and store its result. The result is dropped if the pool's chain was reset or the node
+        has left meanwhile."""
         node, run = test
         checks = pool.checks
         identity = pool.state.history.identity
@@ -265,7 +277,8 @@ class ConsensusChecker:
                 timeout = self._settings.probe.timeout
                 deadline = Deadline.within(timeout, grace=timeout)
                 result, calls = await converse(conversation(node), node, self._exchanger, target, deadline)
-            except Unavailable:  # a local failure, which the probes log
+            except Unavailable:
+                # This machine has failed, not the node. The health probes log such failures.
                 return None
             except Exception as error:  # a plug-in or a kind file must not stop the checks of other pools
                 if node.kind not in self._failing_kinds:
@@ -276,10 +289,11 @@ class ConsensusChecker:
         self._count_calls(node_id, calls)
         return result
 
-    # Persistence
+    # Saving the comparison results, and restoring them after a restart
 
     def _restore(self, view: PoolView, criteria: Criteria, nodes: Sequence[Node]) -> CheckedPool:
-        """The pool's state from an earlier run. Ejected nodes stay out until they pass their checks."""
+        """Create a pool's comparison state from what was saved before the restart, if it is for the same chain. Nodes
+        that were ejected stay out until they pass their checks."""
         record = self._saved.get(view.pool)
         now = self._clock.now()
         checks = self._checks[nodes[0].kind]()

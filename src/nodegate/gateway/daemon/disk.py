@@ -1,4 +1,5 @@
-"""Upkeep of the state directory: the reserve for a full disk, damaged files, and what crashes leave behind."""
+"""Maintains the state directory: keeps spare files for writing on a full disk, repairs or reports damaged files, and
+deletes temporary files that crashes have left."""
 
 from __future__ import annotations
 
@@ -23,13 +24,15 @@ log = logging.getLogger("nodegate.daemon")
 
 CHECK_INTERVAL = 1.0
 UPKEEP_INTERVAL = 5.0
-"""Seconds between two runs of the costlier upkeep, which lists directories."""
+"""Seconds between two runs of the maintenance that has to list directories, which is too costly for every check."""
 
 COPIES = 4
-"""The number of spare files for each file that can be large. Each spare allows at least one write on a full disk."""
+"""How many spare files are preallocated for each state file that can be large. Each spare allows at least one write on
+a full disk."""
 SMALL_SPARES = 12
 SMALL_BYTES = 3_000
-"""The size of the spare files for all files that stay small. With its slack, each takes one disk block."""
+"""The size of each spare file that is preallocated for writing small state files on a full disk. With the extra room
+that the reserve adds, each takes one disk block."""
 MIN_LARGE_BYTES = 32_768
 
 _REBUILT = re.compile(r"(?:consensus\.json|histories\.json|shared-registry\.db)\..*")
@@ -42,8 +45,8 @@ FAULT_LIFETIME = 7 * 86_400.0
 
 
 class DiskWatch:
-    """Maintains one state directory. `faults` and `notes` are its findings. It also checks the `databases`, which
-    nothing else reads regularly."""
+    """Regularly checks and repairs one state directory. Problems appear in `faults`, and harmless findings in `notes`.
+    It also checks the `databases` given to the constructor for damage, because nothing else reads them regularly."""
 
     def __init__(
         self,
@@ -75,10 +78,10 @@ class DiskWatch:
             await sleep(CHECK_INTERVAL)
 
     def _look(self, now: float) -> tuple[list[str], Sequence[ReplicatedKeys]]:
-        """Repair what can be repaired, and update `notes`. Return the faults, and the databases to check now.
-        Blocks."""
-        # Unchanged files are still read at each upkeep, because a failing disk can corrupt them without changing their
-        # metadata.
+        """Check the state directory once, repair what can be repaired, and update `notes`. Returns the faults found,
+        and the databases that are due for a check. Blocks."""
+        # Read the files every `UPKEEP_INTERVAL` even if they look unchanged, because a failing disk can corrupt them
+        # without changing their metadata.
         must_read = self._have_files_changed() or bool(self.faults) or now >= self._upkeep_at
         faults = list(self._restore())
         if now >= self._upkeep_at:
@@ -102,7 +105,8 @@ class DiskWatch:
         return faults, self._databases if must_read else ()
 
     def _token_faults(self) -> list[str]:
-        """Read the tokens. An empty metrics token is only a note: scrapes go on, and no command needs the file."""
+        """Return the problems with the admin API's token files. An empty metrics token is only a note, not a fault:
+        scrapes keep working, and no command needs that file."""
         problems = {token.path: text for token in self._tokens() if (text := token.fault())}
         metrics_token = self._state.metrics_token
         is_harmless = metrics_token in problems and _is_empty_token(metrics_token)
@@ -128,7 +132,7 @@ class DiskWatch:
 
     def _keep_up(self) -> None:
         folders = (self._state.path, self._paths.directory, self._paths.map_file(NODES).parent)
-        with suppress(OSError):  # the disk is full, which is reported
+        with suppress(OSError):  # a full disk is reported by another check
             self._set_aside = sorted(path for folder in folders for path in folder.glob(f"*{DAMAGED}*"))
             for folder in folders:
                 delete_drafts(folder, time.time())
@@ -144,7 +148,8 @@ class DiskWatch:
 
 
 def report_damaged(path: Path, *, age: float) -> tuple[bool, str]:
-    """Return whether a file that was set aside `age` seconds ago is a fault, and what `status` says about it."""
+    """Describe a damaged file that was moved to `path` `age` seconds ago. Returns whether it counts as a fault, and the
+    message for `nodegate status`."""
     original = path.name.rpartition(DAMAGED)[0]
     if _is_empty_token(path):
         return False, f"{original} was empty, so it has a new token; you can delete {path}"
@@ -163,7 +168,8 @@ def _is_empty_token(path: Path) -> bool:
 
 
 def _spares_for(large_files: Iterable[Path]) -> dict[str, int]:
-    """The sizes of a pool's spare files, by name. A file may grow by a quarter while the disk is full."""
+    """The names and sizes of the spare files to preallocate for writing on a full disk: some small ones, and several
+    for each of the `large_files`. The latter leave room for the file to grow by a quarter."""
     sizes = {f"small-{number}": SMALL_BYTES for number in range(SMALL_SPARES)}
     for path in large_files:
         size = MIN_LARGE_BYTES

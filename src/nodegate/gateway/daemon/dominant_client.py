@@ -1,6 +1,6 @@
-"""Watches for a private address that sends nearly all requests: probably a proxy or NAT that the settings do not name.
+"""Detects a private address that sends nearly all requests, which is probably a proxy or NAT missing from the settings.
 
-Such an address is not banned automatically. HAProxy's map file holds it across restarts.
+Such an address is exempt from automatic bans. It is kept in one of HAProxy's map files, and so survives restarts.
 """
 
 from __future__ import annotations
@@ -27,14 +27,16 @@ WINDOW = 1000
 
 
 class DominantClient:
-    """Detects a dominant client, keeps HAProxy's map of it up to date, and supplies `context.client_notes`."""
+    """Detects a private address that sends nearly all requests, and exempts it from HAProxy's automatic bans. It also
+    supplies the operator's warning about that address (`context.client_notes`)."""
 
     def __init__(self, context: GatewayContext, driver: HaproxyDriver) -> None:
         self._context = context
         self._driver = driver
         self._clients: deque[str] = deque(maxlen=WINDOW)
         gateway = context.settings.gateway
-        named = (*gateway.trusted_proxies, *gateway.proxy_protocol)  # the operator may just have listed it
+        # Forget the stored dominant address if the operator has since listed it as a proxy.
+        named = (*gateway.trusted_proxies, *gateway.proxy_protocol)
         stored = {
             address: mark
             for address, mark in _stored_entries(driver).items()
@@ -46,10 +48,11 @@ class DominantClient:
         context.client_notes = self.notes
 
     def observe(self, clients: Iterable[str], joined_pools: Container[str] = ()) -> None:
-        """Add the clients of some requests, and evaluate again, since the policies may have changed too.
+        """Add the client addresses of some sampled requests, and decide again which address is dominant, if any. The
+        policies may have changed, so this is done even without new requests.
 
-        `joined_pools` are the addresses of the community pools that this gateway has joined. Those pools' own calls are
-        not among `clients`, so such an address stays dominant only because of its other requests."""
+        `joined_pools` has the addresses of other gateways that use this one as a volunteer's node. Their calls in that
+        role are not among `clients`, so only their other requests can keep them dominant."""
         self._clients.extend(clients)
         before = self._address
         is_pool = before in joined_pools and len(self._clients) < dominance.MIN_REQUESTS
@@ -66,7 +69,8 @@ class DominantClient:
             )
 
     async def lift_automatic_ban(self, bans: Iterable[Ban]) -> None:
-        """Lift a ban that HAProxy imposed before the address was recognised. An operator's ban stays."""
+        """Lift the automatic ban of the dominant client, if HAProxy imposed one before that address was recognised as a
+        likely proxy. An operator's ban stays."""
         if self._address is None:
             return
         key = client_network(self._address)
@@ -78,8 +82,8 @@ class DominantClient:
     def notes(self) -> tuple[str, ...]:
         if self._address is None:
             return ()
-        # The address keeps the rights of a local client, because a single validator on another host looks the same as a
-        # proxy.
+        # Warn if the address may call restricted methods as a local client. That right is not withdrawn, because a
+        # single validator on another host looks the same as a proxy.
         policies = (each.loaded.policy for each in self._context.policies.in_use())
         is_local = any(
             each.has_restricted_methods and is_within(self._address, each.client.local) for each in policies
@@ -100,8 +104,8 @@ class DominantClient:
     def _wanted_entries(self) -> Mapping[str, str]:
         if self._address is not None:
             return {self._address: Mark.PROXY.value}
-        # Exempt all private networks until there are enough samples. The first requests may be a burst of bad ones, for
-        # which HAProxy would ban a proxy.
+        # Exempt all private networks from automatic bans until enough requests have been sampled. Otherwise an early
+        # burst of bad requests could get a proxy banned.
         if len(self._clients) < dominance.MIN_REQUESTS:
             return dict.fromkeys(dominance.PRIVATE_NETWORKS, Mark.UNDECIDED.value)
         return {}
@@ -113,7 +117,8 @@ class DominantClient:
 
 
 def _stored_entries(driver: HaproxyDriver) -> dict[str, str]:
-    """The entry of the previous run's dominant address, if any."""
+    """Read the dominant client's address from the HAProxy map file that the previous daemon left. Returns that one map
+    entry, or an empty dict."""
     with suppress(NodegateError):
         match (read_private(driver.paths.map_file(DOMINANT_CLIENT)) or "").split():
             case [address, Mark.PROXY as mark] if is_within(address, ("0.0.0.0/0", "::/0")):

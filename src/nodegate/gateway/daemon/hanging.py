@@ -46,17 +46,17 @@ from nodegate.nodes.probe.target import subject_of, upstreams_of
 POLL_INTERVAL = 0.4
 """Seconds between polls of HAProxy's counters."""
 POLL_INTERVAL_PER_NODE = 0.001
-"""The same interval per node, which applies to large fleets: polling 1,000 nodes with all their lanes takes 40 ms of
-CPU."""
+"""In a large fleet, the interval between polls of HAProxy's counters grows to this many seconds times the number of
+nodes. Polling 1,000 nodes with all their lanes takes 40 ms of CPU."""
 PROBE_TIMEOUT = Seconds(1.0)
 """Minimum timeout of the quick probe, in seconds."""
 LATENCY_FACTOR = 4
 """A slow node's timeout is this multiple of its last probe latency: a call on a new TLS 1.2 connection takes four round
 trips."""
 LATENCY_MARGIN = 0.5
-"""Seconds that are added to a slow node's timeout (`LATENCY_FACTOR`), for jitter."""
+"""Seconds added to the latency-based timeout of a slow node's quick probe, to allow for jitter."""
 GRACE_PERIOD = 0.3
-"""Extra seconds that the suspect gets after the witnesses have responded."""
+"""Extra seconds that a node suspected of hanging gets to respond, after other nodes of its pool have responded."""
 PROBE_COOLDOWN = 1.0
 """Seconds before a node that responded may be probed again."""
 WITNESSES = 2
@@ -73,9 +73,13 @@ class _Serving(NamedTuple):
 
 @dataclass(eq=False)
 class HangingNodes:
-    """Watches the serving nodes. `responds` probes a node at an address, with a timeout. `observed` receives an
-    observation for each hung node. `suspected` receives the nodes with an unanswered probe whenever that set
-    changes."""
+    """Detects serving nodes that accept connections but never respond.
+
+    Callbacks:
+
+    - `responds` probes a node at an address, with a timeout.
+    - `observed` receives a failed probe result for each hung node.
+    - `suspected` receives the ids of the nodes with an unanswered probe, whenever that set changes."""
 
     runtime: RuntimeSocket
     responds: Callable[[Node, str | None, Seconds], Awaitable[bool]]
@@ -101,13 +105,15 @@ class HangingNodes:
         try:
             (reply,) = await self.runtime.send([SHOW_SERVERS])
             return await offload(len(reply), parse_activity, reply)
-        except (Unavailable, Refused, Malformed):  # the reconciler reports it and restarts HAProxy
+        except (Unavailable, Refused, Malformed):
+            # The reconciler reports an unresponsive HAProxy, and restarts it.
             return {}
 
     def _suspects(
         self, before: Mapping[str, NodeActivity], now: Mapping[str, NodeActivity]
     ) -> list[tuple[_Serving, list[_Serving]]]:
-        """The nodes to probe now, each with its witnesses: the most responsive nodes of its pool."""
+        """Find the nodes that have stopped responding between two readings of HAProxy's counters. Each is returned with
+        its witnesses: the most responsive nodes of its pool, which are probed for comparison."""
         silent = set(silent_nodes(before, now, self._known)) - self._probing
         if not silent:
             return []
@@ -144,7 +150,8 @@ class HangingNodes:
         ]
 
     async def _probe(self, suspect: _Serving, witnesses: Sequence[_Serving]) -> None:
-        """Probe the suspect and, on a timeout, the witnesses: the timeout counts only if one of them responds."""
+        """Probe a node that is suspected of hanging. If it times out, it is reported as hung only if one of the
+        `witnesses` (other nodes of its pool) responds."""
         node_id = suspect.node.id
         timeout = Seconds(
             max(PROBE_TIMEOUT, LATENCY_FACTOR * (suspect.health.latency or 0.0) + LATENCY_MARGIN)
@@ -154,7 +161,8 @@ class HangingNodes:
             if await self.responds(suspect.node, suspect.health.address, timeout):
                 await self._suspect(node_id, is_silent=False)
             else:
-                del self._known[node_id]  # probe it again for as long as it is silent and serving
+                # Forget that the node was checked, so that it is probed again for as long as it is silent and serving.
+                del self._known[node_id]
                 if await self._hangs_alone(suspect, witnesses, timeout):
                     text = f"no response to client requests, or to a probe within {timeout:g} s"
                     failure = Failure(kind=FailureKind.TIMEOUT, text=text)
@@ -163,7 +171,8 @@ class HangingNodes:
                         Observation(node_id=node_id, at=now, duration=timeout, outcome=failure, hangs=True)
                     )
             await asyncio.sleep(PROBE_COOLDOWN)
-        except Unavailable:  # a local failure, which the regular probes log
+        except Unavailable:
+            # This machine has failed, not the node. The health probes log such failures.
             self._known.pop(node_id, None)
         finally:
             self._probing.discard(node_id)
@@ -172,11 +181,12 @@ class HangingNodes:
     async def _suspect(self, node_id: str, *, is_silent: bool) -> None:
         if is_silent != (node_id in self._silent):
             self._silent ^= {node_id}
-            with suppress(Unavailable, Refused, Malformed):  # the reconciler reports it
+            with suppress(Unavailable, Refused, Malformed):  # the reconciler reports a failing HAProxy
                 await self.suspected(frozenset(self._silent))
 
     async def _hangs_alone(self, suspect: _Serving, witnesses: Sequence[_Serving], timeout: Seconds) -> bool:
-        """Return True if a witness responds now and the suspect still does not."""
+        """Probe the suspected node again, together with the `witnesses` (other nodes of its pool). Returns True if one
+        of them responds and the suspected node does not."""
         retry = asyncio.ensure_future(self.responds(suspect.node, suspect.health.address, timeout))
         try:
             probes = (self.responds(each.node, each.health.address, timeout) for each in witnesses)
@@ -192,8 +202,8 @@ class HangingNodes:
 
 
 CONNECTIONS = 2
-"""The number of parallel connections of a quick probe. With two, a lost packet, which delays one by a second, causes no
-timeout."""
+"""How many parallel connections are used to probe a node that is suspected of hanging. A lost packet delays a
+connection by a second, and the second connection keeps that from causing a timeout."""
 
 
 class QuickProbe:
@@ -206,8 +216,9 @@ class QuickProbe:
         self._max_bytes = settings.probe.max_bytes
 
     async def responds(self, node: Node, address: str | None, within: Seconds) -> bool:
-        """Return True if anything comes back in time from the serving `address` (None: any of the node's). A node that
-        cannot be probed is not blamed. Raises Unavailable on a local failure."""
+        """Whether a probe of the node ends in anything but a timeout after `within` seconds. `address` is the IP
+        address that serves its clients, or None for any. A node that cannot be probed counts as responding. Raises
+        Unavailable on a local failure."""
         subject = subject_of(node, self._upstreams)
         if subject.adapter is None or subject.fault:
             return True

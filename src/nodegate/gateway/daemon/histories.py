@@ -36,7 +36,8 @@ SAVE_INTERVAL = 600.0
 
 
 class _History(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The fields of a `Reading` that say what its node keeps."""
+    """How much old blockchain data a node keeps: the fields of its probe result (`Reading`) that are saved across
+    restarts."""
 
     height: int | None = None
     features: tuple[str, ...] | None = None
@@ -53,7 +54,8 @@ class _History(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def outline(self) -> tuple[object, ...]:
-        """The properties of a history that ordinary pruning does not change. A change of these is saved at once."""
+        """A summary of which types of old data the node keeps, without the exact heights that routine pruning advances.
+        When the summary changes, the node's record is saved at once."""
         starts = (self.pruned, self.first_block, self.first_receipt, self.first_indexed, self.first_object)
         reaches = (self.state, self.transactions, self.blobs)
         searches = (each and (each.is_known, each.lost is None, each.is_final) for each in reaches)
@@ -75,7 +77,8 @@ def _lacks_blobs(reading: Reading | None) -> bool:
 
 
 class HistoryMemory:
-    """The histories of the nodes in pools whose nodes differ. `faults` explains why the file cannot be written."""
+    """Saves across restarts how much old data each node keeps, for the pools whose nodes differ in that. The attribute
+    `faults` says why the file cannot be written."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -85,7 +88,7 @@ class HistoryMemory:
         self.faults: tuple[str, ...] = ()
 
     def load(self) -> None:
-        """Read the file; blocks. An unreadable one is set aside."""
+        """Read from disk how much old data each node keeps; blocks. An unreadable file is renamed and ignored."""
         try:
             if (text := read_private(self._file)) is not None:
                 self._records = msgspec.json.decode(text, type=_Document).nodes
@@ -97,11 +100,12 @@ class HistoryMemory:
                 set_aside(self._file)
 
     def recall(self, facts: ReconcileFacts) -> Mapping[str, Reading]:
-        """The stored readings of the nodes that have not responded or served since the start, by id.
+        """Stand-in probe results that say how much old data a node keeps, by node id. They are the saved ones, for the
+        nodes that have not responded or served since the start.
 
-        When a pool first goes into service, nearby nodes respond before a distant archive node. So the pool's own nodes
-        count as having an unknown history until their first probes end. A node that joins later does not affect the
-        pool before its first probe."""
+        When a pool first goes into service, nearby nodes may respond before a distant archive node. So until its first
+        probe ends, an operator's own node without a saved result counts as keeping an unknown amount. A node that joins
+        later does not affect the pool before its first probe."""
         for pool, nodes in facts.index.pools.items():
             if not any((backend_name(pool), node.id) in facts.running.servers for node in nodes):
                 self._awaited.update(
@@ -119,7 +123,8 @@ class HistoryMemory:
         }
 
     async def save(self, facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> None:
-        """Write the file if it is out of date. After a failure, the next call retries."""
+        """Save how much old data each node keeps, if the saved records are out of date. After a failure, the next call
+        retries."""
         is_due = not 0 <= facts.now - self._saved_at < SAVE_INTERVAL
         changed = {}
         for node in self._nodes_to_store(facts, lanes, routing):
@@ -134,7 +139,8 @@ class HistoryMemory:
                 self._saved_at = facts.now
 
     def _nodes_to_store(self, facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> Iterator[Node]:
-        """The nodes of pools with unequal histories, and those that are stored already."""
+        """Yield the nodes whose extent of old data must be saved: those in pools whose nodes keep different amounts,
+        and those that have a saved record already."""
         for pool, own in lanes.items():
             nodes = facts.index.pools.get(pool, ())
             backends = [

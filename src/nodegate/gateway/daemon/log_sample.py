@@ -38,16 +38,17 @@ _DECODER = msgspec.json.Decoder(_Line)
 
 @dataclass(slots=True)
 class Sample:
-    """Finished requests: latencies of the served ones in seconds; by pool, how many went to nodes and how many
-    failed."""
+    """Statistics about a sample of requests from the access log. `latencies` has the served requests' durations in
+    seconds. `ended` counts by pool the requests that went to nodes, and `failed` those that failed."""
 
     latencies: list[float] = field(default_factory=list)
     ended: Counter[str] = field(default_factory=Counter)
     failed: Counter[str] = field(default_factory=Counter)
     clients: list[str] = field(default_factory=list)
-    """The client of each request, except for health checks and the calls of pools that this gateway has joined."""
+    """The client address of each sampled request. Health checks are left out, and so are calls from other gateways that
+    use this one as a volunteer's node."""
     joined_pools: set[str] = field(default_factory=set)
-    """The addresses from which the pools that this gateway has joined have called."""
+    """The source addresses of other gateways that use this one as a volunteer's node."""
     pool_latencies: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     refused: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
     """The refused requests by pool and rule."""

@@ -1,5 +1,7 @@
-"""Collects the outcomes of clients' calls from HAProxy, tests the nodes that fail too many, and reports quorum reads
-that have disagreed. `nodegate.core.health.outliers` and `nodegate.core.health.preferences` have the decisions."""
+"""Ejects nodes that fail clients' calls: collects the calls' outcomes from HAProxy, and tests the nodes with too many
+failures. It also reports quorum reads in which nodes disagreed.
+
+The decision logic is in `nodegate.core.health.outliers` and `nodegate.core.health.preferences`."""
 
 from __future__ import annotations
 
@@ -52,29 +54,32 @@ POLL_INTERVAL = 1.0
 
 ATTEMPTS = 5
 MIN_FAILURES = 2
-"""A node fails a test if a canary call fails this many times out of `ATTEMPTS`. That also catches a node that fails
-only half of its calls."""
+"""A suspected node fails its test if this many of the `ATTEMPTS` at a test call fail. The low threshold also catches a
+node that fails only half of its calls."""
 
 SLOW_CALL = Seconds(1.0)
-"""A canary call that takes longer is sent again with its full timeout."""
+"""The short timeout with which a test call is first sent to a suspected node. If it expires, the call is repeated with
+its full timeout."""
 
 WITNESSES = 2
-"""The number of other trusted nodes on which a call that the suspect has failed is tried, until one succeeds."""
+"""When a suspected node fails a test call, the call is tried on up to this many other trusted nodes, until one
+succeeds."""
 
 WITNESS_TIME_SHARE = 0.25
-"""A suspect's timeout counts only if a witness responds within this fraction of the timeout. Otherwise the call is just
-slow everywhere."""
+"""A suspected node's timeout counts against it only if another node answers the same call within this fraction of the
+timeout. Otherwise the call is just slow everywhere."""
 
 TEST_INTERVAL = Seconds(5.0)
 PROVIDER_TEST_INTERVAL = Seconds(60.0)
-"""The minimum time between two tests of a node, whatever clients provoke. Providers charge for the calls."""
+"""The minimum time between two tests of a provider's node, however many failures clients provoke. It is long because
+providers charge for the test calls."""
 
 MAX_CONCURRENT_TESTS = 20
 
 EVENT_INTERVAL = Seconds(60.0)
 MAX_EVENTS = 20
-"""The maximum number of quorum events of each kind per `EVENT_INTERVAL`. Identical disagreements make one event in that
-time."""
+"""The maximum number of events per `EVENT_INTERVAL` about failed quorum reads, and likewise about outvoted nodes.
+Identical disagreements within that time make one event."""
 
 _CAUSES = {
     CallOutcome.MISSING: "missing data",
@@ -89,7 +94,8 @@ Send = Callable[[Node, str | None, Question, Seconds], Awaitable[ExchangeResult]
 
 
 class _Result(NamedTuple):
-    """One attempt at a canary call. Without an `outcome`, it says nothing about the node."""
+    """The result of one test call to a node. `outcome` is None if the attempt says nothing about the node, as when no
+    connection was made."""
 
     outcome: CallOutcome | None
     response: Answer | None = None
@@ -105,9 +111,12 @@ class _Result(NamedTuple):
 class Outliers:
     """Outlier detection: ejects the nodes that fail clients' calls.
 
-    The reconciler reads `stats`, `rescues`, `standings` and `ejections` (by node id), and `wake` triggers it. `take`
-    collects HAProxy's counts, and `spent` is called with a node's id for each test call that the node gets. `guard_of`
-    returns the guard with a pool's error table, and `policy_of` the pool's policy."""
+    The reconciler reads the results from the fields `stats`, `rescues`, `standings` and `ejections`. Callbacks:
+
+    - `take` collects the calls' outcomes from HAProxy.
+    - `wake` requests a reconciliation.
+    - `spent` counts one test call against a node's quota.
+    - `guard_of` returns the guard that classifies a pool's errors, and `policy_of` returns the pool's policy."""
 
     clock: Clock
     snapshot: Callable[[], Snapshot]
@@ -151,7 +160,7 @@ class Outliers:
             return []
         try:
             counts, disagreements, rescues, preferred = await self.take(snapshot.running.routing)
-        except Unavailable:  # the reconciler reports it
+        except Unavailable:  # the reconciler reports an unreachable HAProxy
             return []
         now = self.clock.now()
         self._report(disagreements, now)
@@ -165,7 +174,8 @@ class Outliers:
         self._forget_changed(nodes)
         for node_id, ejection in self.ejections.items():
             if ejection.is_active:
-                due.pop(node_id, None)  # already ejected, though a safety check keeps it serving
+                # An ejected node that a safety check keeps in service needs no new test until its ejection ends.
+                due.pop(node_id, None)
                 if now >= ejection.until:
                     due[node_id] = ejection.methods
         health_by_node = snapshot.health.nodes
@@ -182,12 +192,13 @@ class Outliers:
         return ready[: MAX_CONCURRENT_TESTS - len(self._testing)]
 
     async def test(self, node: Node, methods: Collection[str]) -> None:
-        """Send the node the canary calls for `methods`. Eject it if it fails them, and otherwise let an ejected node
-        return."""
+        """Send test calls to a node that is suspected of failing `methods`. If it fails them, eject it. If it passes
+        and was ejected, let it return."""
         self._testing.add(node.id)
         try:
             failure = await self._failure(node, methods)
-        except Unavailable:  # a local failure, which the regular probes log
+        except Unavailable:
+            # This machine has failed, not the node. The health probes log such failures.
             return
         finally:
             self._testing.discard(node.id)
@@ -210,7 +221,8 @@ class Outliers:
             self.wake()
 
     async def _failure(self, node: Node, methods: Collection[str]) -> str:
-        """How the node fails a canary call that another node serves; empty if it does not."""
+        """Send the node test calls for `methods`, and describe the first one that it fails although another node serves
+        it. Returns "" if there is none."""
         view = self.snapshot().health.pools.get(node.pool) or PoolView(pool=node.pool)
         witnesses = self._witnesses(node, view.trust)
         policy = self.policy_of(node.pool)
@@ -235,8 +247,8 @@ class Outliers:
         return ""
 
     async def _failures(self, node: Node, policy: Policy, call: Canary) -> list[_Result]:
-        """Send a canary call several times, and return the failed attempts. After a slow attempt, the others run
-        concurrently, so that a hang costs only one timeout."""
+        """Send a test call to the node several times, and return the failed attempts. After a slow attempt, the others
+        run concurrently, so that a hang costs only one timeout."""
         attempts = ATTEMPTS if node.paid_plan is None else MIN_FAILURES
         failures: list[_Result] = []
         for _ in range(attempts if call.must_succeed else 1):
@@ -258,7 +270,7 @@ class Outliers:
         response = result.outcome
         if isinstance(response, Failure):
             is_late = response.kind is FailureKind.TIMEOUT
-            # A node that cannot be reached is left to the probes.
+            # A failure to connect does not count against the node here, because the health probes detect that.
             return _Result(CallOutcome.TIMEOUT if is_late and result.connected else None, is_late=is_late)
         if response.status == HTTPStatus.GATEWAY_TIMEOUT:  # from the node's own proxy
             return _Result(CallOutcome.TIMEOUT, response)
@@ -271,7 +283,8 @@ class Outliers:
         return _Result(guard.classify(response.status, response.body, call.method).outcome, response)
 
     def _heads(self, node: Node) -> tuple[int, int]:
-        """The node's head and the network's, according to the node's last probe; 0 if they are unknown."""
+        """The node's own block height, and the network's height as the node sees it, both from its last probe. They are
+        0 if unknown."""
         observation = self.snapshot().observations.get(node.id)
         if observation is None or (reading := observation.reading) is None:
             return 0, 0
@@ -279,7 +292,8 @@ class Outliers:
         return height, reading.claimed_tip or height
 
     def _witnesses(self, suspect: Node, trust: Trust) -> Sequence[Node]:
-        """Other healthy nodes of the pool, those without a provider first. Third parties come last, one per owner."""
+        """The other healthy nodes of the pool on which to repeat a call that `suspect` has failed. Trusted nodes come
+        first, with own nodes before providers'. Third parties come last, one per owner."""
         snapshot = self.snapshot()
         others = [
             node
@@ -328,7 +342,8 @@ class Outliers:
 
 
 def _is_invalid(node: Node, response: Answer) -> bool:
-    """Whether a third party's response is neither an error nor a success of its API."""
+    """Whether a third party's node has returned a non-error HTTP status with content that is no valid response of its
+    API. Always False for other nodes."""
     if not node.is_third_party or response.status >= HTTPStatus.BAD_REQUEST:
         return False
     responses = adapter_of(node.kind).traffic.responses
@@ -350,7 +365,8 @@ def _reason(node: Node, call: Canary, failure: _Result, witness: Node) -> str:
 
 
 def describe(response: Answer, key: str | None) -> str:
-    """A failed call's response in a few words, without the node's `key`, which a provider may echo."""
+    """Summarise a failed call's response by its status and error message. The node's API `key` is masked, because a
+    provider may echo it."""
     text = response.body.decode(errors="replace")
     message = ""
     if match := _MESSAGE.search(text):

@@ -57,13 +57,17 @@ class _ActivePolicy:
     operator: Document | None
     enforcement: EnforcedPolicy
     inherited: Mapping[str, Any] = field(default_factory=dict)
-    """The access rules that a companion pool's policy inherits from its primary pool's."""
+    """The access rules that this policy inherits, if its pool is a companion, which serves another pool's nodes over
+    gRPC."""
 
 
 class Policies(active.Policies):
     """Owns the policies of all pools: one for each kind, and one for each document that nodegate.toml names.
     `directory` is STATE/policies, which holds the operator's per-kind documents. `stored_map` is the guard's map file,
-    from which a daemon learns its predecessor's versions of the policies."""
+    from which a daemon learns its predecessor's versions of the policies.
+
+    The argument `directory` holds the operator's policy documents, one per kind. `stored_map` is the guard's map file,
+    which shows the policy versions from before this daemon started."""
 
     def __init__(
         self, settings: Settings, directory: Path, driver: HaproxyDriver, stored_map: Path | None = None
@@ -84,7 +88,8 @@ class Policies(active.Policies):
         return tuple(self._faults.values())
 
     def guarded(self, pools: Mapping[str, str], crowded: Set[str] = frozenset()) -> GuardedPools:
-        """The pools under a policy, out of all pools (name → kind); `crowded` ones get no lanes."""
+        """Load the policies that the `pools` (name → kind) need, and return which pool has which policy. The pools in
+        `crowded` have too many nodes for lanes, and get none."""
         names = {pool: self._name(pool, kind) for pool, kind in pools.items() if self._has_policy(pool, kind)}
         self._names = names
         self._crowded = frozenset(crowded & names.keys())
@@ -94,7 +99,8 @@ class Policies(active.Policies):
         return self._current()
 
     def inherit(self, previous: Policies) -> None:
-        """Keep the active policies of a daemon with the same settings, whatever their files hold now."""
+        """Take over the active policies of the `previous` daemon, even if their files have changed. This is for a
+        failed reload that returns to the old settings."""
         self._active = {**self._active, **previous._active}
         self._faults = previous._faults
 
@@ -103,7 +109,8 @@ class Policies(active.Policies):
         return found.loaded.policy if found else None
 
     def in_use(self) -> tuple[ActivePolicy, ...]:
-        """Each policy with its pools, sorted by kind, the kind's default first."""
+        """The policies in use, each with its pools, sorted by kind. Within a kind, the default policy precedes the
+        pools' own ones."""
         pools: dict[str, list[str]] = {}
         for pool, name in sorted(self._names.items()):
             pools.setdefault(name, []).append(pool)
@@ -136,11 +143,14 @@ class Policies(active.Policies):
             )
             old_text = await asyncio.to_thread(read_private, file)
             await asyncio.to_thread(_write, file, document.text if document is not None else None)
-            # From here on the reconciler wants the new policy, so it does not undo this change.
+            # Make the new policy the desired one first, so that a concurrent reconciliation does not revert it in
+            # HAProxy.
             self._active[kind] = after
             try:
                 reload = await self._driver.set_policies(self._current())
-                after = self._active[kind]  # now with its inherited rules
+                # Read the policy again: `_current` may have recompiled it with access rules inherited from another
+                # pool.
+                after = self._active[kind]
                 if not await until(
                     partial(self._driver.obeys, kind, after.enforcement.version), APPLY_TIMEOUT
                 ):
@@ -158,7 +168,8 @@ class Policies(active.Policies):
                 raise
             self._faults.pop(kind, None)
             if revoked := _revoked_keys(before.loaded.policy, after.loaded.policy):
-                # The reconciler replaces an HAProxy that does not respond, which ends its streams too.
+                # Close the streams of API keys that have lost access. If HAProxy does not respond, the reconciler
+                # replaces it, which closes them too.
                 with suppress(Unavailable):
                     await KeyFiles(self._driver.paths).close_tunnels(revoked)
             return PolicyApplied(
@@ -187,7 +198,8 @@ class Policies(active.Policies):
         return GuardedPools(names=self._names, policies=policies, crowded=self._crowded)
 
     def _inherit_access(self, name: str, primary: Document | None) -> None:
-        """Compile a companion's policy again if the rules of access in the `primary` document have changed."""
+        """Recompile the policy `name` of a companion pool, which serves another pool's nodes over gRPC. It inherits the
+        access rules in that other pool's document, `primary`. Does nothing if these rules are unchanged."""
         before = self._active[name]
         rules = access_rules(primary)
         if rules == before.inherited:
@@ -208,7 +220,7 @@ class Policies(active.Policies):
         self._active[name] = replace(before, loaded=loaded, enforcement=enforcement, inherited=rules)
 
     def _of(self, kind: str) -> _ActivePolicy:
-        # A kind's default sorts before the pools' own documents.
+        # Sorting prefers the kind's default policy, whose name comes before those of pools' own policies.
         for name in sorted(set(self._names.values())):
             if self._active[name].enforcement.kind == kind:
                 return self._active[name]
@@ -218,8 +230,8 @@ class Policies(active.Policies):
         choice = self._settings.pool(pool).policy
         if choice is not None:
             return choice != "off"
-        # A kind whose file or plug-in is missing here gets a policy too, because safety checks may keep its nodes in
-        # service.
+        # A pool of an unknown kind (its kind file or plug-in is missing) gets a policy too, because safety checks may
+        # keep its nodes in service.
         return kind not in adapters() or conventions_of(kind).guarded
 
     def _configured_path(self, pool: str) -> Path | None:
@@ -229,7 +241,8 @@ class Policies(active.Policies):
         return None
 
     def _name(self, pool: str, kind: str) -> str:
-        """The name of a pool's policy. Pools with the same document share one, named after the first pool."""
+        """The name of a pool's policy: its kind, unless the pool has its own policy file. Pools with the same file
+        share one policy, named after the alphabetically first of them."""
         document = self._configured_path(pool)
         if document is None:
             return kind
@@ -243,15 +256,19 @@ class Policies(active.Policies):
     def _compile(
         self, loaded: LoadedPolicy, name: str, operator: Document | None, path: Path | None = None
     ) -> EnforcedPolicy:
-        """Compile a policy with the gateway's key requirement, which also applies to a fallback for an invalid
-        document. `path` is the document's file, if the previous daemon may have loaded it too."""
+        """Compile a policy for the guard, adding the gateway's setting that requires API keys. That setting also
+        applies if the policy is the fallback for an invalid document.
+
+        `operator` is the operator's document. `path` is its file, given only if the previous daemon may have loaded it
+        too."""
         gateway = self._settings.gateway
         keyless_pools = gateway.keyless_pools if gateway.key_required else None
         compiled = compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
         return replace(compiled, identity=self._identify(compiled, keyless_pools, operator, path))
 
     def _closed(self, name: str, kind: str) -> tuple[LoadedPolicy, EnforcedPolicy]:
-        """The policy that refuses nearly everything. It has no identity, because no document defines it."""
+        """The last-resort policy that refuses nearly all requests, in its loaded and its compiled form. It has no
+        digests for comparison with other gateways, because no document defines it."""
         loaded = closed_policy(kind)
         return loaded, replace(self._compile(loaded, name, None), identity=PolicyIdentity())
 
@@ -262,7 +279,8 @@ class Policies(active.Policies):
         operator: Document | None,
         path: Path | None,
     ) -> PolicyIdentity:
-        """Return what identifies a compiled policy to gateways of other releases."""
+        """Return the digests by which gateways of other releases, which may compile a policy differently, recognise it
+        as the same policy."""
         name = compiled.name
         kind_files = active_kind_files()
         kind_file = kind_files.digests.get(compiled.kind, "")
@@ -277,8 +295,8 @@ class Policies(active.Policies):
         return identity
 
     def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
-        """Load a policy for its first pool. An invalid document falls back to the shipped policy, which is usually
-        stricter, and always better than none."""
+        """Load a policy when the first pool needs it, from the file `named` or else the kind's default file. If that is
+        invalid, the shipped policy is used, which is usually stricter, and always better than none."""
         path = named or self._file(kind)
         try:
             operator = load(path) if path.exists() else None
@@ -306,7 +324,8 @@ class Policies(active.Policies):
 
 
 def _revoked_keys(before: Policy, after: Policy) -> set[str]:
-    """The API keys of a policy whose open streams may no longer be allowed."""
+    """The names of the API keys in the policy `before` that `after` removes, disables, or gives another secret or other
+    methods. Their open streams may no longer be allowed."""
 
     def access(policy: Policy) -> set[tuple[object, ...]]:
         return {(name, key.hash, key.methods) for name, key in policy.keys.items() if not key.disabled}
@@ -323,4 +342,5 @@ def _write(file: Path, text: str | None) -> None:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise Unavailable(f"{file} cannot be written: {error.strerror}") from error
-    write_private(file, text or "\n", reserve=Purpose.CHANGES)  # an empty file counts as damaged
+    # Write a newline for an empty document, because an empty file counts as damaged.
+    write_private(file, text or "\n", reserve=Purpose.CHANGES)

@@ -26,7 +26,8 @@ MAX_REVISIONS = 30
 
 @dataclass(eq=False)
 class VersionedPolicies(Policies):
-    """Adds a revision for each document that is applied on this gateway, whose name in the cluster is `me`."""
+    """Wraps the policies, and adds a revision to their history for each document that is applied on this gateway. The
+    field `me` is this gateway's name in the cluster."""
 
     inner: Policies
     keys: KeyValues
@@ -72,8 +73,8 @@ class VersionedPolicies(Policies):
         number = max(numbers, default=0) + 1
         added = [_revision(number, before)]
         if stored and stored[-1].toml == added[0].toml:
-            # The previous document is in the history already. It is missing only if it came from an older release, or
-            # from an edit of the file.
+            # The replaced document is in the history already, so do not add it. It would be missing only if an older
+            # release had applied it, or somebody had edited its file.
             added = []
         new = _revision(number + len(added), after)
         if new.toml != (added or stored)[-1].toml:
@@ -86,7 +87,8 @@ class VersionedPolicies(Policies):
                 await self.keys.delete(_key(after.kind, old))
 
     async def _read(self, kind: str) -> tuple[list[PolicyRevision], list[int]]:
-        """The valid revisions, oldest first, and the numbers of all."""
+        """Read the history of a kind's policy. Returns the valid revisions, oldest first, and the revision numbers of
+        all entries, including invalid ones."""
         entries = (await self.keys.below(f"{PREFIX}{kind}/")).entries
         numbers = sorted(int(name) for key in entries if (name := key.rpartition("/")[2]).isdecimal())
         found = []

@@ -29,12 +29,12 @@ from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.nodes.kinds import adapter_of, adapters
 
 MAX_NODES_WITH_LANES = 1000
-"""Larger pools have no lanes. A lane adds every node to HAProxy once more, to limit each node's concurrent requests. With
-more nodes than concurrent requests, least-connections balancing already limits them."""
+"""Pools with more nodes than this get no lanes. Each lane lists every node in HAProxy once more, to limit its
+concurrent requests. With more nodes than concurrent requests, least-connections balancing has that effect anyway."""
 
 MAX_NODES_UNTIL_RELOAD = 1500
-"""A pool that grows beyond the limit above keeps its lanes until a reload, but only up to this size. With 5,000 nodes
-they made each reconciliation several times as slow."""
+"""A pool that outgrows `MAX_NODES_WITH_LANES` keeps its lanes until HAProxy next reloads, unless it also exceeds this
+size. With 5,000 nodes, lanes make each reconciliation several times as slow."""
 
 
 def crowded_pools(inventory: Inventory, limit: int = MAX_NODES_WITH_LANES) -> frozenset[str]:
@@ -42,15 +42,18 @@ def crowded_pools(inventory: Inventory, limit: int = MAX_NODES_WITH_LANES) -> fr
 
 
 def pools_of(settings: Settings, inventory: Inventory) -> Mapping[str, str]:
-    """All pools with their kinds: the declared ones, and those that nodes name. An empty `main` is added where
-    nodes are expected in it, unless the registry can supply routes. Without it, an unknown path has no pool and gets 404."""
+    """The kind of each pool, by name: the pools in the settings, and those that nodes name.
+
+    An empty default pool `main` is added if there is no other pool, or if service discovery will fill it. It is not
+    added if the registry can supply routes. Without `main`, a request for an unknown path gets 404."""
     pools = {name: pool.kind for name, pool in settings.pools.items()}
     leaving: dict[str, str | None] = {}
     for node in inventory.nodes:
         known = leaving if node.intent is Intent.REMOVE else pools
         if known.get(node.pool) is None:
             known[node.pool] = node.kind
-    for name, kind in leaving.items():  # a node being removed may differ in kind from its pool
+    # A node that is being removed decides its pool's kind only as a last resort, because it may be of another kind.
+    for name, kind in leaving.items():
         pools[name] = pools.get(name) or kind
     expected = not pools or any(source.pool == "main" for source in settings.sources)
     kinds = {name: kind or "http" for name, kind in pools.items()}
@@ -71,7 +74,8 @@ def criteria_of_pools(settings: Settings, kinds: Mapping[str, str]) -> dict[str,
 def with_primary_chains(
     criteria: Mapping[str, Criteria], settings: Settings, views: Mapping[str, PoolView]
 ) -> dict[str, Criteria]:
-    """The criteria, in which each companion pool must be on its pool's chain. It may have too few nodes to elect that."""
+    """Return the pools' health `criteria`, with each companion pool (which serves another pool's nodes over gRPC)
+    required to be on that other pool's chain. A companion may have too few nodes to determine its chain by majority."""
     result = dict(criteria)
     for pool, companion in companion_pools(settings).items():
         if pool in views and companion in result and result[companion].chain is None:
@@ -88,7 +92,8 @@ def pools_with_affinity(settings: Settings, kinds: Mapping[str, str]) -> frozens
 
 
 def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
-    """The heights of pools with serving nodes, ignoring deprioritised and cooldown nodes (little traffic)."""
+    """Summarise the heights of each pool that has serving nodes, for the head cache. Nodes that get little traffic,
+    because they are deprioritised or in a provider's cooldown, are ignored."""
     providers = by_pool(facts.index.providers)
     seen = {}
     for pool, nodes in facts.index.pools.items():
@@ -121,7 +126,8 @@ def _is_paid(node: Node, health: NodeHealth | None) -> bool:
 
 
 def max_probe_interval(settings: Settings) -> Seconds:
-    """The maximum probe interval for a very large fleet, so that no observation goes stale; 0 if an interval is set."""
+    """How far the probe interval may be stretched for a very large fleet without probe results expiring. It is 0, for
+    no stretching, if the operator has set the interval."""
     if "interval" in settings.probe.model_fields_set:
         return Seconds(0.0)
     return Seconds(settings.health.max_age / 4)
@@ -130,7 +136,8 @@ def max_probe_interval(settings: Settings) -> Seconds:
 def observation_ages(
     inventory: Inventory, in_cooldown: Collection[str], settings: Settings
 ) -> dict[str, Seconds]:
-    """Maximum ages in seconds for provider nodes (rarely probed) and cooldown nodes (not probed: never expire)."""
+    """The seconds for which a probe result stays valid, by node id, for the nodes that need longer than usual.
+    Providers' nodes are probed rarely. Nodes `in_cooldown` are not probed at all, so their results never expire."""
     interval = Seconds(settings.probe.interval)
     ages = {}
     for node in inventory.nodes:
@@ -138,7 +145,9 @@ def observation_ages(
             ages[node.id] = Seconds(inf)
             continue
         limits = node.provider
-        if node.is_provider and node.tier > 1:  # also in service, or it would expire as it takes over
+        if node.is_provider and node.tier > 1:
+            # A provider's backup node is probed very rarely on standby. Allow for that even while it serves, or its
+            # last probe result would expire just as it takes over.
             limits = with_standby_quota(node).provider
         if limits is not None:
             ages[node.id] = Seconds(max(settings.health.max_age, 3 * probe_interval(limits, interval)))

@@ -13,17 +13,19 @@ from nodegate.haproxy.contract.map_files import parse_map_file
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreviousPolicies:
-    """The map file as it was when this daemon started."""
+    """The content of the guard's map file at this daemon's start, which describes the previous daemon's policies."""
 
     entries: Mapping[str, str] = field(default_factory=dict)
-    """The map's entries, except the compiled policies."""
+    """The entries of the guard's map file, without those that hold compiled policies."""
     keyless_pools: Mapping[str, list[str]] = field(default_factory=dict)
-    """The pools that needed no API key, by policy; empty if the gateway required no key."""
+    """By policy name, the pools that the previous daemon exempted from requiring an API key. Empty if it required no
+    API keys at all."""
     written_at: int = 0
     """The file's modification time, in nanoseconds since the epoch."""
 
     def differs(self, name: str, keyless_pools: Sequence[str] | None, files: Iterable[Path]) -> bool:
-        """Whether the policy `name` had another key requirement, or one of the `files` behind it has changed since."""
+        """Whether the policy `name` may have changed since the previous daemon loaded it. That is so if other pools are
+        now exempt from API keys (`keyless_pools`), or if one of its source `files` was modified."""
         if self.keyless_pools.get(name) != (None if keyless_pools is None else sorted(keyless_pools)):
             return True
         return any(_changed_at(path) > self.written_at for path in files)

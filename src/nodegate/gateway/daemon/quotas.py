@@ -37,18 +37,21 @@ from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 log = logging.getLogger("nodegate.daemon")
 
 STORE_INTERVAL = 10.0
-"""Seconds between writes while only clients use the quota: after a restart, HAProxy's counters supply the remainder."""
+"""Seconds between two saves of providers' quota usage while only clients' calls add to it. After a restart of the
+daemon, the unsaved calls are recovered from HAProxy's counters."""
 
 MAX_UNSAVED_SHARE = 0.01
 """Spending this share of a quota triggers an immediate write. At most this much is forgotten if both the daemon and
 HAProxy are killed."""
 
 REFUSAL_WINDOW = 3.0
-"""Seconds for which a refusal indicates that a node exceeds its provider's rate limit."""
+"""Seconds after the end of a provider's cooldown during which its node still counts as being over the provider's rate
+limit."""
 
 
 class Quotas:
-    """The usage of all provider nodes. `shared` returns the usage across the cluster."""
+    """Tracks how much of its quota each provider's node has used. The attribute `shared` is a callback that returns the
+    whole cluster's usage."""
 
     def __init__(self, file: Path, counters: ProviderCounters) -> None:
         self._file = file
@@ -83,7 +86,8 @@ class Quotas:
         self._probes[node_id] += 1
 
     async def update(self, index: NodeIndex, running: Running, now: Instant) -> ProviderState:
-        """Update the usage and return the nodes' current allowances. Raises Unavailable if HAProxy does not respond."""
+        """Update the quota usage from HAProxy's counters, and return how many calls each provider's node may still get.
+        Raises Unavailable if HAProxy does not respond."""
         nodes = [node for node in index.providers if node.provider is not None]
         if not nodes and all(map(is_host_only, running.routing.maps.get(SECRETS, {}).values())):
             self._probes.clear()
@@ -94,7 +98,8 @@ class Quotas:
         cooldowns = {name: Instant(now + seconds) for name, seconds in left.items()}
         self._ledger = self._after_date_change(self._ledger, now).settled(counters, now)
         if any(self._probes[node.id] for node in nodes):
-            self._stored_at = Instant(-inf)  # HAProxy's counters do not include probes, so write now
+            # Save the usage at once: the daemon's own calls cannot be recovered from HAProxy's counters after a crash.
+            self._stored_at = Instant(-inf)
         for node in nodes:
             for key in (node.id, own_calls_key(node.id)):
                 self._ledger = self._ledger.plus(key, self._probes[node.id], now)
@@ -121,8 +126,8 @@ class Quotas:
         )
 
     def _after_date_change(self, ledger: UsageLedger, now: Instant) -> UsageLedger:
-        """Restore the usage that a wrong date has reset, once the clock has returned to the day that it had before the
-        jump."""
+        """Undo a reset of the quota usage that a wrong system date has caused. When the clock jumps to another day and
+        then returns, the usage from before the jump is restored."""
         day = int(now // DAY)
         if day == self._day:
             return ledger
@@ -152,7 +157,8 @@ class Quotas:
         return UsageLedger()
 
     def _store(self, ledger: UsageLedger, left: Mapping[str, int], now: Instant) -> None:
-        """Write the ledger and the quota `left` in the background, so that a slow disk cannot delay reconciliation."""
+        """Save the quota usage (`ledger`) and each node's remaining calls (`left`), if a save is due. The write runs in
+        the background, so that a slow disk cannot delay reconciliation."""
         is_busy = self._storing is not None and not self._storing.done()
         if is_busy or (ledger, left) == self._stored or abs(now - self._stored_at) < STORE_INTERVAL:
             return
@@ -171,7 +177,8 @@ class Quotas:
 
 
 def _has_spent_much(node: Node, before: Mapping[str, int], left: Mapping[str, int]) -> bool:
-    """Return True if a significant share of the node's smallest quota was spent since `before`."""
+    """Whether the node has used at least `MAX_UNSAVED_SHARE` of its smallest quota since the last save. `before` and
+    `left` have the remaining calls by node id, then and now."""
     if node.provider is None or node.id not in left:
         return False
     grants = (node.provider.requests_per_day, node.provider.requests_per_month)
@@ -181,15 +188,18 @@ def _has_spent_much(node: Node, before: Mapping[str, int], left: Mapping[str, in
 
 
 HANDOVER_TIMEOUT = 600.0
-"""Seconds for which a missing HAProxy counter is remembered, because a new process may still receive it from the old
-one."""
+"""Seconds for which a call counter that has vanished from HAProxy is remembered. After a reload, the new HAProxy
+process may still receive it from the old one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsageLedger:
-    """`usage` is by node; `counted` has HAProxy's counters as last read, by node and process (`NODE|PID`).
-    `missing_since` has those absent from the last read: after a reload the new process gets the old one's with a
-    delay."""
+    """The saved record of how much of their quotas the providers' nodes have used.
+
+    - `usage`: the calls made, by node id.
+    - `counted`: HAProxy's call counters as last read, by node and process (`NODE|PID`).
+    - `missing_since`: since when a counter has been absent. After a reload, the new HAProxy process receives the old
+      one's counters with a delay."""
 
     usage: Mapping[str, Usage] = field(default_factory=dict)
     counted: Mapping[str, CallCounts] = field(default_factory=dict)
@@ -197,7 +207,8 @@ class UsageLedger:
     format: Literal[1] = 1
 
     def settled(self, counters: Mapping[str, CallCounts], now: Instant) -> UsageLedger:
-        """The ledger updated from the counters. A counter that decreased was reset."""
+        """Return the ledger with the calls added that HAProxy's `counters` show since their last read. A counter that
+        has decreased is assumed to have restarted from zero."""
         ledger = self
         for key, count in counters.items():
             before = self.counted.get(key, CallCounts())
@@ -231,7 +242,7 @@ def write_usage(ledger: UsageLedger) -> str:
 
 
 def read_usage(text: str, *, file: str) -> UsageLedger:
-    """The ledger that `write_usage` wrote. Raises BadDocument for anything else."""
+    """Parse the saved JSON record of providers' quota usage. Raises BadDocument, naming `file`, if it is invalid."""
     try:
         return _LEDGER.validate_json(text)
     except ValidationError as error:

@@ -91,10 +91,11 @@ RECONCILE_INTERVAL = 1.0
 """Seconds between reconciliations without a change; servers that HAProxy itself marked down are noticed within this time."""
 RECONCILE_INTERVAL_PER_NODE = 0.0003
 MAX_RECONCILE_INTERVAL = 3.0
-"""The same for large fleets. Otherwise reconciliations without a change would use up the budget, and changes would wait."""
+"""The upper limit, in seconds, to which the interval between periodic reconciliations grows with the number of nodes.
+It grows so that periodic runs do not use up the CPU budget and delay real changes."""
 MAX_CPU_SHARE = 0.25
-"""Long-run CPU share for reconciling: thousands of changing nodes cost at most a quarter of a core. After a quiet period
-several reconciliations may run back to back, as a new node needs."""
+"""The fraction of one core that reconciliation may use in the long run, even with thousands of changing nodes. After a
+quiet period, several reconciliations may run back to back, which puts a new node into service quickly."""
 MIN_SLEEP = 0.05
 MAX_SLEEP = Seconds(2.0)
 """Maximum sleep after a reconciliation, however long it took."""
@@ -107,8 +108,12 @@ REGISTRY_RETRY_INTERVAL = 1.0
 class Reconciler:
     """Runs the reconciliation loop. `snapshot` is the daemon's current state, which all other parts read.
 
-    `on_snapshot` receives each new snapshot and must be fast. `cached_inventory` returns the last known inventory with
-    the sources' current nodes, if any. `sharing` returns HAProxy's peer settings, and `storage_faults` the current disk write errors."""
+    Callbacks:
+
+    - `on_snapshot` receives each new snapshot, and must be fast.
+    - `cached_inventory` returns the registry's last known nodes plus the currently discovered ones, or None.
+    - `sharing` returns HAProxy's settings for other gateways.
+    - `storage_faults` returns the current errors in writing to disk."""
 
     context: GatewayContext
     driver: HaproxyDriver
@@ -163,11 +168,13 @@ class Reconciler:
         self.snapshot = self._published = Snapshot(at=self._started_at, started_at=self._started_at)
 
     def resume(self, statuses: Mapping[str, tuple[Status, Instant]]) -> None:
-        """Restore each node's status, and its start time, from before the restart."""
+        """Restore the nodes' `statuses` from before the daemon's restart, each with the time since which the node has
+        had it."""
         self._restored_statuses = dict(statuses)
 
     async def inherit(self, previous: Reconciler) -> None:
-        """After a reload: keep the health of unchanged nodes, and probe the others before they replace any."""
+        """After a reload of the settings, take over the health of unchanged nodes from the `previous` reconciler. New
+        and changed nodes are probed once first, so that they do not replace working nodes untested."""
         old = previous.snapshot
         before = {node.id: node for node in previous.snapshot.nodes}
         same = {node.id: node.pool for node in self.snapshot.nodes if before.get(node.id) == node}
@@ -199,8 +206,8 @@ class Reconciler:
         self.wake()
 
     async def read_registry(self) -> None:
-        """Read the registry at startup. Falls back to the cached inventory. Without one, it waits for a registry that is
-        rate-limiting requests, and otherwise raises like `Registry.read`."""
+        """Read the registry at startup, or else use the cached list of nodes. If there is no cache, wait while the
+        registry is rate-limiting requests, and pass on any other error."""
         while True:
             try:
                 self._on_inventory(await self.context.registry.read())
@@ -253,7 +260,8 @@ class Reconciler:
             await self._until_due()
 
     async def _until_due(self) -> None:
-        """An idle gateway only looks for new requests in most intervals."""
+        """Wait until the next reconciliation is requested or due. An idle gateway skips most periodic reconciliations,
+        unless new client requests have arrived."""
         stretched = min(MAX_RECONCILE_INTERVAL, RECONCILE_INTERVAL_PER_NODE * len(self.snapshot.nodes))
         interval = max(RECONCILE_INTERVAL, stretched)
         idle_until = self._clock.now() + IDLE_INTERVAL - interval
@@ -267,7 +275,7 @@ class Reconciler:
                 return
 
     async def _has_requests(self) -> bool:
-        """Whether any has arrived since the last reconciliation. In doubt, it has."""
+        """Whether HAProxy has received a client request since the last reconciliation. True if that is unknown."""
         try:
             running = self.snapshot.running
             return running is None or await self.driver.count_requests() != running.requests
@@ -275,14 +283,16 @@ class Reconciler:
             return True
 
     async def reconcile(self) -> None:
-        """Evaluate health, plan, apply, publish. HAProxy errors are recorded in the snapshot, not raised."""
+        """Run one reconciliation: evaluate the nodes' health, plan and apply the changes to HAProxy, and publish a new
+        snapshot. HAProxy's errors are recorded in the snapshot, not raised."""
         before = replace(self.snapshot, awaits_cluster=self.awaits_cluster())
         if before.inventory is None:
             self._publish()
             return
         facts = with_ejections(self._evaluate(before.inventory, before.health), self.ejections())
         facts = with_latest_since(facts, before.health.nodes)
-        await self.chains.save()  # before a node of a newly elected chain serves
+        # Save a pool's newly determined chain before any node serves it, so that a restart cannot choose another.
+        await self.chains.save()
         known = replace(
             before,
             at=facts.now,
@@ -354,7 +364,9 @@ class Reconciler:
         return with_overrides(facts, before.nodes)
 
     def _recheck_failures(self, facts: ReconcileFacts) -> None:
-        """Only failures that have been counted: a newer observation would replace one that has not."""
+        """In a large fleet, schedule an early probe of each node that is still healthy although its last probe failed.
+        Only the failures already counted in `facts` qualify, because a new probe result would overwrite an uncounted
+        one."""
         for name in [name for name, good in self._outcomes.items() if not good]:
             health = facts.health.nodes.get(name)
             observation = facts.observations.get(name)
@@ -391,7 +403,8 @@ class Reconciler:
         facts = replace(facts, stored_readings=self.histories.recall(facts))
         plan, self._settled = plan_changes(facts, static_config, self._settled)
         outcome = applied(running.routing, plan.changes)
-        # The planner has ranked the nodes too, but before the safety checks decided which of them stay up.
+        # Compute the nodes' readings for the planned outcome. The planner's own ranking cannot be reused, because it
+        # predates the safety checks that decide which nodes stay up.
         readings = readings_of_pools(facts, static_config.lanes, outcome)
         holdings = holdings_of_pools(facts, readings, outcome)
         await self.members.publish(facts, outcome, holdings)
@@ -427,7 +440,7 @@ class Reconciler:
         )
 
     def _pace_checks(self, facts: ReconcileFacts, running: Running) -> None:
-        """Check idle pools less, and providers rarely while they are on standby."""
+        """Reduce the probes and comparisons of pools without traffic, and of providers' nodes that are on standby."""
         self._activity = self._activity.after(facts, running, self.consensus.unsettled_pools())
         self.prober.idle_pools = self.consensus.idle_pools = self._activity.idle_pools
         pools = [facts.index.pools[name] for name in {node.pool for node in facts.index.backups}]
@@ -510,7 +523,8 @@ class Reconciler:
             self.wake()
 
     def _all_probed(self, snapshot: Snapshot, inventory: Inventory) -> bool:
-        """Return True after the first round of probes; until then "no healthy node" only means "not probed yet"."""
+        """Whether the first round of probes has ended. Until then, a pool without a healthy node may simply not have
+        been probed yet."""
         if snapshot.awaits_cluster:
             return False
         if not inventory.nodes and any(source.read_at is None for source in inventory.sources):
@@ -522,7 +536,8 @@ class Reconciler:
 
 
 def only_adds(before: Inventory, after: Inventory) -> bool:
-    """True if only nodes were added. They need no reconciliation until their first probe result requests one."""
+    """Whether `after` differs from `before` at most by added nodes. Such a change needs no reconciliation until a new
+    node's first probe result requests one."""
     if after.routes != before.routes:
         return False
     if after.nodes == before.nodes:

@@ -80,7 +80,8 @@ class LedgerFile:
         self._ledgers = ledgers
 
     async def save_own(self, pool: str, own: ManagedNode) -> None:
-        """Store one node. Raises like `save`."""
+        """Add or update one node that the autoscaler has started in the pool's ledger. Raises Unavailable if the file
+        cannot be written."""
         ledger = self.ledger(pool)
         await self.save(pool, replace(ledger, own={**ledger.own, own.id: own}))
 
@@ -148,10 +149,13 @@ _LETTERS = string.ascii_lowercase + string.digits
 
 @dataclass(eq=False)
 class Scaler:
-    """Scales pools in a separate task, because a provider's commands may take minutes.
+    """The autoscaler. It runs as a separate task, because the commands that start and stop nodes may take minutes.
 
-    `in_charge` names the peer that scales a pool, or returns "" if this gateway does. `isolation` returns why
-    this gateway may be on the minority side of a partition, or "". Commands inherit `environ`."""
+    Callbacks:
+
+    - `in_charge` says which other gateway scales a pool, or returns "" if this one does.
+    - `isolation` returns why this gateway may be on the minority side of a partition, or "".
+    - `environ` returns the environment for the commands."""
 
     context: GatewayContext
     in_charge: Callable[[str], str] = lambda pool: ""
@@ -205,7 +209,7 @@ class Scaler:
     def document(self) -> ScalingDocument:
         return ScalingDocument(pools=tuple(self._row(pool, rules) for pool, rules in self.pools.items()))
 
-    # Facts
+    # Collecting the inputs of scaling decisions
 
     def _facts(self, pool: str, rules: ScalingSettings) -> ScalingFacts:
         snapshot = self.context.snapshot()
@@ -235,7 +239,7 @@ class Scaler:
         for pool, meter in self._meters.items():
             meter.add(snapshot.at, counts_of(snapshot, pool))
 
-    # Actions
+    # Starting, draining and stopping nodes
 
     async def _act(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
         """Execute one decision; a failure is recorded in the ledger and retried later."""
@@ -259,7 +263,8 @@ class Scaler:
         if failure:
             text = f"{name}: {action.value} failed: {failure}"
             changes = {"failures": ledger.failures + 1, "failure": text, "acted_at": now}
-        elif action is not Action.STOP:  # a stop only completes what the drain began
+        elif action is not Action.STOP:
+            # Stopping a node starts no new cooldown, because it only completes the removal that its drain began.
             changes |= {"acted_at": now, "acted": text}
         await self._ledgers.save(pool, replace(ledger, **changes))
         self.context.telemetry.count_scaling(pool, action.value, ok=not failure)
@@ -290,7 +295,8 @@ class Scaler:
         now = self.context.clock.now()
         new = ManagedNode(id=decision.node, kind=self._kind(pool), started_at=now, at=now)
         own = self._ledgers.ledger(pool).own.get(decision.node, new)
-        await self._ledgers.save_own(pool, own)  # before the call, so that no requested node is forgotten
+        # Record the node before running the start command, so that a crash cannot leave a started node unrecorded.
+        await self._ledgers.save_own(pool, own)
         started = parse_started(await self._call(facts, decision, own))
         if not started.registers_itself:
             await self._declare(pool, own, started)
@@ -355,7 +361,7 @@ class Scaler:
             _log(logging.INFO, text, facts.pool, decision)
         self._logged[facts.pool] = new
 
-    # Views
+    # Describing the scaling state for the admin API
 
     def _row(self, pool: str, rules: ScalingSettings) -> ScalingRow:
         facts = self._facts(pool, rules)

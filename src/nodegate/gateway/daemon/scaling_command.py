@@ -21,7 +21,8 @@ MAX_OUTPUT_BYTES = 65_536
 
 
 class Started(BaseModel):
-    """The start command's output. `url` is None only for a node that `registers_itself`."""
+    """The JSON output of the operator's command that starts a node. `url` may be None only if `registers_itself` is
+    true, which means that the node adds itself to the registry."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True, allow_inf_nan=False)
 
@@ -55,7 +56,8 @@ def request_document(
 
 
 def environment(document: Mapping[str, Any], inherited: Mapping[str, str]) -> dict[str, str]:
-    """A command's environment: the inherited one plus the document's main fields."""
+    """The environment of a scaling command: the `inherited` variables, plus a `NODEGATE_*` variable for each main field
+    of the command's JSON input, `document`."""
     keys = ("action", "pool", "kind", "node", "url", "reason")
     return {**inherited, **{f"NODEGATE_{key.upper()}": str(document[key] or "") for key in keys}}
 

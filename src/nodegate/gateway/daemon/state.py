@@ -35,7 +35,7 @@ def _own_pid() -> bytes:
 
 
 class StateDir:
-    """One nodegate's directory; its files are readable by the owner alone."""
+    """The paths and the lock of one gateway's state directory. Only the directory's owner can read its files."""
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
@@ -89,7 +89,8 @@ class StateDir:
                     "stop it with `nodegate down`, or give this one its own --state"
                 ) from error
             except OSError as error:
-                if error.errno not in NO_SPACE:  # the process id is optional
+                # On a full disk, go on without writing the process id: the lock works without it.
+                if error.errno not in NO_SPACE:
                     raise self._lock_error(error) from error
             yield
         finally:
@@ -111,8 +112,8 @@ class StateDir:
         return Unavailable(f"state directory {self.path}: {self.lock.name}: {error.strerror}; {advice}")
 
     def publish_admin(self, url: str) -> None:
-        """Write the admin API's address for the CLI. On a full disk, overwrite the previous file, which is kept for
-        this purpose; raises Unavailable if there is none."""
+        """Write the admin API's URL to a file for the CLI. On a full disk, the previous run's file is overwritten in
+        place. Raises Unavailable if that fails too."""
         try:
             kept.keep(self.admin, f"{url}\n")
         except Unavailable as error:
@@ -131,8 +132,8 @@ class StateDir:
             self.admin.replace(self._former_admin)
 
     def owner(self) -> int | None:
-        """The pid of this directory's nodegate, or None. Raises Refused if another user's, Unavailable if
-        unreadable."""
+        """The id of the nodegate process that has locked this directory, or None. Raises Refused if the lock file
+        belongs to another user, and Unavailable if it is unreadable."""
         try:
             handle = os.open(self.lock, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -152,7 +153,8 @@ class StateDir:
             os.close(handle)
 
     def service_advice(self) -> str:
-        """Advice for a command that finds no gateway here, on a host whose gateway is a service; else empty."""
+        """A hint for a CLI command that finds no gateway in this directory, if the host's gateway is installed as a
+        system service. Otherwise ""."""
         if self.path == SERVICE_STATE:
             return "it is this host's service: see `sudo systemctl status nodegate`"
         if SERVICE_STATE.is_dir() and self.path == default_state_dir(os.environ).absolute():

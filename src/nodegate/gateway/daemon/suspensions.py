@@ -1,7 +1,7 @@
-"""Suspends the owners of lying nodes. See docs/concepts/trust.md.
+"""Suspends the volunteers whose nodes have returned false results. See docs/concepts/trust.md.
 
-Their nodes are drained as by an operator, which every gateway and release obeys. The evidence is kept in a key-value
-store: the cluster's, or a file of this gateway.
+All nodes of such an owner get the intent `drain`, as if an operator had set it, because gateways of every release obey
+that. The evidence is kept in the cluster's key-value store, or without a cluster in a local file.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ MAX_SUSPENSIONS = 200
 forgotten; their nodes stay drained."""
 
 READ_INTERVAL = 2.0
-"""Seconds until a suspension by another gateway is shown, or a failed write is repeated."""
+"""Seconds between two reads of the stored suspensions, which other gateways may have added to. Failed writes of
+suspensions are retried at the same interval."""
 
 
 class Suspensions:
@@ -60,7 +61,8 @@ class Suspensions:
                 await asyncio.wait_for(self._reported.wait(), until_tick(READ_INTERVAL))
 
     async def apply(self) -> None:
-        """Suspend the reported owners, and read all suspensions."""
+        """Suspend the owners whose nodes were reported for false results, and then refresh `by_owner` from the
+        store."""
         for owner, lie in list(self._pending.items()):
             try:
                 await self._suspend(lie)
@@ -68,7 +70,8 @@ class Suspensions:
             except NodegateError as error:
                 log.error("%s has lied, but its owner cannot be suspended yet: %s", lie.node, error)
         if any(view.trust.owners for view in self._context.snapshot().health.pools.values()):
-            with suppress(NodegateError):  # the registry's watch reports it
+            # Keep the last known suspensions on a failure. The task that watches the registry reports an outage.
+            with suppress(NodegateError):
                 await self._read()
 
     async def has(self, owner: str) -> bool:
@@ -119,7 +122,8 @@ class Suspensions:
     async def _read(self) -> None:
         found = {}
         for entry in (await self._keys.below(PREFIX)).entries.values():
-            with suppress(ValueError):  # an invalid record still counts in `has`
+            # Skip an invalid record. Its owner stays suspended, because `has` checks only that the key exists.
+            with suppress(ValueError):
                 suspension = msgspec.json.decode(entry.value, type=Suspension)
                 found[suspension.lie.owner] = suspension
         if found != self.by_owner:

@@ -1,4 +1,5 @@
-"""Collects data for charts, events and alerts outside the reconciler: counters, certificate, policies and peers."""
+"""Collects data for charts, events and alerts that reconciliation does not supply: request counters, certificate
+expiry, policy versions, and the state of other gateways."""
 
 from __future__ import annotations
 
@@ -27,13 +28,14 @@ from nodegate.monitoring.key_activity import digest
 CHART_INTERVAL = 1.0
 """Seconds between two points of a chart."""
 POINTS_PER_FACTS_UPDATE = 5
-"""The number of chart updates between two updates of the facts that rarely change."""
+"""How many chart updates pass between two refreshes of the slowly changing inputs of alerts, such as certificate
+expiry."""
 
 
 @dataclass(eq=False)
 class Watch:
-    """Updates the history's charts and the alerting facts in a separate task. `policies` are the local ones;
-    `access_log` is None if HAProxy writes none."""
+    """A background task that updates the dashboard's charts and the inputs of alerts. The field `policies` has this
+    gateway's own policies, not the cluster's. `access_log` is None if HAProxy writes none."""
 
     context: GatewayContext
     policies: Policies
@@ -60,7 +62,8 @@ class Watch:
 
     def _chart_snapshot(self, now: Instant) -> None:
         snapshot = self.context.snapshot()
-        # While the gateway is idle, the old snapshot's counters still hold. Redating it avoids gaps in the charts.
+        # An idle gateway takes few snapshots, but its counters do not change. Reuse the last snapshot with the current
+        # time, so that the charts have no gaps.
         if self.context.pace.is_idle:
             snapshot = replace(snapshot, at=now)
         self.context.history.add_snapshot(snapshot, now)
@@ -115,7 +118,8 @@ class Watch:
         return {pool for each in in_use if each.loaded.policy.body.jsonrpc_1 for pool in each.pools}
 
     async def update_facts(self) -> None:
-        """Update the facts that rarely change."""
+        """Refresh the slowly changing inputs of alerts: certificate expiry, the policies' versions and faults, and
+        which other gateways are alive."""
         policies = self.policies
         alerting = self.context.alerting
         gateways = self.context.gateways()

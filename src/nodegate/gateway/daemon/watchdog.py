@@ -1,7 +1,8 @@
-"""The daemon's own watchdog: a stopped daemon is resumed, and a hung one restarts. HAProxy serves throughout.
+"""The daemon's own watchdog. It resumes a daemon that a signal has paused, and restarts one that hangs. HAProxy serves
+throughout.
 
-A restart replaces the program in the same process, so it works alike under a service manager, in a container and in a
-terminal. A kernel timer watches the event loop, and the event loop watches reconciliation."""
+A restart executes the program again in the same process, so it works alike under a service manager, in a container and
+in a terminal. A kernel timer detects a blocked event loop, and the event loop detects stalled reconciliation."""
 
 from __future__ import annotations
 
@@ -24,8 +25,14 @@ _RESTARTED = "NODEGATE_RESTARTED_BY_WATCHDOG"
 
 @dataclass(kw_only=True)
 class Watchdog:
-    """`timeout` is `gateway.watchdog_timeout`. `command` starts this daemon again, and is empty if nothing can.
-    `progress` returns a value that each reconciliation changes, and `report` gets a message about each hang."""
+    """Restarts the daemon if its event loop or its reconciliation hangs.
+
+    Fields:
+
+    - `timeout`: the setting `gateway.watchdog_timeout`, in seconds.
+    - `command`: the command line that restarts the daemon; empty if there is none.
+    - `progress` returns a value that each reconciliation changes.
+    - `report` gets a message about each hang."""
 
     timeout: float
     command: Sequence[str]
@@ -44,8 +51,8 @@ class Watchdog:
             timer.stop()
 
     async def _watch(self, timer: WatchdogTimer) -> None:
-        """Reset the timer regularly, and restart the process if reconciliation stalls. This counts checks instead of
-        time, so that a pause of the whole process is not blamed on reconciliation."""
+        """Reset the watchdog's `timer` regularly, and restart the process if reconciliation stalls. A stall is measured
+        in loop iterations, not in seconds, so that a pause of the whole process does not count as one."""
         stalled_checks = 0
         while True:
             before = self.progress()
