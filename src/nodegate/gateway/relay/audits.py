@@ -1,4 +1,5 @@
-"""The daemon's side of audits: sends the relay each node's height and history, and collects its findings."""
+"""The daemon's side of audits. It tells the relay which blocks each node has, and collects the results of the relay's
+audits."""
 
 from __future__ import annotations
 
@@ -24,12 +25,12 @@ from nodegate.relay.http.client import Client
 POLL_INTERVAL = 0.2
 IDLE_INTERVAL = 1.0
 TIMEOUT = 10.0
-"""Seconds that one exchange with the relay may take. The two intervals above are in seconds too."""
+"""Seconds that one request to the relay for its audit results may take."""
 
 
 class Audits:
-    """Collects the relay's audit findings. `report` gets each proven lie, and `doubts` has the findings that prove
-    nothing, by pool."""
+    """Collects the results of the relay's audits. The callback `report` gets each response that is proven false. The
+    attribute `doubts` has the suspicious but unproven results, by pool."""
 
     def __init__(self, context: GatewayContext, report: Callable[[Lie], None]) -> None:
         self._context = context
@@ -63,8 +64,8 @@ class Audits:
 
 
 async def _exchange(relay: Client, pools: dict[str, AuditedPool]) -> Findings:
-    """Send the pools' state to the relay, and return its findings. They are empty while the relay is down, which its
-    supervisor reports."""
+    """Send the relay the state of the audited `pools`, and return its audit results. If the relay is down, the results
+    are empty; the task that supervises it reports the outage."""
     with suppress(OSError, ValueError):
         async with asyncio.timeout(TIMEOUT):
             state = msgspec.json.encode(pools)
@@ -83,7 +84,8 @@ def audited_pools(snapshot: Snapshot) -> dict[str, AuditedPool]:
     healthy = (node for node in snapshot.nodes if status_of(snapshot, node.id).is_healthy)
     established: dict[str, set[str]] = {}
     for node in snapshot.nodes:
-        # Suspended owners still count. Otherwise each suspension would bring the remaining liars nearer to a majority.
+        # Count suspended owners among the pool's established volunteers too. Otherwise each suspension would lower the
+        # majority that the remaining dishonest owners need.
         counts = node.intent is Intent.SERVE or suspension_of(node, snapshot) is not None
         if node.is_third_party and not is_on_probation(node) and counts:
             established.setdefault(node.pool, set()).add(owner_of(node))
@@ -121,8 +123,8 @@ def _coverage(node: Node, consensus: Consensus, snapshot: Snapshot) -> Coverage:
 
 
 def _starts(reading: Reading) -> dict[str, int]:
-    """The first block of each type of data that a node keeps. Empty until the probes have found where its history
-    begins, because it may have more than they show."""
+    """The first block that a node keeps of each type of data, such as "receipts". Empty until the probes have found
+    where the node's history begins, because it may keep more than they have shown so far."""
     first_block = reading.pruned if reading.first_block is None else reading.first_block
     if first_block is None or reading.may_have_more or reading.history_failed:
         return {}

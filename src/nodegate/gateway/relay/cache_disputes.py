@@ -26,22 +26,26 @@ from nodegate.relay.cache.state import PoolState
 log = logging.getLogger("nodegate.cache")
 
 MAX_OPEN = 64
-"""The maximum number of open verdicts in all pools. Further disputes are ignored."""
+"""The maximum number of disagreements between nodes that are tracked at once, in all pools together. Further ones are
+ignored."""
 
 JURY_NODES = 3
 
 MIN_REVIEW_INTERVAL = 10.0
 MAX_REVIEW_INTERVAL = 300.0
-"""The upper bound of the seconds until a disputed call is repeated. Within the bounds, the interval is a quarter of the
-verdict's age."""
+"""The maximum seconds until a call on which nodes disagreed is repeated. Between the minimum and this, the interval is
+a quarter of the disagreement's age."""
 
 MAX_UNCONFIRMED = 3600.0
-"""Seconds after which a verdict ends if its nodes no longer return results, as after pruning."""
+"""Seconds after which a disagreement between nodes is dropped if they no longer return results for the call, as after
+pruning."""
 
 
 class Disputes:
-    """The open disputes and their verdicts. `socket` is that of HAProxy's frontend `evidence`, and `verdicts` are those
-    of the last run."""
+    """Tracks the calls for which nodes return different results, each with a verdict on which nodes are wrong.
+
+    The argument `socket` leads to HAProxy's frontend `evidence`, through which the calls are repeated. `verdicts` are
+    the ones saved before the daemon's restart."""
 
     def __init__(self, socket: Path, verdicts: Iterable[Verdict]) -> None:
         self._socket = socket
@@ -52,7 +56,8 @@ class Disputes:
         return tuple(self._open.values())
 
     def retain(self, pools: Mapping[str, PoolState], labels: Collection[str]) -> None:
-        """Drop the verdicts about other chains, and about nodes that were removed or replaced."""
+        """Drop the tracked disagreements that are obsolete: their pool is gone or on another chain, or one of their
+        nodes was removed or replaced. `labels` identifies the current nodes."""
         for key, verdict in list(self._open.items()):
             dispute = verdict.dispute
             is_on_chain = dispute.pool in pools and pools[dispute.pool].identity == dispute.identity
@@ -60,10 +65,11 @@ class Disputes:
                 del self._open[key]
 
     def apply(self, pool: str, policy: Policy, consensus: Consensus) -> Consensus:
-        """Add the pool's verdicts, as doubts for the alert and as gaps for routing."""
+        """Add the pool's tracked disagreements between nodes to its `consensus`. They become warnings for an alert
+        (`doubts`), and types of old data that must not be routed to a node that is wrong (`gaps`)."""
         doubts = dict(consensus.doubts)
         gaps: dict[str, frozenset[str]] = {}
-        # Decided verdicts come first, because the alert quotes the first doubt.
+        # Put disagreements with a node proven wrong first, because the alert quotes only the first one.
         for verdict in sorted(self._open.values(), key=lambda each: not each.wrong):
             if verdict.dispute.pool != pool:
                 continue
@@ -76,8 +82,8 @@ class Disputes:
         return replace(consensus, doubts=doubts, gaps=gaps)
 
     def restrict(self, state: PoolState) -> PoolState:
-        """Mark each cache source with the methods for which it is wrong, so that it neither supplies nor confirms their
-        results."""
+        """Return the pool's cache `state` with each node marked with the methods for which it was proven wrong. For
+        these methods, the cache neither stores the node's results nor accepts it as a confirmation."""
         if not self._open:
             return state
         sources = {
@@ -89,8 +95,8 @@ class Disputes:
     async def settle(
         self, reported: Iterable[Dispute], pools: Mapping[str, PoolState], now: float
     ) -> list[Verdict]:
-        """Review the verdicts that are due, and judge new disputes. Returns the verdicts that newly name wrong
-        nodes."""
+        """Judge the newly `reported` disagreements between nodes, and recheck the tracked ones that are due. Returns
+        the verdicts in which a node has newly been proven wrong."""
         decided = {key for key, each in self._open.items() if each.wrong}
         for verdict in self.verdicts:
             if _is_due(verdict, now):
@@ -122,8 +128,8 @@ class Disputes:
     async def _ask(
         self, verdict: Verdict, pools: Mapping[str, PoolState]
     ) -> tuple[bool, cache_rulings.Ruling | None]:
-        """Repeat a disputed call on the jury. Returns whether all parties gave a result, and the ruling if the results
-        differ."""
+        """Repeat a disputed call on the nodes that disagreed, plus tie-breakers. Returns whether all nodes that
+        disagreed gave a result, and which nodes are wrong (None unless the results differ)."""
         dispute = verdict.dispute
         state = pools.get(dispute.pool)
         if state is None:
@@ -148,8 +154,8 @@ class Disputes:
 
 
 def _jury(verdict: Verdict, state: PoolState) -> list[str]:
-    """The nodes on which to repeat a disputed call: the parties that still claim to have the data, and then other such
-    nodes that are not providers."""
+    """The ids of the nodes on which to repeat a disputed call. The nodes that disagreed come first, then random
+    tie-breakers that are not providers'. Only nodes that still claim to have the data qualify."""
     dispute = verdict.dispute
     able = [node for node in state.sources if state.retains(node, dispute.query.method, dispute.span)]
     parties = [node for node in able if state.sources[node].label in verdict.parties]
@@ -164,8 +170,8 @@ def _is_due(verdict: Verdict, now: float) -> bool:
 
 
 def _ruled(verdict: Verdict, ruling: cache_rulings.Ruling) -> Verdict:
-    """Apply a new ruling to a verdict. An undecided ruling keeps the verdict, so a node stays wrong even if the node
-    that broke the tie has gone."""
+    """Update a dispute's stored `verdict` with the `ruling` from repeating its call. An undecided ruling changes
+    nothing, so a node still counts as wrong after the tie-breaking node has gone."""
     if not ruling.wrong:
         return verdict
     return structs.replace(verdict, wrong=ruling.wrong, evidence=ruling.evidence)

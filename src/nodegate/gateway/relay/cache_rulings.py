@@ -1,6 +1,7 @@
-"""Decides which nodes are wrong when their results about finalized blocks differ: by a hash, or else by a majority.
+"""Decides which nodes are wrong when their results about finalized blocks differ. The block's hashes decide if they
+can, and otherwise the majority.
 
-Only the cache's sources take part, so no third party does."""
+Only nodes whose results may be cached take part, which excludes third parties."""
 
 from __future__ import annotations
 
@@ -25,11 +26,12 @@ from nodegate.relay.cache.roots import Fetch, Part
 from nodegate.relay.subscriptions.topics import is_log, parse_filter
 
 _Log = tuple[int, tuple[str, ...]]
-"""A log's height, and its hashed fields."""
+"""The identity of an EVM event log: its block number, and the fields that the block's receipts root covers."""
 
 
 class Ruling(NamedTuple):
-    """The `wrong` nodes of a dispute, and the `evidence` against them. Both are empty if the dispute is undecided."""
+    """The decision about a call for which nodes returned different results: which nodes are `wrong`, and a phrase that
+    names the `evidence`. Both are empty if nothing shows who is right."""
 
     wrong: frozenset[str] = frozenset()
     evidence: str = ""
@@ -38,8 +40,10 @@ class Ruling(NamedTuple):
 async def settle(
     query: Query, height: int, results: Mapping[str, bytes], nodes: Mapping[str, Fetch], known: Differences
 ) -> Ruling | None:
-    """Judge the `nodes`' `results` of a query about the block at `height`. None if they agree, apart from missing
-    fields and the `known` differences of correct nodes."""
+    """Decide which nodes are wrong, given their `results` of a query about the block at `height`. `nodes` has a
+    function per node for fetching more evidence.
+
+    Returns None if the results agree, apart from missing fields and the `known` differences between correct nodes."""
     if len(set(results.values())) == 1:
         return None
     if query.method == logs.METHOD and (lacking := await _lacking_logs(query, results, nodes)):
@@ -57,7 +61,8 @@ async def settle(
     if winner is None:
         return Ruling()
     wrong = frozenset(node for node, vote in votes.items() if vote != winner)
-    # A majority with less data does not win: nodes that were restored from one snapshot share its gaps.
+    # Leave the dispute undecided if the majority has less data than the minority. Nodes restored from the same snapshot
+    # can all lack the same data.
     others = [results[node] for node in wrong]
     if await asyncio.to_thread(_has_less, results[winner], others):
         return Ruling()
@@ -70,8 +75,8 @@ async def settle(
 
 
 def _votes(query: Query, results: Mapping[str, bytes], known: Differences) -> dict[str, str]:
-    """Each node's vote, as the name of the first node that contradicts the same nodes as it does. A node that
-    contradicts none has no vote."""
+    """Group the nodes into camps for a majority vote: nodes whose results contradict the same set of nodes form one
+    camp. Returns each node's camp, named after its first node. A node that contradicts nobody is left out."""
     rivals: dict[str, set[str]] = {}
     for one, other in combinations(results, 2):
         if evidence.contradicts(query, results[one], results[other], known):
@@ -85,7 +90,7 @@ def _has_less(result: bytes, others: Collection[bytes]) -> bool:
 
 
 def _length(result: bytes) -> int:
-    """The items of a list, or the transactions of a block."""
+    """The number of items in a JSON result that is a list, or of transactions in one that is a block; otherwise 0."""
     items = roots.parse(result)
     if isinstance(items, dict):
         items = items.get("transactions")
@@ -105,13 +110,14 @@ def _failing(
     )
 
 
-# Logs
+# Proving that a node's result of eth_getLogs lacks a log
 
 
 async def _lacking_logs(
     query: Query, results: Mapping[str, bytes], nodes: Mapping[str, Fetch]
 ) -> frozenset[str]:
-    """The nodes that lack a log which provably exists. One log is tried for each node."""
+    """The nodes whose result lacks an event log that the block's receipts prove to exist. For each node, only its first
+    missing log is checked."""
     counts = {
         node: await asyncio.to_thread(_matching_logs, query, result) for node, result in results.items()
     }
@@ -126,8 +132,10 @@ async def _lacking_logs(
 
 
 async def _exceeds(log: _Log, count: int, suspect: Fetch, holder: Fetch) -> bool:
-    """Whether the block provably has this log more than `count` times. The proof is the `suspect`'s own receipts, or
-    the `holder`'s if they match the suspect's receipts root."""
+    """Whether the log's block provably contains it more than `count` times.
+
+    `suspect` queries the node that lacks the log, and `holder` a node that returned it. The proof is the suspect's own
+    receipts, or else the holder's receipts if they match the receipts root in the suspect's block header."""
     height = log[0]
     query = Query(method=roots.RECEIPTS, params=[hex(height)])
     receipts = await asyncio.to_thread(roots.parse, await suspect(query))

@@ -40,7 +40,7 @@ from nodegate.relay.cache.writer import mark_deletion
 log = logging.getLogger("nodegate.cache")
 
 EVENT_INTERVAL = 60.0
-"""Seconds between two events about equal mismatches."""
+"""The minimum seconds between two events about the same mismatch between a cached result and a node's result."""
 
 MAINTENANCE_INTERVAL = 2.0
 """Seconds between two rounds of cache maintenance."""
@@ -68,7 +68,8 @@ class CacheService:
         self._backend: Backend = open_backend(self._directory, self._location)
         self._policies = policies
         self._file = StateFile(self._directory)
-        # The last run's state shows which nodes have been removed since, and which deletions it did not finish.
+        # Continue from the state saved before the restart. It shows which nodes have been removed since, and which
+        # deletions of cache entries are unfinished.
         previous = self._file.read(max_age=math.inf) or CacheState(location=self._location, pools={})
         self._pools = dict(previous.pools)
         self._nodes = previous.nodes
@@ -87,7 +88,8 @@ class CacheService:
         return self._backend_fault or self._file_fault
 
     def with_verdicts(self, facts: ReconcileFacts) -> ReconcileFacts:
-        """Add to each pool's consensus what is known from the differences that the cache has seen."""
+        """Return `facts` with the disagreements between nodes that the cache has found added to each pool, for alerts
+        and routing."""
         if not self._disputes.verdicts:
             return facts
         views = dict(facts.health.pools)
@@ -98,8 +100,8 @@ class CacheService:
         return replace(facts, health=replace(facts.health, pools=views))
 
     async def update(self, facts: ReconcileFacts, heights: Mapping[str, Heights]) -> dict[str, Heights]:
-        """Publish the cache's state after a reconciliation. Returns `heights` with each pool's highest cacheable
-        block."""
+        """After a reconciliation, write the file that tells the relay what it may cache. Returns the pools' `heights`,
+        each with its highest cacheable block filled in."""
         policies = {
             pool: each.loaded.policy
             for each in self._policies()
@@ -147,8 +149,10 @@ class CacheService:
                 await self.settle()
 
     async def settle(self) -> None:
-        """Settle the reported disputes, and plan to delete the wrong nodes' entries for the disputed method. A
-        confirmation does not protect those entries, because the confirming node may have had the same fault."""
+        """Judge the disagreements between nodes that the relay has reported. If a node is wrong, queue the deletion of
+        its cache entries for that method.
+
+        Entries that a second node has confirmed are deleted too, because that node may have had the same fault."""
         reported = await asyncio.to_thread(reports.take, self._directory, reports.Dispute)
         for verdict in await self._disputes.settle(reported, self._pools, self._now):
             dispute = verdict.dispute
@@ -162,7 +166,8 @@ class CacheService:
         self._backend.close()
 
     async def maintain(self) -> None:
-        """Report failed rechecks, delete untrustworthy entries, and shrink the cache if space has become short."""
+        """Do one round of cache maintenance: report the cached results that a recheck has contradicted, delete
+        untrustworthy entries, and shrink the cache if space is short."""
         for mismatch in await asyncio.to_thread(reports.take, self._directory, reports.Mismatch):
             self._report(mismatch)
         try:
@@ -212,8 +217,8 @@ class CacheService:
         }
 
     def _track_nodes(self, cached: Sequence[Node], facts: ReconcileFacts) -> None:
-        """Find the nodes whose entries must go: removed ones, and those that have just been proven wrong. `cached` are
-        the nodes of the cached pools."""
+        """Queue the deletion of the cache entries from nodes that were removed, or have just been proven wrong.
+        `cached` has the nodes of all pools that use the cache."""
         if not self._settings.enabled:
             return
         inventory = facts.inventory
@@ -233,8 +238,8 @@ class CacheService:
         if before is None:
             return
         if before.identity != state.identity:
-            # In a shared server, delete only the entries of this gateway's nodes: other gateways may still be on that
-            # chain.
+            # The pool is on another chain now, so delete the old chain's entries. In a shared cache server, delete only
+            # those from this gateway's nodes, because other gateways may still be on the old chain.
             nodes = self._nodes if self._location.url else None
             selection = Selection(pool=pool, identity=before.identity, nodes=nodes)
             self._deletions[selection] = f"pool {pool} has another chain"
@@ -285,7 +290,9 @@ class CacheService:
     async def _delete_untrusted(self) -> None:
         former = self._directory / FORMER_STATE_FILE
         if former.exists():
-            if self._location.url is None:  # in a shared server, gateways of 0.4.0 may still use them
+            # Delete the entries of release 0.4.0 only from a local cache. In a shared cache server, gateways of that
+            # release may still use them.
+            if self._location.url is None:
                 await self._delete(Selection(anchor=""), "release 0.4.0 stored results without evidence")
             with suppress(OSError):
                 former.unlink()
@@ -293,7 +300,8 @@ class CacheService:
             await self._delete(selection, reason)
             del self._deletions[selection]
         if labels := self._purging:
-            # Let the relay store the entries that it is still checking.
+            # Wait before deleting, so that entries that the relay is still checking are stored first, and get deleted
+            # too.
             await asyncio.sleep(MAINTENANCE_INTERVAL)
             names = ", ".join(sorted(map(node_id_of, labels)))
             await self._delete(Selection(nodes=labels), f"removed, replaced or wrong: {names}")

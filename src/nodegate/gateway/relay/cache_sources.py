@@ -22,14 +22,15 @@ from nodegate.relay.cache.state import BlockRequest, HeaderRequest, PoolState, S
 
 
 def label_of(node: Node) -> str:
-    """Identifies a node in cache entries. One that replaces it under the same id has another URL, and so another
-    label."""
+    """The label that identifies a node in cache entries: its id, plus a digest of its pool and URL. A replacement node
+    with the same id but another URL gets another label."""
     digest = blake2b(f"{node.pool} {without_final_slash(node.url)}".encode(), digest_size=4).hexdigest()
     return f"{node.id}@{digest}"
 
 
 def cacheable_methods(policy: Policy) -> dict[str, str]:
-    """The methods that the persistent cache stores, each with the path of its block parameter (`PoolState.methods`)."""
+    """The methods that the persistent cache stores. Each maps to the path of the request parameter that names the
+    block."""
     return {
         name: method.by_position(path)
         for name, method in policy.methods.items()
@@ -78,17 +79,19 @@ def pool_state(
     *,
     trust_providers: bool,
 ) -> PoolState | None:
-    """Derive a pool's state for the cache; None until the pool's chain has been identified for the first time.
+    """Derive what the cache needs to know about a pool; None until the pool's chain has been identified once.
+    `former_identity` is the chain's last known digest.
 
-    A provider's quota may not allow the probes of old logs and state. With `trust_providers`, a provider counts as
-    having passed the probes that are missing."""
+    A provider's quota may be too small for the probes that test old logs and state. With `trust_providers`, a provider
+    counts as having passed the probes that were not run."""
     consensus = facts.consensus_of(pool)
     identity = consensus.identity or former_identity
     if not identity:
         return None
     finalized = consensus.finalized if consensus.identity else None
     view = facts.health.pools.get(pool)
-    # The probes see a rewound chain before the comparison of the nodes does.
+    # If the pool's height is below the finalized block, the chain was rewound, so treat nothing as final. The probes
+    # notice that before the comparison of nodes does.
     if finalized and view and view.height is not None and view.height < finalized.height:
         finalized = None
     if trust_providers:
@@ -103,7 +106,9 @@ def pool_state(
         )
     sources = {node.id: source for node in nodes if (source := _source(node, policy, consensus, facts))}
     inactive = [node for node in nodes if node.intent is not Intent.SERVE]
-    if sources:  # without any source, failing nodes' entries are better than errors
+    # Stop serving the entries that came from failing nodes, but only if some node is still good. Otherwise those
+    # entries are better than errors.
+    if sources:
         inactive += [node for node in nodes if _is_failing(node, consensus, facts)]
     chain = policy.chain.model_dump(mode="json", include={"block_request", "header_request"})
     return PoolState(
@@ -126,8 +131,8 @@ def pool_state(
 
 
 def _usual_paths(kind: str, upstream_path: str) -> frozenset[str] | None:
-    """The request paths that lead to a kind's default API version. None for the kinds written in Python, which have
-    only one version."""
+    """The request paths at which clients reach the kind's default API version. None for a kind that is implemented in
+    Python instead of a kind file, because those have only one API version."""
     adapter = adapters().get(kind)
     if not isinstance(adapter, FileKind):
         return None
@@ -142,15 +147,16 @@ def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool
 
 
 def _is_provider(node: Node, policy: Policy) -> bool:
-    """Whether the cache treats a node as a provider's. If the policy says that all nodes need a password, having one
-    does not make a node a provider's."""
+    """Whether the cache treats the node as a commercial provider's. Credentials usually suggest a provider, but not if
+    the policy says that every node of this kind needs a password."""
     if policy.head.basic_auth and node.effective_ownership is None:
         return False
     return node.is_provider
 
 
 def _source(node: Node, policy: Policy, consensus: Consensus, facts: ReconcileFacts) -> Source | None:
-    # Checks cannot keep a third party's node from lying about a single call, which all clients would then be served.
+    # Never cache a third party's results. No check can keep it from lying about a single call, and the cache would
+    # serve that lie to all clients.
     if node.is_third_party or node.intent is not Intent.SERVE or node.id not in consensus.verified:
         return None
     health = facts.health.nodes[node.id]

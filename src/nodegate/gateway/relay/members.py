@@ -45,7 +45,8 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
             spares_calls=pool in providers and _spares_calls(nodes, view, facts, routing),
             is_paid=pool in paid,
             holdings={
-                # A node that has been down since HAProxy's start has no server, so its id stands in.
+                # Key each node by its server name in HAProxy. A node that has been down since HAProxy's start has none,
+                # so use its id.
                 server_name(routing.servers[backend, node])
                 if (backend, node) in routing.servers
                 else node: own
@@ -79,10 +80,12 @@ def _in_service(servers: Mapping[Key, Server]) -> Mapping[str, Mapping[str, Serv
 def _serving(
     facts: ReconcileFacts, nodes: Collection[Node], view: PoolView, in_service: Mapping[str, Server]
 ) -> tuple[dict[str, str], frozenset[str]]:
-    """HAProxy's names of the servers that the relay may use, by node id, and the ids of the backups among them."""
+    """The nodes that the relay may use. Returns their server names in HAProxy by node id, and the ids of those that are
+    backups."""
     trust = view.trust
     if trust.owners:
-        # A safety check may keep a stalled node in service, but it must not be followed or believed.
+        # In a pool with third parties, use only the nodes that the trust evaluation lists. A safety check may keep a
+        # stalled node in service, but the relay must not rely on its results.
         ids = trust.owners.keys() if view.by_owners else trust.owners.keys() | trust.trusted
         return _names([in_service[name] for name in ids if name in in_service])
     return facts.memo.call(_names_of_weighted, nodes, in_service)
@@ -100,8 +103,8 @@ def _names(servers: Collection[Server]) -> tuple[dict[str, str], frozenset[str]]
 
 
 def _spares_calls(nodes: Collection[Node], view: PoolView, facts: ReconcileFacts, routing: Routing) -> bool:
-    """Whether the relay should avoid optional calls in a pool: only providers serve it, it has no third parties, and
-    `check_log_index` is not turned on."""
+    """Whether the relay should avoid optional calls in a pool, to save providers' quotas. That is so if only providers
+    serve the pool, it has no third parties, and the setting `check_log_index` is off."""
     if view.trust.owners or facts.settings.pool(view.pool).check_log_index:
         return False
     tiers: dict[bool, list[Node]] = {False: [], True: []}
@@ -121,8 +124,8 @@ class MembersPublisher:
         self.faults: tuple[str, ...] = ()
 
     async def publish(self, facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> None:
-        """Write the file if it has changed. Call this before HAProxy gets the `routing`, so that the relay never takes
-        a new node for a trusted one."""
+        """Write the relay's file about each pool's nodes, if it has changed. Call this before applying `routing` to
+        HAProxy, so that the relay never mistakes a new node for a trusted one."""
         pools = members_of(facts, routing, holdings)
         if pools == self._published:
             return

@@ -16,8 +16,9 @@ POLL_INTERVAL = 2.0
 
 
 class RelayMonitor:
-    """Polls in the background, so that neither `status` nor a scrape waits for the relay. `query` is
-    `RelayProcess.query`; `pools` returns the pools that support subscriptions."""
+    """Polls the relay's state in the background, so that neither `nodegate status` nor a metrics scrape waits for the
+    relay. The callback `query` fetches a path from the relay, and `pools` returns the pools that support
+    subscriptions."""
 
     def __init__(self, query: Callable[[str], Awaitable[Any]], pools: Callable[[], Collection[str]]) -> None:
         self._query = query

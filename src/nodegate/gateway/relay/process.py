@@ -33,10 +33,12 @@ CHECK_INTERVAL = 1.0
 """Seconds between liveness checks."""
 
 EXIT_DELAY = 0.01
-"""Seconds to wait after a dying relay has closed its connections, so that its listener is closed too."""
+"""Seconds to wait after a dying relay has closed its connections. By then its listening socket is closed too, so the
+next liveness check finds it dead."""
 
 LAZY_START_DELAY = 20.0
-"""Seconds after which the relay starts even without a client, so that it also works while the daemon is down."""
+"""The relay normally starts on its first client. If a pool needs it, it starts after this many seconds even without
+one, so that it is already running should the daemon go down."""
 
 START_TIMEOUT = 30.0
 """Seconds for a new relay to respond."""
@@ -52,8 +54,9 @@ QUERY_TIMEOUT = 5.0
 
 
 class RelayProcess:
-    """The relay of the HAProxy in `paths`, found by its socket. It starts on its first client, or some time after
-    `needed` returns True."""
+    """Starts, supervises and stops the relay process of one HAProxy. A running relay is found through its Unix socket.
+
+    The relay starts when its first client connects, or some time after the callback `needed` returns True."""
 
     def __init__(self, paths: Paths, needed: Callable[[], bool]) -> None:
         self._paths = paths
@@ -64,8 +67,9 @@ class RelayProcess:
         self._child: int | None = None
 
     async def upgrade(self) -> None:
-        """Replace a running relay of another version or revision. This must precede HAProxy's new policies, which the
-        old relay's guard may reject. If it fails, `run` tries again and reports why."""
+        """Replace a running relay that runs other code than this daemon. Call this before HAProxy gets new policies,
+        because the old relay's copy of the guard may reject them. After a failure, `run` tries again and reports
+        why."""
         if (state := await self.state()) is not None and _is_outdated(state):
             with suppress(Unavailable):
                 await self._start(lazily=False)
@@ -106,7 +110,7 @@ class RelayProcess:
             return None
 
     async def state(self) -> Any:
-        """Like `query`, but also returns None if the relay hangs."""
+        """Fetch the relay's state; None if the relay is not running or hangs."""
         with suppress(Unavailable):
             return await self.query()
         return None
@@ -119,8 +123,8 @@ class RelayProcess:
         )
 
     async def _wait_for_next_check(self) -> None:
-        """Sleep until the next liveness check. Returns early if the relay dies, because HAProxy fails the relay's
-        requests until the daemon listens in its place."""
+        """Sleep until the next liveness check, but return early if the relay dies. Until the daemon takes over the dead
+        relay's socket, every request that HAProxy sends there fails."""
         with socket.socket(socket.AF_UNIX) as client:
             client.setblocking(False)
             if client.connect_ex(str(self._socket_path)) != 0:
@@ -129,7 +133,8 @@ class RelayProcess:
                 await asyncio.sleep(EXIT_DELAY)
 
     async def _kill_if_hung(self, session: aiohttp.ClientSession) -> str | None:
-        """Wait for one response from a slow relay. Kill a hung one, failing its requests, and return the reason."""
+        """Wait for the relay to answer one request. If it turns out to hang, kill it, which fails its open requests,
+        and return a message that says why. Otherwise return None."""
         probe = asyncio.create_task(_probe(session))
         detector = None
         try:
@@ -146,10 +151,13 @@ class RelayProcess:
             probe.cancel()
 
     async def _start(self, *, lazily: bool) -> None:
-        """Start a relay; a running one serves until the new one takes over. If none runs, the daemon listens itself
-        and, if `lazily`, waits for a client first. Raises Unavailable if the relay does not come up."""
+        """Start a relay process. A running relay keeps serving until the new one takes over.
+
+        If none runs, the daemon opens the socket first, so that connections queue. With `lazily`, it then delays the
+        start until a client connects. Raises Unavailable if the relay does not come up."""
         if self._child is not None:
-            alive(self._child)  # reaps it, or a killed one would stay a zombie
+            # Reap the previous relay's process, which would otherwise stay a zombie.
+            alive(self._child)
         new = self._paths.new_subscriptions_socket
         new.unlink(missing_ok=True)
         release_inodes(new)
@@ -159,19 +167,21 @@ class RelayProcess:
             listener.listen(BACKLOG)
             if not replaces:
                 self._paths.ready_socket.unlink(missing_ok=True)
-                # Until the relay opens its own socket for requests, link that name to the subscriptions socket.
+                # Point the path of the requests socket at the subscriptions socket, so that HAProxy's requests queue
+                # there until the relay opens a socket of its own for them.
                 self._paths.new_requests_socket.unlink(missing_ok=True)
                 self._paths.new_requests_socket.symlink_to(self._socket_path.name)
                 self._paths.new_requests_socket.replace(self._paths.requests_socket)
                 new.replace(self._socket_path)
             if lazily and not replaces:
-                if (
-                    self._child is None
-                ):  # requests that could bypass the relay wait only for its very first start
+                # Before the very first start, show the relay as ready, so that requests wait for it. During later
+                # restarts, the requests that can do without the relay bypass it.
+                if self._child is None:
                     self._paths.ready_socket.symlink_to(self._paths.requests_socket.name)
                 self._is_deferred = True
                 try:
-                    # Listen even if it is not needed yet: the first client may come right after the first node.
+                    # Keep listening even while no pool needs the relay: the first client may come right after the first
+                    # node is added.
                     while not await _readable(listener, LAZY_START_DELAY) and not self._needed():
                         pass
                 finally:
@@ -197,7 +207,9 @@ class RelayProcess:
         with suppress(OSError):
             # Keep the old log: it may show why the last relay ended.
             self._log.replace(self._log.with_suffix(".log.1"))
-        release_inodes(self._log)  # again, because a deferred start may come much later
+        # Free reserved inodes for the log file now. Those freed for the socket may be gone, because a deferred start
+        # can come much later.
+        release_inodes(self._log)
         command = [sys.executable, "-m", MODULE, str(self._paths.directory)]
         return spawn_detached(command, stdin=listener.fileno(), log=self._log)
 
@@ -207,7 +219,8 @@ def _is_outdated(state: Any) -> bool:
 
 
 async def _probe(session: aiohttp.ClientSession) -> None:
-    """Wait until the relay responds or is gone. Keeps the connection, so as not to queue behind clients."""
+    """Wait until the relay answers a request, or is gone. The `session` keeps its connection open, so that later probes
+    do not queue behind clients' new connections."""
     while True:
         try:
             async with session.get("/") as response:
