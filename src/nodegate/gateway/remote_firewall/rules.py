@@ -19,7 +19,8 @@ Port = Annotated[int, Field(ge=0, le=65_535)]
 
 
 class BlockAddress(BaseModel):
-    """A client to block, or already blocked, for `ttl` seconds. `destination_port` is the port that it connects to."""
+    """One client in a request to block clients, or in the list of blocked ones. `ttl` is the block's duration in
+    seconds, and `destination_port` the port to which the client connects."""
 
     model_config = ConfigDict(frozen=True, strict=True)
 
@@ -29,7 +30,7 @@ class BlockAddress(BaseModel):
 
 
 class BlockAddresses(BaseModel):
-    """The clients of one request or response."""
+    """A list of clients: the body of a node's request to block them, or of the response that lists the blocked ones."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -44,7 +45,8 @@ class Spared(BaseModel):
 
 
 class Blocked(BaseModel):
-    """The outcome for the clients that a node submitted. Nodes only check the HTTP status."""
+    """The response to a node's request to block clients: which were blocked, and which were exempt. Nodes only check
+    the HTTP status."""
 
     blocked: tuple[str, ...]
     spared: tuple[Spared, ...]
@@ -60,10 +62,11 @@ def _may_report(node: Node) -> bool:
 
 
 def sender(source: str, port: int | None, snapshot: Snapshot, settings: RemoteFirewallSettings) -> str:
-    """The id of the node at the IP address `source`, or the address itself if only `networks` allows it. Among several
-    nodes at one address, the one on `port` is preferred.
+    """Identify who sent a request from the IP address `source`, and return that node's id. If several nodes share the
+    address, the one on `port` is preferred. A sender that only `remote_firewall.networks` allows is identified by its
+    address.
 
-    Raises Refused for anyone else, and for third parties' nodes unless allowed."""
+    Raises Refused for any other sender, and for third parties' nodes unless the settings allow them."""
     here = [node for node, address in _addresses(snapshot) if address == source]
     allowed = [node for node in here if settings.registered_nodes or _may_report(node)]
     if allowed:
@@ -81,15 +84,16 @@ def sender(source: str, port: int | None, snapshot: Snapshot, settings: RemoteFi
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exempt:
-    """Clients that no node can block, besides nodes and loopback: the `gateways` by IP address, and the networks of
-    `trusted` clients and of `proxies`, which have many clients behind them."""
+    """The clients that no node may block: the `gateways`' IP addresses, and the networks of `trusted` clients and of
+    `proxies`. A proxy has many clients behind it. Nodes and loopback addresses are always exempt too."""
 
     gateways: Collection[str]
     trusted: Sequence[str]
     proxies: Sequence[str]
 
     def why(self, client: str, snapshot: Snapshot) -> str | None:
-        """Why the client (a `client_network`) is exempt, or None. A /64 is exempt if any address in it is."""
+        """Why `client` must not be blocked; None if it may be. `client` is an IPv4 address or an IPv6 /64, which is
+        exempt if any address in it is."""
         if _overlaps(client, LOOPBACK) or any(_same_client(address, client) for address in self.gateways):
             return "it is a gateway; let the node find clients by `x-forwarded-for: 1`"
         node = next((node for node, address in _addresses(snapshot) if _same_client(address, client)), None)
@@ -103,7 +107,8 @@ class Exempt:
 
 
 def _addresses(snapshot: Snapshot) -> Iterator[tuple[Node, str]]:
-    """The nodes with their serving IP addresses; for a node that never served, its URL's host."""
+    """Yield each node with the IP address at which it serves. For a node that has never served, the host in its URL
+    stands in."""
     for node in snapshot.nodes:
         health = snapshot.health.nodes.get(node.id)
         proven = health.address if health is not None else None
@@ -111,7 +116,8 @@ def _addresses(snapshot: Snapshot) -> Iterator[tuple[Node, str]]:
 
 
 def _same_client(address: str, client: str) -> bool:
-    """Return True if the address maps to `client`. Thousands are compared, so IPv4 addresses are not parsed."""
+    """Whether the IP `address` belongs to `client`, an IPv4 address or an IPv6 /64. IPv4 addresses are compared as
+    strings, because parsing thousands of them would be slow."""
     if address == client or ":" not in address:
         return address == client
     try:

@@ -36,16 +36,18 @@ from nodegate.web.api.middleware import MAX_BODY_BYTES, body_too_large, buffer_b
 log = logging.getLogger("nodegate.remote_firewall")
 
 REPORT_INTERVAL = 3600.0
-"""Seconds before a refused block is reported again: a node repeats it on each of the client's requests."""
+"""Seconds before the same refused request to block a client is reported again. A node repeats that request each time
+the client calls it."""
 MAX_REPORTS = 100
-"""Reports per interval above which unauthorised senders are not reported: they must not flood the event log."""
+"""Once this many refusals were reported within `REPORT_INTERVAL`, unauthorised senders are no longer reported, so that
+they cannot flood the event log."""
 EXPIRY_TOLERANCE = 1.0
 """An existing ban is kept if it expires at most this many seconds earlier than requested."""
 
 
 class RemoteFirewall:
-    """The operations that nodes may call. In the methods, `source` is a request's source IP address, and `own` its
-    destination."""
+    """The API through which nodes ban clients and list the bans. In its methods, `source` is the IP address from which
+    a request came, and `own` the gateway's address at which it arrived."""
 
     def __init__(self, context: GatewayContext) -> None:
         self._context = context
@@ -55,7 +57,8 @@ class RemoteFirewall:
         """Serialises bans, because two concurrent requests could otherwise both pass the `max_blocks` check."""
 
     def authorize(self, source: str, port: int | None = None) -> str:
-        """Identify the node (see `rules.sender`). Reports anyone else and raises Refused."""
+        """Return the id of the node at the IP address `source`, or the address itself if it is in an allowed network.
+        Any other sender is reported to operators, and raises Refused."""
         try:
             return sender(source, port, self._context.snapshot(), self._settings)
         except Refused as error:
@@ -107,8 +110,8 @@ class RemoteFirewall:
         for client, span in seconds.items():
             if span > 0 and (client not in bans or bans[client].until < now + span - EXPIRY_TOLERANCE):
                 self._check_limit(node, client, bans)
-                # An operator's ban is extended as an operator's, because a node's ban does not apply to clients with
-                # API keys.
+                # When a node extends an operator's ban, keep it an operator's ban. A node's ban would not apply to
+                # clients with API keys.
                 is_operators = client in bans and bans[client].is_by_operator
                 bans[client] = await self._context.firewall.ban(
                     client, span, node=None if is_operators else node
@@ -160,7 +163,8 @@ def _client(item: BlockAddress, index: int) -> str:
 def remote_firewall_jobs(
     context: GatewayContext, address: str
 ) -> Iterator[Mapping[str, Callable[[], Awaitable[None]]]]:
-    """Listen on `address`, and yield the server's job by name. Raises Conflict if the address is in use."""
+    """Bind the remote firewall's listener to `address`, and yield `{name: job}` with the background job that serves it.
+    Raises Conflict if the address is in use."""
     app = create_app(RemoteFirewall(context))
     with bind_listener(address, key="remote_firewall.listen", advice="choose another address") as listener:
         yield {"remote firewall": lambda: serve(app, listener, **PUBLIC_SERVER)}
