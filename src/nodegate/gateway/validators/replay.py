@@ -1,8 +1,8 @@
-"""Replays the stored validator registrations to each node that may lack them.
+"""Resends validators' stored registrations, such as fee recipients, to each beacon node that may lack them.
 
-A node gets all of them after it was unreachable or its status has changed, and otherwise only those that have changed.
-They are sent directly, like probes, so that they reach a node before it is back in service. An unnoticed restart of a
-node costs no fees, because `nodegate.relay.requests.validators.proposals` does not rely on the replay."""
+A node gets all registrations after it was unreachable or its status has changed, and otherwise only the changed ones.
+They bypass HAProxy, so that they reach a node before it is back in service. If a node restarts unnoticed, no fees are
+lost, because block proposals (`nodegate.relay.requests.validators.proposals`) do not rely on this module."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ POLL_INTERVAL = 0.25
 """Seconds between two checks of the store and of the nodes' health."""
 
 REPEAT_INTERVAL = 60.0
-"""Seconds between two replays of a `repeated` topic."""
+"""Seconds between two full replays to a node, for the types of validator registration that must be repeated regularly
+(`Topic.repeated`)."""
 
 MIN_RETRY_DELAY = 1.0
 MAX_RETRY_DELAY = 60.0
@@ -40,7 +41,8 @@ MAX_RETRY_DELAY = 60.0
 MAX_CONCURRENT_REPLAYS = 10
 
 Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
-"""Sends a request to a node at this IP address, if known. None: no response."""
+"""A function that sends a request to a node, at the given IP address if one is known. It returns None if the node does
+not respond."""
 
 _EXCLUDED = NodeRegistrations(
     state=RegistrationState.EXCLUDED,
@@ -54,8 +56,8 @@ _ON_STANDBY = NodeRegistrations(
 
 @dataclass(slots=True)
 class _Progress:
-    """The replay state of one topic at one node. The node has everything up to `revision`, and last got a full replay
-    at `repeated_at`."""
+    """How far one type of validator registration has been replayed to one node. The node has everything up to the local
+    store's `revision`, and last got a full replay at `repeated_at`."""
 
     revision: int = 0
     repeated_at: float = -math.inf
@@ -67,8 +69,8 @@ class _Progress:
 
 @dataclass(slots=True)
 class _NodeProgress:
-    """A node's replay state for each topic. It is discarded when the node's `condition` (URL, pool, intent, health)
-    changes."""
+    """How far each type of validator registration has been replayed to one node. `condition` holds the node's URL,
+    pool, intent and health. When any of these changes, the replay starts over."""
 
     condition: object
     topics: dict[Topic, _Progress] = field(default_factory=lambda: {topic: _Progress() for topic in TOPICS})
@@ -80,7 +82,8 @@ class _NodeProgress:
 
 
 class Replay:
-    """Replays registrations to beacon nodes. `clock` is the system's. `states` has each beacon node's state, by id."""
+    """Resends validators' stored registrations to the beacon nodes that may lack them. The argument `clock` must be the
+    system clock. The attribute `states` says for each node id whether the node is up to date."""
 
     def __init__(
         self, store: RegistrationStore, clock: Clock, snapshot: Callable[[], Snapshot], send: Send
@@ -133,8 +136,8 @@ class Replay:
     def _reconcile_node(
         self, node: Node, snapshot: Snapshot, stored: Mapping[Topic, int]
     ) -> NodeRegistrations:
-        """Start a node's due replays, and return its state. `stored` has the current revision of each topic in the
-        node's pool."""
+        """Start sending a node the validator registrations that it lacks, and return whether it is up to date. `stored`
+        has the store's current revision for each type of registration in the node's pool."""
         if not stored:
             return NodeRegistrations(state=RegistrationState.CURRENT, detail="no validator has registered")
         observation = snapshot.observations.get(node.id)
@@ -177,10 +180,10 @@ class Replay:
     async def _replay(
         self, node: Node, address: str | None, scope: Scope, revision: int, progress: _Progress
     ) -> None:
-        """Send a node the items of one topic, and update `progress`.
+        """Send a node the stored validator registrations of one type, and update `progress`.
 
-        `revision` was read before the items. So if this replay overwrites a newer item in the node, another replay
-        follows with that item."""
+        The caller reads the store's `revision` before the registrations are read. So if this replay overwrites a newer
+        registration in the node, the revision has advanced, and another replay repairs that."""
         # A revision that went back means that the store's file was replaced, which needs a full replay.
         is_full = revision < progress.revision or _is_repeat_due(scope.topic, progress, scope.now)
         async with self._slots:
@@ -202,8 +205,8 @@ class Replay:
             progress.repeated_at = scope.now
 
     async def _send_all(self, node: Node, address: str | None, scope: Scope, after: int) -> str:
-        """Send the items newer than revision `after`, in batches. Returns an error message, or "" on success. Raises
-        Unavailable."""
+        """Send a node, in batches, the stored validator registrations that are newer than revision `after`. Returns an
+        error message, or "" on success. Raises Unavailable."""
         topic = scope.topic
         headers = {"content-type": "application/json", **topic.headers}
         rejection = ""
@@ -213,7 +216,8 @@ class Replay:
             if response is None:
                 return "no response"
             if response.status == HTTPStatus.BAD_REQUEST:
-                # Items for a certain slot are rejected once it has passed, which is no fault of the node.
+                # Ignore status 400 for registrations that apply to a particular slot: a node rightly rejects them once
+                # the slot has passed.
                 if topic.last_slot is None:
                     rejection = rejection or error_message(response.status, response.body)
             elif response.status != HTTPStatus.OK:

@@ -1,8 +1,8 @@
-"""Registrations in a cluster's key-value store, under `nodegate/validators/POOL/TOPIC/SHARD`.
+"""Shares validators' registrations through the cluster's key-value store, under `nodegate/validators/POOL/TOPIC/SHARD`.
 
-Each gateway merges the shared values into its own store, where the item that a client sent last wins. It rewrites the
-values of which it has newer items, by compare-and-set. So no request waits for the cluster's store, and the gateways
-restore the values if it loses them.
+Each gateway merges the shared values into its local store; the registration that a client sent last wins. If it has
+newer registrations than a shared value, it rewrites that value by compare-and-set. So no request waits for the
+cluster's store, and the gateways restore any values that it loses.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ log = logging.getLogger("nodegate.cluster")
 PREFIX = "nodegate/validators/"
 
 SHARDS = 16
-"""The number of values over which the items of one pool and topic are spread. It is part of the stored format."""
+"""The number of stored values into which one pool's validator registrations of one type are split. It is part of the
+stored format."""
 
 MAX_VALUE_BYTES = 500_000
 """The size limit of one shared value. Consul allows 512 KiB."""
@@ -44,21 +45,25 @@ POLL_INTERVAL = 0.25
 """Seconds between two checks of the local store."""
 
 FULL_SYNC_INTERVAL = 60.0
-"""Seconds between comparisons of all items. These find the items that clients have sent again unchanged, and those that
-have expired."""
+"""Seconds between two full comparisons of the local and the shared validator registrations. Only a full comparison
+finds registrations that have expired, or that a client has resent unchanged."""
 
 RENEWAL_SECONDS = 600.0
-"""An item that a client has sent again unchanged is rewritten only when the shared copy is this many seconds older."""
+"""When a client resends a validator registration unchanged, the shared copy is rewritten only if it is more than this
+many seconds older."""
 
 RETRY_DELAY = 2.0
 
 _Value = tuple[Literal[1], list[Registration]]
-"""The format's version and the items, as JSON before compression."""
+"""The content of a shared value before compression: a JSON array of the format's version and the validator
+registrations."""
 
 
 class SharedRegistrations:
-    """Exchanges registrations with the cluster's store. `clock` is the system's. `max_bytes` limits all values in
-    `shared`, and half of it is reserved for fee recipients."""
+    """Exchanges validators' registrations with the cluster's store.
+
+    The argument `clock` must be the system clock. `max_bytes` limits the total size of the shared values, and half of
+    it is reserved for fee recipients."""
 
     def __init__(
         self,
@@ -73,14 +78,15 @@ class SharedRegistrations:
         self._clock = clock
         self._snapshot = snapshot
         self._max_bytes = max_bytes
-        self._synced: dict[str, object] = {}  # by prefix: the revision and the versions of the last sync
+        # By key prefix: the local store's revision and the shared values' versions, as of the last sync.
+        self._synced: dict[str, object] = {}
         self._full_sync_at = clock.now()
         self._oversized: dict[tuple[str, Topic], str] = {}
         self._error = ""
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """Why other gateways may not learn a fee recipient."""
+        """Messages about problems that may keep validators' fee recipients from reaching the other gateways."""
         oversized = [text for (_, topic), text in self._oversized.items() if topic is FEE_RECIPIENTS]
         return tuple(filter(None, (self._error, *oversized)))
 
@@ -94,7 +100,8 @@ class SharedRegistrations:
             await asyncio.sleep(RETRY_DELAY)
 
     async def sync(self, listing: Listing) -> None:
-        """Exchange the topics that have changed here or in `listing`. Raises Unavailable."""
+        """Exchange each type of validator registration that has changed locally or in `listing`, the current content of
+        the cluster's store. Raises Unavailable."""
         now = self._clock.now()
         if now - self._full_sync_at >= FULL_SYNC_INTERVAL:
             self._synced.clear()
@@ -134,8 +141,8 @@ class SharedRegistrations:
     async def _sync_topic(
         self, scope: Scope, prefix: str, entries: Mapping[str, Entry], sizes: dict[str, int]
     ) -> None:
-        """Merge one topic's shared `entries` into the local store, and write back what is newer here. `sizes` has the
-        bytes of all shared values by key, and is updated."""
+        """Merge the shared `entries` of one pool and type of registration into the local store, and write back what is
+        newer here. `sizes` has the size in bytes of every shared value by key, and is updated in place."""
         theirs = await asyncio.to_thread(lambda: {key: decode(entry.value) for key, entry in entries.items()})
         if theirs:
             await self._store.merge(scope, [each for items in theirs.values() for each in items])
@@ -170,7 +177,8 @@ class SharedRegistrations:
 def changed_values(
     prefix: str, own: Iterable[Registration], theirs: Mapping[str, Sequence[Registration]]
 ) -> dict[str, bytes]:
-    """The values to write, by key; empty ones are deleted. `own` already includes what is newer in `theirs`."""
+    """The shared values that must be rewritten so that they hold the local registrations `own`, by key. An empty value
+    means that the key is to be deleted. The shared registrations `theirs` must already be merged into `own`."""
     shards: dict[str, list[Registration]] = {key: [] for key in theirs}
     for each in own:
         shards.setdefault(f"{prefix}{zlib.crc32(each.key.encode()) % SHARDS}", []).append(each)
@@ -198,7 +206,8 @@ def encode(registrations: list[Registration]) -> bytes:
 
 
 def decode(value: bytes) -> list[Registration]:
-    """The items of a value. A damaged one has none, so the gateways that have a copy replace it."""
+    """Decompress and parse the validator registrations in a shared value. A damaged value yields an empty list, so that
+    any gateway that has the registrations overwrites it."""
     try:
         _, registrations = msgspec.json.decode(
             zlib.decompressobj().decompress(value, MAX_DECODED_BYTES), type=_Value
