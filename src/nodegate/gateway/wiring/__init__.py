@@ -37,10 +37,11 @@ def run(
     source: ConfigSource | None = None,
     restart_command: Sequence[str] = (),
 ) -> None:
-    """Run the daemon until a signal ends it: SIGINT stops HAProxy too, SIGTERM leaves it serving. SIGHUP reloads
-    `source`. `announce` gets the lines to print for the operator. `restart_command` replaces the process if it hangs.
+    """Run the daemon until a signal ends it. SIGINT stops HAProxy too, and SIGTERM leaves it serving. SIGHUP reloads
+    the configuration from `source`.
 
-    Raises NodegateError when it cannot start; nothing is left half-started then."""
+    `announce` gets the lines to print for the operator. If the daemon hangs, `restart_command` is executed in its
+    place. Raises NodegateError if the daemon cannot start, and then leaves nothing half-started."""
     directory = StateDir(state)
     directory.prepare()
     release_inodes(directory.lock)

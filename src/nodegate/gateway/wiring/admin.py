@@ -1,7 +1,7 @@
 """Loads and serves the admin API and the dashboard's login.
 
-Importing them takes a third of the daemon's start, and no client's request needs them, so the nodes are put into
-service first. They are not left until their first use: by then, an upgrade may have replaced their files.
+Importing their code takes a third of the daemon's startup time, and no client's request needs it, so the nodes are put
+into service first. The import is not deferred until first use, because an upgrade may have replaced the files by then.
 """
 
 from __future__ import annotations
@@ -32,8 +32,9 @@ down."""
 
 
 class AdminServer:
-    """The admin API's server. Connections to `listener` wait until its code is loaded. `gate` wraps the application.
-    Call `close` before the event loop ends."""
+    """The admin API's server. Connections wait in the backlog of the `listener` socket until the API's code is
+    imported. The argument `gate` is a middleware that wraps the ASGI application. Call `close` before the event loop
+    ends."""
 
     def __init__(
         self, context: GatewayContext, listener: socket.socket, gate: Callable[[ASGIApp], ASGIApp]
@@ -45,7 +46,8 @@ class AdminServer:
         self._app: ASGIApp | None = None
 
     async def load_early(self) -> None:
-        """Load before the daemon starts probing, if the fleet is large."""
+        """Import the admin API's code before the daemon starts probing, if there are so many nodes that the two would
+        slow each other down."""
         nodes = len(self._context.snapshot().nodes)
         if nodes >= EARLY_LOAD_MIN_NODES:
             self._app = await self._load()
@@ -66,7 +68,8 @@ class AdminServer:
             await self._dashboard.close()
 
     async def _is_due(self) -> bool:
-        """True once the gateway serves, or somebody is waiting for the API."""
+        """Whether it is time to import the admin API's code: the gateway is ready for clients, or a connection to the
+        API is waiting."""
         connections = select.poll()
         connections.register(self._listener, select.POLLIN)
         return self._context.snapshot().ready or bool(connections.poll(0))

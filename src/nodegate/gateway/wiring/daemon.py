@@ -88,8 +88,8 @@ Announce = Callable[[list[str]], None]
 
 
 def _role_of(files: Mapping[Role, TokenFile], token: str) -> Role | None:
-    """The role that `token` grants. This is not a method of `Daemon`, or the admin API would keep the first daemon in
-    memory after a reload."""
+    """The role that `token` grants, or None. This is a plain function, because the admin API holds on to it: a method
+    of `Daemon` would keep the replaced daemon in memory after a reload."""
     return role_of(token, {role: file.token for role, file in files.items()})
 
 
@@ -183,7 +183,8 @@ class Daemon:
                 await self.cluster.first_sync.attempt(self._fetch_cluster_state)
             if self._previous is not None:
                 await self._take_over(self._previous)
-                self._previous = None  # or each reload would keep all earlier daemons in memory
+                # Drop the reference, so that reloads do not keep a chain of all earlier daemons in memory.
+                self._previous = None
             yield self._jobs(listeners)
 
     async def _open_listeners(self, stack: AsyncExitStack) -> dict[str, Run]:
@@ -199,7 +200,7 @@ class Daemon:
             jobs |= stack.enter_context(remote_firewall_jobs(self.context, address))
         return jobs
 
-    # Creating the parts
+    # Creating the daemon's components
 
     def _make_alerting(self) -> Alerting:
         return make_alerting(
@@ -333,7 +334,8 @@ class Daemon:
         )
 
     def _peer_alerts(self, cluster: Cluster) -> PeerAlerts:
-        """The peers' alert records. While the registry is unavailable, each gateway sends its own notifications."""
+        """What the other gateways have published about their alerts, so that only one gateway sends each notification.
+        While the registry is unavailable, this gateway acts as if it were alone."""
         alone = cluster.alerts.fault is not None
         return peer_alerts_of(
             cluster.alerts.others,
@@ -344,7 +346,7 @@ class Daemon:
             turn=(lambda rule: 0) if alone else cluster.rank,
         )
 
-    # Callbacks between the parts
+    # Callbacks that the daemon's components get, to reach each other
 
     async def _ask(self, node: Node, address: str | None, request: Question) -> Answer | None:
         result = await self._send(node, address, request, Seconds(self.settings.probe.timeout))
@@ -376,7 +378,8 @@ class Daemon:
             self.publisher.published(snapshot)
 
     def _cached_inventory(self) -> Inventory | None:
-        """The sources' current nodes, with the registry's as last read, perhaps in an earlier run."""
+        """The list of nodes to use while the registry is unreadable: its last known nodes, perhaps from before a
+        restart, plus those that service discovery reports now. None if it was never read."""
         known = self.sourced.last_read
         if known is None and self._external is not None:
             known = self._external.cached()
@@ -385,7 +388,7 @@ class Daemon:
         return self.registry.with_keys(self.sourced.merge_into(known))
 
     def _status_of(self, node: Node) -> Status:
-        """A node's status for the discovery sources (`StatusOf`). One that is drained or has weight 0 counts as
+        """A node's health status, as reported to service discovery. A node that is drained or has weight 0 counts as
         down."""
         snapshot = self.context.snapshot()
         if self._known_nodes[0] is not snapshot.nodes:
@@ -397,7 +400,7 @@ class Daemon:
             return status_of(snapshot, node.id)
         return Status.DOWN
 
-    # Lifecycle
+    # Starting and stopping the daemon
 
     async def _start(self) -> str:
         """Read the registry, then start HAProxy or wait for an external one; return a sentence about its state."""
@@ -411,9 +414,9 @@ class Daemon:
         if self.cluster is not None:
             await self.driver.share_aliases(self.cluster.secret)
             if not self.cluster.first_sync.done:
-                with suppress(
-                    NodegateError
-                ):  # optional: it saves a reload, as HAProxy starts with these policies
+                # Fetch the cluster's policies early, so that HAProxy starts with them and needs no reload. A failure is
+                # harmless, because the first sync fetches them again.
+                with suppress(NodegateError):
                     await self.cluster.policies.sync()
         await self.api_keys.start()
         await self.relay.upgrade()
@@ -436,29 +439,32 @@ class Daemon:
         await self.cluster.policies.sync(set(pools_of(self.settings, inventory).values()))
         await self.api_keys.sync()
         await self.cluster.firewall.sync()
-        await self.cluster.require_state()  # the registry may have been restored meanwhile
+        # Check again, because the registry may have been restored from a backup during the reads above.
+        await self.cluster.require_state()
         await self.reconciler.read_registry()
         self.reconciler.wake()
 
     async def _show_losses(self, shared: RecoveringKeys) -> None:
-        """Read the inventory again whenever a data loss is reported or settled, because the registry's watch of the
-        nodes does not notice that."""
+        """Read the nodes again whenever a data loss in the registry is reported or resolved, so that the status shows
+        it. The task that watches the registry's nodes does not notice these events."""
         while True:
             await shared.report.changed.wait()
             shared.report.changed.clear()
-            with suppress(NodegateError):  # the registry's watch reports it
+            with suppress(NodegateError):  # the task that watches the registry reports an outage
                 await self.reconciler.read_registry()
             self.reconciler.wake()
 
     async def _take_over(self, previous: Daemon) -> None:
-        """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
+        """After a reload, take over the `previous` daemon's state in memory, and apply the new settings to HAProxy. If
+        HAProxy rejects them, it stays unchanged and Refused is raised."""
         self.outliers.inherit(previous.outliers)
         self.audits.doubts = dict(previous.audits.doubts)
         self.driver.access_log.inherit(previous.driver.access_log)
         self.driver.outcomes.inherit(previous.driver.outcomes)
         self.driver.old_workers.inherit(previous.driver.old_workers)
         await self.reconciler.inherit(previous.reconciler)
-        if self.settings is previous.settings:  # a rollback, which must not read changed policy files
+        if self.settings is previous.settings:
+            # A failed reload is being undone. Keep the previous policies, because their files may have changed.
             self.policies.inherit(previous.policies)
         else:
             await self.driver.all_or_nothing(self.reconciler.reconcile)

@@ -71,12 +71,13 @@ CERTIFICATE_CHECK_INTERVAL = 5.0
 BINARY_CHECK_INTERVAL = 30.0
 """Seconds between checks whether HAProxy's program has been replaced."""
 ACCESS_LOG_CHECK_INTERVAL = 1.0
-"""Seconds between checks of the access log. If the writer dies, a busy gateway fills its pipe within seconds."""
+"""Seconds between checks of the access log and its writer process. If the writer dies, a busy HAProxy fills the pipe to
+it within seconds."""
 
 
 async def watch_access_log(access_log: AccessLog, sleep: Sleep = asyncio.sleep) -> None:
-    """Rotate the access log so that it does not fill the disk, and count lost lines. Raises Unavailable after
-    restarting the log writer, so that this is reported as a task restart."""
+    """Rotate the access log so that it does not fill the disk, and count lost lines. If the log's writer process had to
+    be restarted, this raises Unavailable, so that operators get an event about a restarted task."""
     while True:
         await sleep(ACCESS_LOG_CHECK_INTERVAL)
         if await asyncio.to_thread(access_log.look):

@@ -53,12 +53,13 @@ ROLLBACK_RETRY_DELAY = 2.0
 POLICY_WAIT = 2.0
 """Seconds that a reload waits for each policy to become active, which normally takes a tenth of a second."""
 MAX_LISTED_CHANGES = 100
-"""Changes that an event lists; a file may declare thousands of nodes."""
+"""The maximum number of changes that the event about a reload lists. A configuration file may declare thousands of
+nodes."""
 
 
 class Supervisor(Reloader):
-    """Runs one `Daemon` at a time. `source` is None for a gateway without a file. The constructor raises BadDocument
-    for invalid nodes."""
+    """Runs the `Daemon`, and replaces it with a new one at each reload. The argument `source` is None for a gateway
+    without a configuration file. The constructor raises BadDocument for invalid nodes."""
 
     def __init__(self, settings: Settings, directory: StateDir, source: ConfigSource | None = None) -> None:
         self._directory = directory
@@ -67,14 +68,17 @@ class Supervisor(Reloader):
         self._daemon = Daemon(settings, directory)
         self._resources = AsyncExitStack()
         self._jobs: dict[str, Run] = {}
-        self._context = replace(self._daemon.context)  # the admin API's and the dashboard's copy
+        # A copy of the context for the admin API and the dashboard. A reload points its fields at the new daemon's
+        # components.
+        self._context = replace(self._daemon.context)
         self._interrupt = asyncio.Event()
         self._hangup = asyncio.Event()
         self._settled = asyncio.Event()
         self._ended_by: signal.Signals | None = None
         self._pending: tuple[LoadedConfig, asyncio.Future[ReloadDocument]] | None = None
         self._reloading = asyncio.Lock()
-        # The actor of the current reload. It is stored here, because the switch runs in another task than `reload`.
+        # Who requested the current reload, for the audit log. It is stored here, because the daemon is replaced in
+        # another task than the one that called `reload`.
         self._reloaded_by = AUTOMATIC
         self._last_error = ""
         self._rollback_attempts = 0
@@ -110,8 +114,8 @@ class Supervisor(Reloader):
             await self._daemon.shut_down(self._ended_by or signal.SIGINT, announce)
 
     async def reload(self) -> ReloadDocument:
-        """Apply the file's current content. Raises Refused without a file, and Unsafe if the old settings stay
-        active."""
+        """Read nodegate.toml again, and apply it. Raises Refused if the gateway has no configuration file, and Unsafe
+        if the reload fails, which leaves the old settings active."""
         if self._source is None:
             return await super().reload()
         async with self._reloading:
@@ -134,8 +138,8 @@ class Supervisor(Reloader):
             return document
 
     async def _try_changed_probes(self, loaded: LoadedConfig) -> None:
-        """Try each changed `[probe]` of a kind file on the healthy nodes. Raises BadDocument if it fails there, because
-        it would mark them all as down."""
+        """Before a reload, try each changed `[probe]` section of a kind file on that kind's healthy nodes. Raises
+        BadDocument if the new probe fails on them, because applying it would mark them all as down."""
         snapshot = self._context.snapshot()
         healthy = [
             subject
@@ -172,7 +176,7 @@ class Supervisor(Reloader):
         )
         return tuple(change.key for change in setting_changes(running, wanted) if change.needs_restart)
 
-    # Running
+    # Running the daemon's jobs, and handling signals
 
     async def _run(self, own_jobs: dict[str, Run], restart_command: Sequence[str]) -> None:
         """Run the daemon's jobs until a signal ends the process, and replace the daemon at each reload."""
@@ -196,7 +200,8 @@ class Supervisor(Reloader):
                             result.set_result(await self._switch(loaded))
                         except NodegateError as error:
                             result.set_exception(error)
-                        heap.collect()  # free the replaced daemon's several MB
+                        # Collect garbage now, to free the several MB that the replaced daemon held.
+                        heap.collect()
         finally:
             stop.set()
             self._ending.set()
@@ -241,7 +246,7 @@ class Supervisor(Reloader):
             except Refused as error:
                 log.warning("SIGHUP: %s", error)
             except Unsafe:
-                continue  # `reload` has reported it
+                continue  # `reload` has already logged the failure
 
     def _gated(self, app: ASGIApp) -> ASGIApp:
         """Hold requests back while the daemon is replaced, so that none works on closed components."""
@@ -261,12 +266,12 @@ class Supervisor(Reloader):
         warnings = [*kind_faults()]
         try:
             self._directory.publish_admin(url)
-        except Unavailable as error:  # not fatal
+        except Unavailable as error:  # the gateway can run without the file that holds the admin URL
             warnings.append(f"{error}; commands need --admin {url} and NODEGATE_TOKEN until the next start")
         shown = banner(settings, self._directory, url, self._daemon.haproxy_state)
         return [*shown, *(f"! {fault}" for fault in warnings)]
 
-    # Replacing the daemon
+    # Replacing the daemon with a new one in a reload
 
     async def _start(self, daemon: Daemon) -> None:
         self._jobs = await self._resources.enter_async_context(daemon.running())
@@ -276,7 +281,8 @@ class Supervisor(Reloader):
         self._daemon = daemon
 
     async def _switch(self, loaded: LoadedConfig) -> ReloadDocument:
-        """Replace the daemon, whose jobs have ended. Raises NodegateError after returning to the old settings."""
+        """Replace the current daemon with one that has the `loaded` settings. The current daemon's jobs must have
+        ended. On a failure, a daemon with the old settings is started, and NodegateError is raised."""
         old = self._daemon
         settings = reloadable(old.settings, loaded.settings)
         files = [
