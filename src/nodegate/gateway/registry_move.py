@@ -48,7 +48,8 @@ from nodegate.nodes.registry.records.distrust import keep_distrust
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 
 _COMPARED = (POLICIES, formats.PREFIX, formats.PLANS_PREFIX)
-"""Prefixes below which the target must end up with exactly the source's values."""
+"""The key prefixes for which a move makes the target registry match the source exactly, by overwriting and deleting
+values."""
 _ADDED = (
     SECRET,
     policy_history.PREFIX,
@@ -59,7 +60,8 @@ _ADDED = (
     ALERTS,
     suspensions.PREFIX,
 )
-"""Prefixes of the gateways' own records, which are copied where the target has none."""
+"""The key prefixes of records that gateways write by themselves, such as usage and alerts. A move copies such a record
+only if the target registry lacks it."""
 _PREFIXES = (*_COMPARED, BANS, *_ADDED)
 _DATABASES = {
     formats.PREFIX: "api-keys.db",
@@ -74,9 +76,12 @@ MAX_LISTED = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
-    """A registry's nodes by id, and its other values under their keys in a cluster's store. `services` counts the nodes
-    that others have registered in Consul, which cannot be moved. `kept` describes the target's decisions against third
-    parties that a move has not overwritten."""
+    """Everything that a move reads from one registry.
+
+    - `nodes`: the nodes, by id.
+    - `values`: all other records, under the keys that they have in a cluster's store.
+    - `services`: the number of nodes that other programs have registered in Consul, which cannot be moved.
+    - `kept`: descriptions of the target registry's sanctions against third parties, which the move has preserved."""
 
     nodes: Mapping[str, Node]
     values: Mapping[str, bytes]
@@ -97,7 +102,8 @@ class Contents:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Changes:
-    """The writes that a move needs; a value of None is a deletion. `conflicts` names what they replace or delete."""
+    """The writes that a move must make in the target registry. In `values`, None deletes a key. `conflicts` names the
+    existing records that the writes would replace or delete."""
 
     nodes: tuple[Node, ...]
     removed: tuple[Node, ...]
@@ -106,8 +112,9 @@ class Changes:
 
 
 def _keeping_distrust(source: Contents, target: Contents) -> Contents:
-    """The source's contents, with the target's decisions against third parties applied. Either registry may be the
-    outdated one, so a node is trusted only as far as both trust it."""
+    """Return the `source` registry's contents, with the `target` registry's sanctions against third parties applied,
+    such as drains and suspensions. Either registry may be outdated, so a node is trusted only as far as both trust
+    it."""
     suspended = suspended_owners(target.values.keys() - source.values.keys())
     kept = list(keep_distrust(source.nodes.values(), target.nodes.values(), suspended, labels=False))
     nodes = {**source.nodes, **{node.id: node for node, _ in kept}}
@@ -143,7 +150,8 @@ def changes_for(source: Contents, target: Contents) -> Changes:
 
 
 def _is_later_restriction(key: str, target: bytes | None, source: bytes | None) -> bool:
-    """True if the target has a revocation or a ban that the source has not seen, and that the move must not undo."""
+    """Whether the target registry's value at `key` is a revocation or ban that the source registry does not know of. A
+    move must not undo it."""
     if key.startswith(BANS) and target and source:
         with suppress(Malformed):
             known = read_record(BanRecord, key, source)
@@ -152,8 +160,8 @@ def _is_later_restriction(key: str, target: bytes | None, source: bytes | None) 
 
 
 def _meaning(key: str, value: bytes | None) -> object:
-    """The part of a stored value that is compared: for a policy, its document without author and time. None stands for
-    no value, and for the shipped policy."""
+    """The part of a stored value by which two registries are compared. For a policy, that is its document without
+    author and time. None stands for a missing value, and for the shipped policy."""
     if value and key.startswith(POLICIES):
         return read_record(PolicyRecord, key, value).toml
     return formats.parse_record(key, value) or value
@@ -162,9 +170,11 @@ def _meaning(key: str, value: bytes | None) -> object:
 async def move(
     source: Settings, target: Settings, directory: StateDir, clock: Clock, *, overwrite: bool, dry_run: bool
 ) -> Contents:
-    """Copy the state, and return it. Registries in files are those of `directory`, whose gateway must be stopped if one
-    of them is the target. Raises Conflict if the target has other state and `overwrite` is not set; nothing is written
-    then. After any other error the move can be repeated."""
+    """Copy the state from the registry configured in `source` to the one in `target`, and return what was copied.
+
+    A file-based registry is looked for in `directory`. If it is the target, that directory's gateway must be stopped.
+    Raises Conflict, without writing, if the target has different state and `overwrite` is not set. After any other
+    error, the move can be repeated."""
     if not _is_external(source):
         file = directory.path / REPLICATED_FILE if source.registry.gateways else directory.registry
         if not file.exists():
@@ -201,8 +211,8 @@ def _is_external(settings: Settings) -> bool:
 
 @dataclass(frozen=True)
 class _Store:
-    """A registry, and the cluster's `keys`. Without those, the values are in a single gateway's files in
-    `directory`."""
+    """The source or the target of a move: a registry of nodes, plus the place of policies, bans and API keys. These are
+    in the cluster's store `keys`, or in the files of `directory` if `keys` is None."""
 
     registry: Registry
     keys: KeyValues | None
@@ -212,7 +222,8 @@ class _Store:
     async def read(self) -> Contents:
         inventory = await self.registry.read()
         nodes = {node.id: node for node in inventory.nodes if node.source is not Source.SERVICE}
-        if isinstance(self.registry, ConsulRegistry):  # the records, without Consul's health checks
+        if isinstance(self.registry, ConsulRegistry):
+            # Copy the nodes as they are stored, without the effects of Consul's health checks.
             nodes = {name: self.registry.stored[name].node for name in nodes}
         if invalid := [fault for fault in inventory.faults if fault.startswith("record of node")]:
             raise Malformed(f"{invalid[0]}; nothing was moved")
@@ -309,7 +320,8 @@ async def _values(keys: KeyValues, *prefixes: str) -> dict[str, bytes]:
 
 
 async def _write(keys: KeyValues, values: Mapping[str, bytes | None]) -> None:
-    """Write new keys in bulk where the store can: there may be 10,000."""
+    """Write `values` to the store; None deletes a key. Bulk writes are used where the store has them, because there may
+    be 10,000 values."""
     new = {key: value for key, value in values.items() if value is not None}
     if isinstance(keys, ReplicatedKeys):
         await keys.put_all([(key, value, None) for key, value in new.items()])
