@@ -5,14 +5,17 @@ from __future__ import annotations
 from nodegate.common.model import Instant, Seconds
 
 CPU_SHARE = 0.25
-"""The long-run share of wall time that a loop watching Consul may use. Its reads cost Consul about as much."""
+"""The share of wall time that a loop watching Consul may spend working, in the long run. This also protects Consul,
+which spends about as much time serving the loop's reads."""
 BURST_SECONDS = Seconds(3.0)
-"""Seconds of work that can accumulate, so that a change after a quiet period never waits."""
+"""The most seconds of unused CPU budget that a loop can save up, so that a change after a quiet period is handled
+without delay."""
 MIN_COST_SECONDS = Seconds(0.01)
-"""Minimum cost of an iteration. Without it a constantly changing index would spin; this allows 25 a second."""
+"""The least that one iteration of the watch loop is charged. It limits the loop to 25 iterations a second, so that it
+does not spin while Consul's data changes constantly."""
 MAX_DELAY = Seconds(1.0)
-"""The cap on the delay between iterations. Without it, one expensive iteration would hold up changes for several times
-its own duration."""
+"""The longest pause that the CPU budget imposes between two iterations of a loop. Without this cap, one expensive
+iteration would cause a pause of several times its own duration."""
 
 
 class CpuBudget:

@@ -1,7 +1,8 @@
-"""Parses Consul's catalogue responses into the values of `nodegate.nodes.catalog`. Pure.
+"""Parses Consul's catalogue responses into the types of `nodegate.nodes.catalog`. Pure.
 
-A response that Consul 1.x would not send raises Malformed; it is never treated as empty. Unchanged values stay the
-same objects, so callers can cache what they derive from them."""
+A response that Consul 1.x would not send raises Malformed; it is never treated as empty. `attach_checks` returns the
+same object as last time for an unchanged instance, so callers can cache what they derive from it.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +106,8 @@ ServiceFilter = Callable[[str], bool]
 def attach_checks(
     bare: Mapping[CatalogKey, Instance], checks: Mapping[CatalogKey, Check], memo: Memo[CatalogKey, Instance]
 ) -> dict[CatalogKey, Instance]:
-    """Attach the service-level and node-level checks to each instance."""
+    """Return the `bare` service instances with their own checks and their Consul node's checks filled in. `memo` lets
+    an unchanged instance keep its object from the previous call."""
     by_instance = defaultdict[CatalogKey, list[Check]](list)
     by_node = defaultdict[str, list[Check]](list)
     for (node, _), check in sorted(checks.items(), key=itemgetter(0)):
@@ -127,7 +129,12 @@ def changed_services(
     bare: Mapping[CatalogKey, Instance],
     wanted: ServiceFilter,
 ) -> set[str]:
-    """Services that are new, gone or retagged, or have an unknown instance or one that has lost its checks."""
+    """Return the names of the Consul services that must be fetched again.
+
+    A service has changed if its tags in `names` differ from those in `known_names`, or if only one of the two has it.
+    It has also changed if `checks` refer to an instance that is not among the known ones in `bare`, or if one of its
+    known instances has lost all its checks.
+    """
     changed = {name for name in names.keys() | known_names.keys() if names.get(name) != known_names.get(name)}
     checked = set()
     for (node, _), check in checks.items():

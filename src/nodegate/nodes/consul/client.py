@@ -1,9 +1,13 @@
 """Consul HTTP client: failover between addresses, token, TLS, blocking queries and readable errors.
 
-It follows these rules of the API. A blocking query may take its wait time plus a sixteenth. Status 500 means "keep
-what you have". A server that has just started responds from a log that it is still replaying, unless the read is
-`consistent`. `X-Consul-Index` is at least 1. A write whose response was lost is not sent to another address,
-but aiohttp may repeat it at the same one: see `ConsulClient.put`."""
+The client allows for these properties of Consul's API:
+- A blocking query may take a sixteenth longer than its wait time.
+- Status 500 usually means that Consul is unavailable, so callers should keep the data that they have.
+- A server that has just started returns old data while it replays its log, unless the read is `consistent`.
+- `X-Consul-Index` is at least 1.
+
+A write whose response was lost is not sent to another address, but aiohttp may repeat it at the same one.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ Params = Mapping[str, str]
 
 
 class NotSent(Unavailable):
-    """The request did not take effect: it may be sent to another address."""
+    """Consul did not process the request, so it is safe to send it again to another Consul address."""
 
 
 class RateLimited(NotSent, Throttled):
@@ -44,8 +48,8 @@ class RateLimited(NotSent, Throttled):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """A parsed response from Consul. `index` is 0 if the endpoint has none. `fresh` is False for a stale read, which
-    was made without a leader."""
+    """A parsed response from Consul. `index` is Consul's change counter (`X-Consul-Index`), or 0 if the endpoint sends
+    none. `fresh` is False if no leader was available and any server could respond, so the data may be outdated."""
 
     value: Any
     index: int
@@ -64,7 +68,7 @@ class _Request:
 
     @property
     def is_for_servers(self) -> bool:
-        """True if the servers handle the request, not the agent that receives it."""
+        """True if the Consul agent forwards this request to Consul's servers; False if the agent handles it itself."""
         return not self.path.startswith("/v1/agent/")
 
     def with_params(self, params: Params) -> _Request:
@@ -72,12 +76,18 @@ class _Request:
 
 
 class ConsulClient:
-    """Client for one Consul cluster. `addresses` are base URLs, such as http://127.0.0.1:8500; the first is the
-    local agent. A working address is used until it fails. `token` may be a function, so that a changed token file
-    applies to the next request; it never appears in a message or `repr`. `datacenter` defaults to the agent's.
+    """Client for one Consul cluster.
 
-    All methods raise Unavailable if no address responds in time or the cluster has no leader, Refused if the token
-    lacks permission or Consul rejects the request, NotFound, and Malformed if the response is not JSON."""
+    `addresses` are base URLs, such as http://127.0.0.1:8500; the first is the local agent. The client stays with one
+    address until it fails. `token` may be a function, so that a changed token file applies to the next request. The
+    token never appears in a message or `repr`. `datacenter` defaults to the agent's datacenter.
+
+    All requests can raise:
+    - Unavailable if no address responds in time, or the cluster has no leader.
+    - Refused if the token lacks permission, or Consul rejects the request.
+    - NotFound for status 404.
+    - Malformed if the response is not JSON.
+    """
 
     def __init__(
         self,
@@ -129,13 +139,17 @@ class ConsulClient:
         consistent: bool = False,
         body: object = None,
     ) -> Reply:
-        """Read `path`, such as `/v1/catalog/services`. `body` holds the operations of a read-only transaction.
+        """Read `path` from Consul, such as `/v1/catalog/services`.
 
-        With an `index` of 1 or more, block until Consul's index exceeds it, for at most `wait` seconds. The read does
-        not block after a failure, or at an address other than the one that returned the index.
-        `stale` falls back to any server if there is no leader; the reply is then not `fresh`. `missing_ok` turns a
-        missing object into a Reply with value None and an index to wait on. `consistent` makes the leader verify
-        first that it is still the leader and has replayed its log. For `local`, see `put`."""
+        With an `index` of 1 or more, block until Consul's change counter exceeds it, for at most `wait` seconds. The
+        read does not block after a failure, or after a failover to another address.
+
+        - `stale`: if there is no leader, let any server respond. The reply is then not `fresh`.
+        - `missing_ok`: for a missing object, return a Reply with the value None and an index to wait on.
+        - `local`: ask only the first address, which is the local agent.
+        - `consistent`: make the leader verify first that it still leads and has replayed its log.
+        - `body`: the operations of a read-only transaction.
+        """
         self._needs_consistent_read = self._needs_consistent_read or consistent
         blocking = {}
         timeout: float = self.timeout
@@ -171,12 +185,14 @@ class ConsulClient:
         local: bool = False,
         accept: frozenset[int] = frozenset(),
     ) -> Any:
-        """Write `value`: bytes and strings unchanged, anything else as JSON. Return the response's JSON, or None if
-        it is empty. Statuses of 300 and above are errors unless they are in `accept`. `local` uses only the first
-        address, for agent endpoints (`/v1/agent/…`).
+        """Send `value` to `path` with PUT, and return the response's JSON, or None if the response is empty.
 
-        Raises NotSent if no leader got the request, and another Unavailable if the response was lost. The write may
-        then have happened, even twice, because aiohttp repeats a PUT on a closed connection."""
+        Bytes and strings are sent unchanged, anything else as JSON. Statuses of 300 and above are errors unless they
+        are in `accept`. `local` uses only the first address, for agent endpoints (`/v1/agent/…`).
+
+        Raises NotSent if no leader got the request. Any other Unavailable error means that the response was lost. In
+        that case the write may have happened, even twice, because aiohttp repeats a PUT on a closed connection.
+        """
         request = _Request(
             method="PUT", path=path, params=params or {}, body=encode_body(value), accept=accept
         )
@@ -188,7 +204,8 @@ class ConsulClient:
             except NotSent as error:
                 failures.append(str(error))
             except Unavailable:
-                # The read that checks the outcome must not go to a leader that is still replaying its log.
+                # The caller may read next, to learn whether this write took effect. Make that read consistent, because
+                # a new leader returns old data while it replays its log.
                 self._needs_consistent_read = True
                 raise
             else:
@@ -211,9 +228,11 @@ class ConsulClient:
     async def _send_with_failover(
         self, request: _Request, blocking: Params | None = None, timeout: float | None = None
     ) -> Reply:
-        """Try the current address, then the others. After a failure the servers may have restarted, so reads are
-        consistent until one succeeds: a leader that is replaying its log returns old data, although its headers
-        report a known leader and no lag."""
+        """Send a read to the current Consul address, then to the others until one responds.
+
+        After a failure, reads use Consul's `consistent` mode until one succeeds. The servers may have restarted, and a
+        leader that is replaying its log returns old data without any sign of that in its headers.
+        """
         first = self._current
         failures = list[Unavailable]()
         for number in self._failover_order():
@@ -230,7 +249,8 @@ class ConsulClient:
             try:
                 reply = await self._send_with_backoff(number, attempt, attempt_timeout)
             except Unavailable as error:
-                # A rate-limiting server has not restarted, and a consistent read would add to its load.
+                # A failure may mean that Consul has restarted, so the next read must be consistent. Rate limiting is
+                # the exception: it implies no restart, and a consistent read would add to the server's load.
                 if not isinstance(error, RateLimited):
                     self._needs_consistent_read = True
                 failures.append(error)
@@ -319,7 +339,8 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, aiohttp.ClientConnectorError):
         cause = error.os_error
         if cause.errno is not None and cause.errno > 0:
-            return os.strerror(cause.errno).lower()  # asyncio replaces the standard message
+            # Use the system's text for the errno, because asyncio replaces `strerror` with its own wording.
+            return os.strerror(cause.errno).lower()
         return (cause.strerror or str(cause) or "cannot be reached").lower()
     return str(error) or type(error).__name__
 
@@ -344,8 +365,8 @@ def encode_body(value: object) -> bytes | None:
 
 
 NO_LEADER_ERRORS = ("No cluster leader", "No known Consul servers", "failed to get conn")
-"""Consul's errors for a request that never reached a leader and is safe to retry elsewhere. "leadership lost while
-committing log" is not one of them: the next leader may have the write."""
+"""Consul's error messages for a request that never reached a leader, and so is safe to retry elsewhere. The message
+"leadership lost while committing log" is left out on purpose: the next leader may have that write."""
 RATE_LIMIT_ERROR = "rate limit exceeded"
 """The text of Consul's rate-limit error. It has status 429 if another server could handle the request, and 503 if only
 the leader could."""

@@ -19,13 +19,14 @@ Key = TypeVar("Key")
 Value = TypeVar("Value")
 
 MIN_MASS_LOSS = 3
-"""Fewer entries than this never count as a mass loss."""
+"""The fewest service instances that must vanish from Consul together to count as a suspicious mass loss."""
 
 GROUP_WINDOW = Seconds(1.0)
-"""Entries that vanish within this time of each other form one group: an agent that has lost its state removes its
-services one by one, and each read sees only some of the removals."""
+"""Service instances that vanish from Consul within this time of each other count as one event. A Consul agent that has
+lost its state removes its services one by one, so a single read sees only some of the removals."""
 MAX_GROUP_WAIT = Seconds(10.0)
-"""Caps how long an entry waits for its group to end, since in a busy catalogue there is always another removal."""
+"""The longest that the removal of a service instance is delayed to see whether more removals follow. In a busy
+catalogue there is always another removal, so the delay needs a cap."""
 
 TYPES_WITH_OUTPUT = frozenset({"http", "tcp", "grpc"})
 """Check types that always have output, unless their agent discards it. Script and TTL checks may have none."""
@@ -33,11 +34,13 @@ TYPES_WITH_OUTPUT = frozenset({"http", "tcp", "grpc"})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Held(Generic[Key]):
-    """Entries that have vanished from Consul, but are still treated as present.
+    """Entries that have vanished from Consul, but are still treated as present. There are three groups:
 
-    `recent` entries have just vanished, the first at `began`. They are dropped at `due`, unless they turn out to be
-    part of a mass loss. `kept` entries are a mass loss, and stay until `until`. `lost` entries are missing because
-    Consul has lost data, and stay until they return or an operator accepts the loss.
+    - `recent` entries have just vanished, the first of them at the time `began`. They are dropped at the time `due`,
+      unless many more vanish by then.
+    - `kept` entries vanished in suspiciously large numbers at once. They are dropped at the time `until`.
+    - `lost` entries are missing because Consul has lost data. They stay until they return or an operator accepts the
+      loss.
     """
 
     recent: frozenset[Key] = frozenset()
@@ -67,11 +70,15 @@ def hold_vanished(
     hold: Seconds,
     lost: bool = False,
 ) -> tuple[dict[Key, Value], Held[Key]]:
-    """Return `after` plus the entries of `before` whose removal is not accepted yet.
+    """Delay the removal of entries that have vanished from Consul. Return `after` plus the entries of `before` that
+    still count as present, and the new value for `held`.
 
-    Removals are accepted `GROUP_WINDOW` seconds after the last one. If by then more than `share` of all entries, and
-    at least `MIN_MASS_LOSS`, have vanished, they are kept for `hold` seconds from the first removal. `lost` means that
-    Consul has lost data: missing entries stay until they return. With a `hold` of 0, only those are kept."""
+    Vanished entries are normally dropped `GROUP_WINDOW` seconds after the last removal. If more than `share` of all
+    entries vanish together, and at least `MIN_MASS_LOSS`, they stay for `hold` seconds from the first removal. A `hold`
+    of 0 turns off both delays.
+
+    Pass `lost` if Consul has lost data: missing entries then stay until they return, whatever `hold` is.
+    """
     gone = before.keys() - after.keys()
     missing = gone if lost else gone & held.lost
     gone = gone - missing
@@ -102,7 +109,11 @@ def hold_vanished(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restarts:
-    """Consul nodes whose agent has restarted: the end of each grace period, and the checks' previous results."""
+    """The recent restarts of Consul agents, which reset their checks to critical.
+
+    `previous` has each reset check's result from before the restart. `until` has the time up to which those results are
+    used, by Consul node.
+    """
 
     until: Mapping[str, Instant] = field(default_factory=dict)
     previous: Mapping[CatalogKey, Check] = field(default_factory=dict)
@@ -116,11 +127,15 @@ def hold_restarted(
     *,
     hold: Seconds,
 ) -> tuple[dict[CatalogKey, Check], Restarts]:
-    """Return `after`, with the previous status for checks that an agent restart has reset and that have not run since.
+    """Hide the false failures that a restarted Consul agent reports until its checks have run. Return `after` with the
+    previous results of those checks, and the new value for `restarts`.
 
-    A restart is assumed when checks on one Consul node turn critical without output: either one of `TYPES_WITH_OUTPUT`
-    that had output, or at least two of any type and more than half of those that were not critical. They may really
-    have failed silently, so their status is accepted after `hold` seconds."""
+    A restart is assumed in two cases. In both, checks on one Consul node turn critical and have no output:
+    - One of them had output before, and has a type in `TYPES_WITH_OUTPUT`.
+    - They are at least two, and more than half of the node's service checks that were not critical.
+
+    Such checks may really have failed, so their critical status is accepted after `hold` seconds.
+    """
     until = {node: end for node, end in restarts.until.items() if now < end}
     for node in _restarted(before, after, restarts.previous):
         until.setdefault(node, Instant(now + hold))
@@ -145,8 +160,9 @@ def _has_not_run(check: Check) -> bool:
 def _restarted(
     before: Mapping[CatalogKey, Check], after: Mapping[CatalogKey, Check], held: Mapping[CatalogKey, Check]
 ) -> set[str]:
-    """Return the Consul nodes whose agents have just reset their checks. A check in `held` was reset earlier, and does
-    not indicate a new restart."""
+    """Return the Consul nodes whose agents seem to have restarted between `before` and `after`, because their checks
+    have turned critical without output. `held` has the checks that an earlier restart has reset; they do not indicate a
+    new one."""
     healthy: Counter[str] = Counter()
     reset: Counter[str] = Counter()
     certain = set()
@@ -166,14 +182,19 @@ READ_ACL_RULES = 'node_prefix "" { policy = "read" } and service_prefix "" { pol
 
 
 async def verify_read_access(client: ConsulClient) -> None:
-    """Raise Refused if Consul hides services because the token, or the anonymous policy, was revoked. This reads the
-    service list rather than the token itself, which the anonymous token may not read."""
+    """Raise Refused if Consul hides its services from this client, as it does once read access is revoked.
+
+    The test reads the service list. Looking up the token's permissions would not work for an anonymous client.
+    """
     refuse_if_filtered(True, (await client.get("/v1/catalog/services")).value)
 
 
 def refuse_if_filtered(checks: Any, services: Any) -> None:
-    """Raise Refused for a catalogue that no live cluster has: no checks (every Consul node has one), or no `consul`
-    service (the servers). A revoked token, or one without read access, gets such a catalogue with status 200."""
+    """Raise Refused if `checks` is empty or `services` lacks the service `consul`.
+
+    Every live cluster has both, so Consul must have filtered them out. It does so silently, with status 200, for a
+    token that is revoked or has no read access.
+    """
     if not checks or not isinstance(services, dict) or "consul" not in services:
         missing = "no node" if not checks else "no services"
         raise Refused(
@@ -186,11 +207,15 @@ MAX_VANISHED_SHARE = 0.5
 
 
 class Damper:
-    """Delays changes that look like an outage but may be harmless.
+    """Delays changes in Consul's catalogue that look like an outage but may be harmless.
 
-    If more than `share` of the instances that `counts` selects vanish together, they are kept for `hold` seconds, as
-    are check results after an agent restart. While `data_loss` is set, or if `intact` reports that Consul has lost
-    data, missing instances are kept until they return."""
+    If more than `share` of the service instances vanish together, they are kept for `hold` seconds. Only instances for
+    which `counts` returns True are considered. After an agent restart, checks keep their results for up to `hold`
+    seconds too.
+
+    If Consul has lost data, missing instances are kept until they return. Such a loss is assumed while the attribute
+    `data_loss` is set, or if the callback `intact` returns False.
+    """
 
     def __init__(
         self,
@@ -212,24 +237,26 @@ class Damper:
 
     @property
     def lost(self) -> frozenset[CatalogKey]:
-        """The instances that are kept because Consul has lost them."""
+        """The service instances that are missing because Consul has lost data, and that still count as present."""
         return self._held.lost
 
     @property
     def due(self) -> tuple[Instant, ...]:
-        """The times at which held entries may expire."""
+        """The times at which a delayed removal or check failure may take effect."""
         times = [*self._restarts.until.values()]
         if self._held.next_expiry is not None:
             return (*times, self._held.next_expiry)
         return tuple(times)
 
     def reset(self, lost: Set[CatalogKey] = frozenset()) -> None:
-        """Drop all held instances except `lost`, which an earlier run recorded as lost."""
+        """Stop delaying the removal of vanished service instances. Only those in `lost` still count as present: an
+        earlier run found them missing after Consul had lost data."""
         self._held = Held(lost=frozenset(lost))
         self.data_loss = False
 
     def notes(self, shown: Mapping[CatalogKey, Instance]) -> tuple[str, ...]:
-        """Messages that describe what is currently held."""
+        """Messages for operators about the removals and check failures that are being delayed. `shown` are all service
+        instances that count as present."""
         notes = []
         if self._held.kept:
             count = sum(map(self._counts, shown.values()))
@@ -251,7 +278,8 @@ class Damper:
         shown: Mapping[CatalogKey, Instance],
         now: Instant,
     ) -> dict[CatalogKey, Check]:
-        """Return the `seen` checks; those that an agent has reset keep their result from `before`."""
+        """Return the checks that were just `seen` in Consul. A check that an agent restart has reset keeps its result
+        from `before`. `shown` are all service instances that count as present."""
         lost_checks = {
             (instance.node, check.id): check
             for key in self._held.lost
@@ -266,9 +294,11 @@ class Damper:
     async def instances(
         self, before: Mapping[CatalogKey, Instance], found: Mapping[CatalogKey, Instance], now: Instant
     ) -> Mapping[CatalogKey, Instance]:
-        """Return `found` plus the instances of `before` whose removal is not accepted yet. An instance that has lost
-        all its checks counts as missing, because checks and services are read separately. Errors of
-        `verify_read_access` and `intact` propagate and leave the state unchanged."""
+        """Return the service instances `found` in Consul, plus those of `before` whose removal is being delayed.
+
+        An instance that has lost all its checks counts as removed, because checks and services are read separately. A
+        new removal triggers requests to Consul; if they fail, the error propagates and the damper's state is unchanged.
+        """
         missing = {
             key
             for key, instance in before.items()

@@ -17,9 +17,11 @@ from nodegate.common.ports import Entry, Listing
 from nodegate.nodes.consul.client import WAIT, ConsulClient, NotSent
 
 FLAG_BITS = 63
-"""Random bits in a key's flags; Consul allows 64."""
+"""The number of random bits in a key's `Flags` field, by which a writer recognises its own write. The field has 64
+bits."""
 MAX_ATTEMPTS = 3
-"""Attempts at a write whose response is lost each time and that has not taken effect."""
+"""The most times that one write is sent. It is sent again only if its response was lost and a read shows that it did
+not take effect."""
 LEADER_POLL_INTERVAL = 0.25
 """Seconds between reads while waiting for a leader to confirm the outcome of a write."""
 
@@ -51,9 +53,11 @@ class KeyValues:
         stale: bool = False,
         consistent: bool = False,
     ) -> Listing:
-        """List the keys with `prefix`; with an `index`, block until one changes. For `consistent`, see
-        `ConsulClient.get`. A token without read access gets an empty listing, because Consul filters silently
-        (`nodegate.nodes.consul.damper` distinguishes the two cases)."""
+        """List the keys with `prefix`; with an `index`, first wait up to `wait` seconds for a change.
+
+        `stale` lets any server respond if there is no leader. `consistent` makes the leader verify that its data is
+        current. A token without read access gets an empty listing and no error, because Consul filters silently.
+        """
         reply = await self._client.get(
             f"/v1/kv/{quote(prefix, safe='/')}",
             params={"recurse": ""},
@@ -75,9 +79,12 @@ class KeyValues:
         self, key: str, value: bytes, *, version: int | None = None, flags: int | None = None
     ) -> int:
         """Write the key if its version is `version` (0: it must not exist; None: any), and return the new version.
-        Otherwise raise Conflict and write nothing. Each write sets unique `flags`, random by default: if the response
-        is lost, as in a leader change, they show whether the write took effect, and it is retried only if it did
-        not."""
+        Otherwise raise Conflict and write nothing.
+
+        `flags` is a number that Consul stores with the value. It must be unique to this write, and is random by
+        default. If the response is lost, as in a leader change, the stored number shows whether the write must be
+        retried.
+        """
         if version is not None and version < 0:
             raise Conflict(f"{key}: {version} is not a valid version")
         if flags is None:
@@ -112,8 +119,12 @@ class KeyValues:
     async def _execute(
         self, operation: dict[str, Any], applied: Callable[[Entry | None], bool]
     ) -> tuple[list[dict[str, Any]], Entry | None]:
-        """Execute one operation and return its results or, if the response was lost and `applied` accepts the key's
-        state, the key. Raises Conflict on a version mismatch."""
+        """Execute one write `operation` as a Consul transaction. Raises Conflict on a version mismatch.
+
+        Normally returns the transaction's results and None. If the response is lost or reports a mismatch, the key is
+        read and passed to `applied`, which says whether the write took effect anyway. If so, returns no results and
+        that entry.
+        """
         key = operation["Key"]
         for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
@@ -139,7 +150,8 @@ class KeyValues:
         """Read the key once there is a leader. Raises Unavailable if there is none within the client's timeout."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._client.timeout
-        # Not asyncio.timeout: a read that times out at the same moment would swallow the cancellation.
+        # The loop checks the deadline itself. With `asyncio.timeout`, a read that times out at the same moment would
+        # swallow the cancellation.
         while loop.time() < deadline:
             with suppress(Unavailable):
                 return await self.get(key)
@@ -151,7 +163,8 @@ _MISMATCH_ERRORS = ("index is stale", "doesn't exist")
 
 
 def _parse_results(key: str, reply: Any) -> list[dict[str, Any]] | None:
-    """A transaction's results; None if the key is missing or has another version. Raises Refused."""
+    """Extract the results from Consul's `reply` to a transaction. Returns None if `key` is missing or does not have the
+    expected version. Raises Refused for any other error in the reply."""
     if not isinstance(reply, dict):
         raise Malformed(f"Consul's response to a transaction is {reply!r}")
     errors = [str(error.get("What")) for error in reply.get("Errors") or ()]

@@ -1,9 +1,12 @@
-"""Catalogue watch: keeps Consul's catalogue and checks current with few, small requests.
+"""Keeps a local view of Consul's services and checks current, with few and small requests.
 
-There are two blocking queries, however many services exist. `health/state/any` carries the status of every check, so
-a node that turns critical costs one response and no further request. `catalog/services` signals that a registration
-changed, but not which. Services whose names, tags or checks show a change are fetched at once. Other changes (address,
-weight, meta) are found shortly afterwards by a sweep over all services or all Consul nodes, whichever are fewer."""
+Two blocking queries suffice, however many services exist. `health/state/any` carries the status of every check, so a
+failing check needs no further request. `catalog/services` signals that some registration has changed, but not which
+one.
+
+A service is fetched at once if its name, tags or checks reveal a change. Other changes (address, weight, meta) are
+found shortly afterwards by a *sweep*, which fetches all instances again.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +35,10 @@ from nodegate.nodes.consul.client import WAIT, ConsulClient, Reply, gather_or_ca
 from nodegate.nodes.consul.damper import Damper, refuse_if_filtered
 
 MAX_SINGLE_FETCHES = 32
-"""Up to this many changed services are fetched individually; for more, a sweep is cheaper."""
+"""Up to this many changed services are fetched individually. For more, it is cheaper to fetch the whole catalogue."""
 SWEEP_DELAY = Seconds(1.0)
-"""Delay of the sweep after an identified change, so that this change is applied first and others can follow."""
+"""Seconds between fetching the services that are known to have changed and fetching the whole catalogue. The delay lets
+the known change be applied first, and lets one full fetch cover further changes."""
 MAX_CONCURRENT_FETCHES = 8
 
 SERF_CHECK = "serfHealth"
@@ -44,11 +48,14 @@ SERVICES_PATH = "/v1/catalog/services"
 
 
 class CatalogWatch:
-    """Watches the services whose names are `wanted`; by default all but Consul's own.
+    """Watches the Consul services whose names `wanted` accepts; by default all but Consul's own.
 
-    `catalog` is the last result, None before the first read. After a first `read`, `changed` waits for updates.
-    `Damper` holds back suspicious changes, and `notes` describes them. Only one task may wait at a time; others may
-    read. Errors are those of ConsulClient and leave the known state unchanged."""
+    Call `read` once, then `changed` to wait for updates. Only one task may wait in `changed` at a time, but others may
+    call `read`. `catalog` is the last result, or None before the first read.
+
+    `damper` delays changes that look like a false outage, and `notes` describes them. Methods raise the errors of
+    `ConsulClient`, and then leave the known state unchanged.
+    """
 
     def __init__(
         self,
@@ -80,14 +87,15 @@ class CatalogWatch:
         return self.damper.notes(self._accepted)
 
     async def report_data_loss(self) -> None:
-        """Handle a Consul cluster that has lost data or was replaced: re-read everything, and keep the instances that
-        are missing."""
+        """Tell the watch that Consul has lost data or was replaced. It reads the whole catalogue again, and treats the
+        service instances that are now missing as still present."""
         async with self._lock:
             await self._reset_indexes()
         await self.read()
 
     async def confirm(self) -> None:
-        """Accept Consul's current data, and drop everything that is held."""
+        """Accept Consul's current catalogue as correct: drop the vanished service instances that were still treated as
+        present."""
         async with self._lock:
             self.damper.reset()
             self._accepted = {}
@@ -103,7 +111,8 @@ class CatalogWatch:
         )
 
     def load_cached(self, catalog: Catalog, lost: Set[CatalogKey] = frozenset()) -> None:
-        """Start from an earlier run's catalogue, so that removals and resets since then are damped too."""
+        """Start from the `catalog` that an earlier run has cached, so that false outages since then are recognised too.
+        `lost` are the instances in it that were already missing because Consul had lost data."""
         self.damper.reset(lost)
         self._accepted = {(one.node, one.id): one for one in catalog.instances}
         self._accepted_checks = {
@@ -113,7 +122,8 @@ class CatalogWatch:
         }
 
     async def read(self) -> Catalog:
-        """Read the current catalogue. Checks are requested only if no blocking query is already waiting for them."""
+        """Read the current catalogue from Consul. The checks are not requested again while a blocking query is waiting
+        for them to change."""
         waiting = self._waiting.get(CHECKS_PATH)
         in_flight = self.catalog is not None and waiting is not None and not waiting.done()
         paths = (SERVICES_PATH,) if in_flight else (CHECKS_PATH, SERVICES_PATH)
@@ -159,8 +169,8 @@ class CatalogWatch:
                 self._waiting[path] = asyncio.ensure_future(query)
 
     def _next_due(self) -> float | None:
-        """Seconds until the next sweep or the next expiry in the damper; None if there is none. No response from Consul
-        signals these, so they need a timeout."""
+        """Seconds until the whole catalogue must be fetched again or a delayed change takes effect; None if neither is
+        pending. No response from Consul announces these events, so the wait for responses needs this timeout."""
         times = list(self.damper.due)
         if self._sweep_at is not None:
             times.append(self._sweep_at)
@@ -169,7 +179,8 @@ class CatalogWatch:
         return max(0.0, min(times) - self._clock.now())
 
     async def _update(self, replies: Mapping[str, Reply]) -> None:
-        """Apply the replies, each one atomically."""
+        """Update the catalogue from Consul's `replies`, which are keyed by request path. Each reply is applied
+        completely or not at all."""
         async with self._lock:
             began = self._clock.now()
             await self._apply(await self._recheck_older(replies), began)
@@ -179,8 +190,8 @@ class CatalogWatch:
 
     async def _recheck_older(self, replies: Mapping[str, Reply]) -> Mapping[str, Reply]:
         if older := [path for path, reply in replies.items() if self._is_older(path, reply)]:
-            # The index has gone backwards. Either responses arrived out of order, or Consul has lost data. A consistent
-            # read shows which.
+            # Consul's change counter (its index) is lower than before. Either responses arrived out of order, or Consul
+            # has lost data. Read again in consistent mode to find out which.
             consistent = await gather_or_cancel(*(self._client.get(path, consistent=True) for path in older))
             replies = {**replies, **dict(zip(older, consistent, strict=True))}
             if any(self._is_older(path, reply) for path, reply in replies.items()):
@@ -196,14 +207,15 @@ class CatalogWatch:
             await self._fetch_all(self._names)
 
     async def _reset_indexes(self) -> None:
-        """Forget the known indexes after Consul has lost data, and make the damper keep all instances that go
-        missing."""
+        """Handle a data loss in Consul: forget its change counters, so that everything is read again, and treat service
+        instances that go missing as still present."""
         self._index = dict.fromkeys(self._index, 0)
         self.damper.data_loss = True
         await self.close()
 
     def _is_older(self, path: str, reply: Reply) -> bool:
-        """True if Consul's index went backwards; stale reads do not count."""
+        """True if `reply` has a lower change counter (index) than Consul last reported for `path`. Always False for a
+        reply that was served without a leader."""
         return reply.fresh and 0 < reply.index < self._index[path]
 
     def _update_checks(self, reply: Reply) -> None:
@@ -222,7 +234,8 @@ class CatalogWatch:
         changed = changed_services(names, self._names, self._read_checks, self._accepted, self._wanted)
         if self._index[SERVICES_PATH] and 0 < len(changed) <= MAX_SINGLE_FETCHES:
             await self._fetch_some(changed)
-        else:  # the changed services are unknown, or too many
+        else:
+            # It is unknown which services have changed, or there are too many to fetch one by one.
             await self._fetch_all(names)
         self._names = names
         self._index[SERVICES_PATH] = reply.index
@@ -238,7 +251,8 @@ class CatalogWatch:
         self._sweep_at = Instant(self._clock.now() + SWEEP_DELAY)
 
     async def _compose(self) -> None:
-        """Join checks and instances, and apply the damper."""
+        """Rebuild `self.catalog` from the service instances and checks as last read, delaying changes that look like a
+        false outage."""
         now = self._clock.now()
         known = self.catalog
         sources = (self._registered, self._read_checks)
@@ -250,7 +264,8 @@ class CatalogWatch:
         instances = await self.damper.instances(self._accepted, full, now)
         self._accepted_checks = checks
         self._accepted = instances
-        if all(self._index.values()):  # everything was re-read since the indexes were reset
+        # Once both checks and services were read again after a data loss, further removals are ordinary ones.
+        if all(self._index.values()):
             self.damper.data_loss = False
         self._composed_from = sources
         ordered = tuple(sorted(instances.values(), key=lambda one: (one.service, one.node, one.id)))
@@ -264,7 +279,8 @@ class CatalogWatch:
         return [one for value in values for one in parse_service_instances(value)]
 
     async def _read_all(self, names: Collection[str]) -> list[Instance]:
-        """Fetch all instances, by service (`names` lists all) or by Consul node, whichever are fewer."""
+        """Fetch all watched service instances, with one request per service in `names` or one per Consul node,
+        whichever takes fewer requests."""
         listed = (await self._client.get("/v1/catalog/nodes", stale=True)).value or ()
         nodes = {item["Node"] for item in listed}
         if len(nodes) >= len(names):
@@ -283,6 +299,6 @@ class CatalogWatch:
 
 
 def has_failed(query: asyncio.Future[Any]) -> bool:
-    """True if a finished blocking query has raised an error. If nobody was waiting for it, the error may be outdated,
-    so the query is sent again."""
+    """True if the blocking `query` has finished with an error. Callers send such a query again instead of raising the
+    error, which may be outdated if nobody was waiting for it."""
     return query.done() and not query.cancelled() and query.exception() is not None
