@@ -47,8 +47,11 @@ def rows(routes: Iterable[Route], excluded: Iterable[str] = ()) -> list[RouteRow
 
 
 def commands(routes: Iterable[Route], excluded: Iterable[str] = ()) -> str:
-    """Format the routes as `route add SERVICE SOURCE URL [weight W] [tags "…"] [opts "…"]` lines, with hosts in
-    reverse order and routes for any host last. Targets that get no requests are omitted."""
+    """Format the routes as Fabio's commands: `route add SERVICE SOURCE URL [weight W] [tags "…"] [opts "…"]`.
+
+    Lines are sorted by host, descending, so routes that match any host come last. The nodes in `excluded`, and targets
+    that get no requests, are omitted.
+    """
     by_host = sorted(_by_path(routes), key=lambda route: route.host, reverse=True)
     lines = []
     for route, target, share in _targets(by_host, excluded):

@@ -1,6 +1,9 @@
-"""Converts one service instance to a draft node: its Consul health, its meta, and its Fabio routing tags or legacy tags
-(those of the IRI balancer built from HAProxy, Consul and consul-template). The result does not depend on other
-instances, so it is computed only once per registration."""
+"""Converts one Consul service instance to a node, using its checks, its meta and its tags.
+
+Two sorts of tags are understood: Fabio's routing tags, and the legacy `haproxy.*` tags of the IRI balancer that was
+built from HAProxy, Consul and consul-template. The result does not depend on other instances, so it is computed only
+once per registration.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +33,12 @@ LEGACY_PREFIX = "haproxy."
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LegacyTags:
-    """Parsed `haproxy.*` tags. `weight` is HAProxy's (0 to 256), relative to the service's other instances. `maxconn`
-    and `maxconn_pow` limit concurrent requests (None: unset). `pow`: the node does proof of work, or only that."""
+    """A Consul service's parsed `haproxy.*` tags.
+
+    `weight` is 0 to 256, relative to the service's other instances. `maxconn` limits concurrent requests, and
+    `maxconn_pow` concurrent proof-of-work requests (None: unset). `pow` says whether the node does proof of work;
+    "only" means that it does nothing else.
+    """
 
     weight: int = 1
     maxconn: int | None = None
@@ -46,7 +53,8 @@ def has_legacy_tags(tags: Iterable[str]) -> bool:
 
 
 def parse_legacy_tags(tags: Iterable[str]) -> tuple[LegacyTags, tuple[str, ...]]:
-    """Parse the legacy tags, with a message for each invalid one, which keeps its default."""
+    """Parse the `haproxy.*` tags among `tags`, and return an error message for each invalid one. A setting whose tag is
+    invalid keeps its default."""
     legacy = LegacyTags()
     errors = []
     for tag in (tag.strip() for tag in tags):
@@ -97,8 +105,9 @@ SERVICE_MAINTENANCE = "_service_maintenance:"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InstanceHealth:
-    """An instance's health in Consul. `failing`: why it must not serve; empty if it may. `maintenance`: an operator
-    has enabled maintenance mode. `unchecked`: it has no check of its own."""
+    """A service instance's health in Consul. `failing` is the reason why the instance must not get requests; empty if
+    it may. `maintenance` is True in Consul's maintenance mode. `unchecked` is True if the instance has no check of its
+    own."""
 
     failing: str = ""
     maintenance: bool = False
@@ -117,7 +126,7 @@ def instance_health(instance: Instance, settings: FabioSettings) -> InstanceHeal
     bad = [check for check in own if check.status not in settings.service_status]
     if not bad or (settings.checks_required == "one" and len(bad) < len(own)):
         return InstanceHealth()
-    # Omit the output, which changes with every run of the check.
+    # Leave the check's output out of the message, or the message would change with every run of the check.
     reasons = (f"Consul check {check.name or check.id!r} is {check.status}" for check in bad)
     return InstanceHealth(failing="; ".join(reasons))
 
@@ -126,11 +135,12 @@ META_PREFIX = "nodegate-"
 """Prefix of nodegate's keys in a service's meta: `nodegate-kind`, `nodegate-OPTION`."""
 
 OPTION_PATH = "probe_path"
-"""Meta key for the `path` option of kind http; `nodegate-path` is the path of a node's URL."""
+"""The key in a Consul service's meta (`nodegate-probe_path`) that sets the `path` option of the kind `http`. The key
+`nodegate-path` is already taken: it sets the path of the node's URL."""
 
 _GIVEN_BY_TAGS = ("path", "scheme", "tls_verify", "weight")
-"""Meta keys that apply only to services without routing tags. For the others, the tags and Consul's weights set these
-values."""
+"""The `nodegate-*` meta keys that are ignored for a Consul service with routing tags, because its tags and its weight
+in Consul set these values."""
 
 LENIENT_STATUSES = "200-499"
 """Statuses that nodegate's probe accepts from a service that Consul also checks: anything but a server error."""
@@ -138,11 +148,12 @@ LENIENT_STATUSES = "200-499"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Draft:
-    """One service instance converted to a node, before name conflicts with other instances are resolved.
+    """One Consul service instance converted to a node, before name conflicts with other instances are resolved.
 
-    `node` has the requested id and pool; it is None if the instance is not routed. `part` is its relative weight among
-    the pool's tagged instances, or None if its meta sets the weight. `registers` are the aliases that its tags ask the
-    gateway to register in Consul. Each message in `faults` starts with the service and the instance.
+    - `node` has the id and pool that the instance asks for; None if the instance gets no requests.
+    - `part` is its weight relative to the pool's other tagged instances; None if the instance is defined by its meta.
+    - `registers` are the service names under which its `register=NAME` options ask the gateway to register in Consul.
+    - `faults` are error messages, each starting with the service and the instance.
     """
 
     node: Node | None = None
@@ -153,7 +164,8 @@ class Draft:
 
 
 def is_relevant(instance: Instance, settings: FabioSettings) -> bool:
-    """True if the instance is a node: it has a supported tag, or a kind in its meta."""
+    """True if the Consul service instance should become a node: it has a Fabio routing tag, a `haproxy.*` tag, or the
+    meta key `nodegate-kind`. Each sort of tag counts only if `settings` enable it."""
     return f"{META_PREFIX}kind" in instance.meta or _is_tagged(instance, settings)
 
 
@@ -164,7 +176,8 @@ def _is_tagged(instance: Instance, settings: FabioSettings) -> bool:
 
 
 def read_instance(instance: Instance, settings: FabioSettings) -> Draft:
-    """Build the draft of a relevant instance. Never raises, whatever was registered."""
+    """Convert a Consul service instance that has nodegate's meta or routing tags to a preliminary node. Never raises:
+    errors in the registration are returned in the result's `faults`."""
     label = f"service {instance.service!r}, instance {instance.id!r}"
     if not _is_tagged(instance, settings):
         try:
@@ -249,7 +262,8 @@ def _node(
     errors: list[str],
     label: str,
 ) -> Node | None:
-    """Build the node of a tagged instance; None, with an error message, if its address is invalid."""
+    """Build the node for a Consul service instance with routing tags or `haproxy.*` tags. Returns None if its address
+    or ownership is invalid. Messages are appended to `errors`, prefixed with `label`."""
     proxied = [tag for tag in routing if tag.options.treatment.redirect is None]
     if legacy is None:
         https = any(tag.options.https for tag in proxied)
@@ -276,7 +290,8 @@ def _node(
     try:
         ownership = _ownership(instance)
         labels = checked_labels(_labels(instance, errors, label) | _doubt_labels(instance, kind, pool))
-    except ValueError as error:  # without these, a third party's node would be trusted
+    except ValueError as error:
+        # Skip the node: without valid ownership and labels, a third party's node would be trusted.
         errors.append(f"{label}: {error}")
         return None
     try:
@@ -311,8 +326,11 @@ def _node(
 
 
 def _labels(instance: Instance, errors: list[str], label: str) -> dict[str, str]:
-    """Return the labels in the instance's meta. If any is invalid, report it and drop them all. Raises ValueError
-    instead if that would drop the owner label."""
+    """Return the node labels in the instance's meta. If any is invalid, append a message to `errors` and return none.
+
+    If one of the labels names the node's owner, raise ValueError instead, because the node would lose its mark as a
+    third party's.
+    """
     labels = pop_labels(own_meta(instance))
     try:
         return checked_labels(labels)
@@ -326,7 +344,8 @@ def _labels(instance: Instance, errors: list[str], label: str) -> dict[str, str]
 def _from_meta(
     instance: Instance, legacy: LegacyTags | None
 ) -> tuple[str, str, int | None, dict[str, Scalar]]:
-    """Kind, pool, connection limit and the kind's options, from the meta or by default."""
+    """Return a node's kind, pool, connection limit and kind-specific options. They come from the instance's
+    `nodegate-*` meta, or else from its `legacy` tags or the defaults."""
     meta = own_meta(instance)
     for key in (*_GIVEN_BY_TAGS, "tier", "ownership", *ProviderSettings.model_fields):
         meta.pop(key, None)
@@ -354,7 +373,8 @@ def _from_meta(
 
 
 def _kind_options(meta: Mapping[str, str]) -> dict[str, Scalar]:
-    """The kind's options, from the meta entries that are not fields of a node."""
+    """Parse the entries of `meta` as a node's kind-specific options. The caller has removed the entries that set node
+    fields."""
     options = {}
     for key, text in meta.items():
         name = "path" if key == OPTION_PATH else key
@@ -377,7 +397,7 @@ def as_name(text: str) -> str:
 
 
 def own_meta(instance: Instance) -> dict[str, str]:
-    """nodegate's meta entries, without their prefix."""
+    """The instance's meta entries whose keys begin with `nodegate-`, with that prefix removed."""
     return {
         key.removeprefix(META_PREFIX): text
         for key, text in instance.meta.items()
@@ -386,7 +406,8 @@ def own_meta(instance: Instance) -> dict[str, str]:
 
 
 def provider_meta(provider: Provider | None) -> dict[str, str]:
-    """The meta entries that `pop_provider` reads."""
+    """Convert a node's provider settings to entries for a Consul service's meta, omitting unset values. This is the
+    inverse of `pop_provider`."""
     if provider is None:
         return {}
     meta = {}
@@ -411,7 +432,8 @@ def pop_provider(meta: dict[str, str]) -> Provider | None:
 
 
 def _ownership(instance: Instance) -> Ownership | None:
-    """The ownership that the instance's meta states, or None. Raises ValueError if it is invalid."""
+    """Who runs the node, according to the instance's meta key `nodegate-ownership`; None without that key. Raises
+    ValueError for an invalid value."""
     key = f"{META_PREFIX}ownership"
     try:
         return parse_ownership(instance.meta[key]) if key in instance.meta else None
@@ -420,8 +442,11 @@ def _ownership(instance: Instance) -> Ownership | None:
 
 
 def _doubt_labels(instance: Instance, kind: str, pool: str) -> dict[str, str]:
-    """Return the labels that make a node untrusted if it states no ownership, but a tag or meta key suggests that a
-    third party runs it. Services of kind `http` get none, because their tags are meant for other programs."""
+    """Return labels that mark the node as untrusted if a tag or meta key suggests that a third party runs it.
+
+    Returns no labels if the meta states the ownership explicitly. A service of kind `http` never gets any, because its
+    tags are meant for other programs.
+    """
     if kind == "http" or states_ownership(own_meta(instance)):
         return {}
     pairs = (tag.partition("=") for tag in instance.tags if tag != pool)
@@ -449,7 +474,7 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
                     f"meta {META_PREFIX}{key}: {text!r} is not a number from {minimum} to {maximum}"
                 )
             numbers[key] = int(text)
-    name = meta.pop("host", None)  # a host name that is used only to verify the certificate
+    name = meta.pop("host", None)  # the name for the TLS certificate; connections use the address
     host = bracketed(name or instance.address)
     url = checked_node_url(f"{meta.pop('scheme', 'http')}://{host}:{instance.port}{meta.pop('path', '')}")
     kind = meta.pop("kind")
@@ -463,7 +488,7 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
     labels = checked_labels(pop_labels(meta) | _doubt_labels(instance, kind, pool))
     headers, secret = _parse_credentials(url, meta.pop("headers", None), meta.pop("key", None))
     health = instance_health(instance, settings)
-    # Consul's weights are relative and default to 1, which maps to nodegate's default weight.
+    # Consul's default weight of 1 becomes nodegate's default of 100. Other weights are capped at HAProxy's 256.
     consul_weight = 100 if instance.weights_passing == 1 else min(256, instance.weights_passing)
     return Node(
         id=as_name(instance.id),

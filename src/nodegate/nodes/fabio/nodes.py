@@ -15,8 +15,12 @@ from nodegate.nodes.fabio.instance import Draft, as_name, is_relevant, read_inst
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CatalogNodes:
-    """The nodes and routes of a catalogue. `instance_keys` maps node ids to their instances; `registers` are aliases
-    for the gateway to register in Consul. Each message in `faults` starts with the service and the instance."""
+    """The nodes and routes derived from Consul's catalogue.
+
+    `instance_keys` maps each node's id to its service instance. `registers` are the service names under which
+    `register=NAME` options ask the gateway to register in Consul. `faults` are error messages, each starting with the
+    service and the instance.
+    """
 
     nodes: tuple[Node, ...] = ()
     instance_keys: Mapping[str, CatalogKey] = field(default_factory=dict)
@@ -27,7 +31,8 @@ class CatalogNodes:
 
 @dataclass(slots=True)
 class ConversionCache:
-    """Memoised results of the previous conversion; valid only for the same settings."""
+    """The results of the last conversion of Consul's service instances to nodes and routes, so that unchanged instances
+    are not converted again. Reuse it only with the same settings."""
 
     drafts: Memo[CatalogKey, Draft] = field(default_factory=Memo)
     nodes: Memo[str, Node] = field(default_factory=Memo)
@@ -38,11 +43,13 @@ class ConversionCache:
 def convert_instances(
     instances: Iterable[Instance], settings: FabioSettings, cache: ConversionCache | None = None
 ) -> CatalogNodes:
-    """Convert the instances that `is_relevant` selects to nodes and routes. Updates `cache`.
+    """Convert Consul's service instances to nodes and routes, skipping those without nodegate's meta or routing tags.
+    Updates `cache`.
 
     An error in one tag affects no other tag or service. An instance that fails Consul's checks stays a node with
-    `Node.failing` set, so that the safety checks can weigh it; with `settings.strict` it is omitted, as in Fabio.
-    Maintenance mode is an operator's decision, so such a node is drained."""
+    `Node.failing` set, so that safety checks such as the panic threshold can overrule the failure. With
+    `settings.strict` it is omitted instead, as in Fabio. An instance in Consul's maintenance mode is drained.
+    """
     if cache is None:
         cache = ConversionCache()
     ordered = {
@@ -75,11 +82,16 @@ def convert_instances(
 
 
 _NodeInputs = tuple[Draft, str, str, int]
-"""The values from which a node is built, and by which it is memoised: draft, id, pool and weight."""
+"""The inputs for building a node, which also show whether a cached node is still valid: the preliminary node (`Draft`),
+and its final id, pool and weight."""
 
 
 def _assign_ids(drafts: Mapping[CatalogKey, Draft]) -> tuple[dict[str, CatalogKey], dict[str, _NodeInputs]]:
-    """Assign each node a unique id, and each tagged node a pool of its kind. Return instance keys and inputs by id."""
+    """Give each preliminary node in `drafts` its final id, pool and weight. Return two maps by node id: the keys of the
+    service instances, and the values for building the nodes.
+
+    A node defined by tags moves to the pool `POOL.KIND` if the pool that it asks for has another kind.
+    """
     keys: dict[str, CatalogKey] = {}
     inputs: dict[str, _NodeInputs] = {}
     pools: dict[str, dict[str, int]] = {}
@@ -103,7 +115,8 @@ def _assign_ids(drafts: Mapping[CatalogKey, Draft]) -> tuple[dict[str, CatalogKe
 
 
 def _unique_id(taken: Container[str], wanted: str, key: CatalogKey) -> str:
-    """Make the id unique: instance ids are unique only within one Consul node."""
+    """Return the node id `wanted`, or if it is `taken`, that id extended by the Consul node's name from `key`. Ids can
+    collide because Consul keeps instance ids unique only within one Consul node."""
     if wanted not in taken:
         return wanted
     candidate = as_name(f"{wanted[:40]}-{key[0]}")

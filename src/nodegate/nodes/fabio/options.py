@@ -17,8 +17,8 @@ _NUMBER = re.compile(
     r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,3})?|[+-]?(nan|inf|infinity)", re.IGNORECASE
 )
 MAX_STRIP_CHARS = 127
-"""The maximum length of a `strip` prefix. HAProxy removes a prefix in pieces of 1, 2, 4, … 64 characters, which add up
-to this."""
+"""The maximum length of the path prefix that a tag's `strip` option removes. nodegate's HAProxy rules remove it in
+steps of 1, 2, 4, … 64 characters, which add up to 127."""
 
 UPSTREAM = "dst"
 """The value of the option `host` that stands for the instance's own address and port."""
@@ -26,7 +26,8 @@ UPSTREAM = "dst"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TagOptions:
-    """The parsed options of one tag. `registers` is an alias for the gateway in Consul."""
+    """The parsed options of one Fabio routing tag. `registers` is the NAME of `register=NAME`: a service name under
+    which the gateway registers itself in Consul."""
 
     weight: float = 0.0
     https: bool = False

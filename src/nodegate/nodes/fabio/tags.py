@@ -14,8 +14,11 @@ from nodegate.nodes.fabio.options import TagOptions
 
 
 def target_of(tag: Tag, instance: Instance, tags: tuple[str, ...]) -> Target:
-    """Build the tag's target in the form of Fabio's routing table, which determines duplicates, the order of targets
-    and the route listing. `tags` are the service's other tags. The node and its share are filled in later."""
+    """Build the entry that Fabio's routing table would have for this tag of `instance`. Targets are deduplicated,
+    sorted and listed by that entry, as in Fabio.
+
+    `tags` are the service's tags that are not for routing. The caller fills in the target's node and relative weight.
+    """
     treatment = tag.options.treatment
     address = host_port(instance.address, instance.port)
     url = f"http://{address}/"
@@ -75,8 +78,12 @@ _NO_NODE = Target(node_id="", pool="", kind="")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tag:
-    """A usable routing tag. `host` is lower-case, empty for any; `path` starts with a slash. `text` has the options as
-    written, `options` as parsed, and `warnings` those not applied. `target_of` sets `target` for an instance."""
+    """A valid Fabio routing tag.
+
+    `host` is lower-case, or empty to match any host. `path` starts with a slash. `text` is the tag's options as
+    written, and `options` the parsed form. `warnings` has a message for each option that is not applied. `target` is
+    the route's destination, which is a placeholder until the tag is bound to a service instance.
+    """
 
     host: str
     path: str
