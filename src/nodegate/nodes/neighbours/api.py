@@ -19,13 +19,13 @@ metrics."""
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """The transport to a node's API, and the advice for its errors. The defaults suit the command line, which connects
-    directly to the node's URL."""
+    """How to connect to a node's API, and which advice to add to error messages when that fails. The defaults suit the
+    command line, which connects directly to the node's URL."""
 
     transport: httpx.AsyncBaseTransport | None = None
     if_unreachable: str = "name its API with --node URL"
     if_refused: str | None = None
-    """The advice for a node that denies access; None uses the client's `refusal`."""
+    """The advice in the error message if the node denies access. None selects the client class's default advice."""
 
 
 DIRECT = Access()
@@ -50,7 +50,8 @@ class Api:
         await self._http.aclose()
 
     async def _body(self, method: str, path: str, document: object = None) -> bytes:
-        """Send a request and return the body of its successful response. Also raises NotFound."""
+        """Send a request to the node, and return the response's body. Raises Refused if access is denied, NotFound for
+        status 404, and Unavailable or Malformed for other failures."""
         status, body = await self._exchange(method, path, document)
         # HORNET returns status 400 if the token is missing.
         if status in {401, 403} or (status == 400 and b"malformed jwt" in body):
@@ -65,7 +66,8 @@ class Api:
         return body
 
     async def _request(self, method: str, path: str, document: object = None) -> Any:
-        """Like `_body`, but return the parsed JSON, or None if the body is empty."""
+        """Send a request to the node, and return the response's parsed JSON, or None if its body is empty. Raises
+        Refused, NotFound, Unavailable or Malformed."""
         body = await self._body(method, path, document)
         try:
             if not body.strip():

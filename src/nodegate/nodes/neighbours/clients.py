@@ -27,8 +27,8 @@ from nodegate.nodes.neighbours.values import (
 
 VERIFY_ATTEMPTS = 10
 VERIFY_INTERVAL = 0.2
-"""The number of reads that verify a change of the neighbour list, and the seconds between them. Nodes disconnect a
-neighbour asynchronously."""
+"""Seconds between the reads (at most `VERIFY_ATTEMPTS`) that verify a change of a node's neighbour list. One read is
+not enough, because nodes disconnect a neighbour asynchronously."""
 
 
 class NotApplied(Refused):
@@ -45,8 +45,8 @@ class Node(Api, ABC):
         """List the current neighbours."""
 
     async def add(self, uris: Sequence[str], alias: str = "") -> list[Addition]:
-        """Add neighbours, and give those that have moved their new address. Only HORNET supports an alias. Also raises
-        NotApplied."""
+        """Add the neighbours at `uris` to the node. A HORNET peer that the node has under another address gets the new
+        one. Only HORNET supports an `alias`. Raises NotApplied if the node does not list the neighbours afterwards."""
         before = await self._configured(uris)
         moved = await _moved(before)
         for uri, old in moved.items():
@@ -85,7 +85,8 @@ class Node(Api, ABC):
             raise
 
     async def _await_list(self, uris: Sequence[str], *, present: bool) -> dict[str, Neighbour]:
-        """Read the list until it has all or none of `uris`, or the attempts are used up. Return those that it has."""
+        """Poll the node's neighbour list until it has all `uris` (if `present`) or none of them, for a limited number
+        of attempts. Return the neighbours among `uris` that it had at the last poll."""
         for attempt in range(VERIFY_ATTEMPTS):
             await asyncio.sleep(VERIFY_INTERVAL if attempt else 0)
             configured = await self._configured(uris)
@@ -99,7 +100,7 @@ class Node(Api, ABC):
 
     @abstractmethod
     async def _find(self, uris: Sequence[str]) -> dict[str, Neighbour]:
-        """The listed neighbours that these `uris` name, by URI."""
+        """Look up `uris` in the node's neighbour list; return the neighbours that are found, keyed by the given URI."""
 
     @abstractmethod
     async def _add(self, uris: Sequence[str], alias: str) -> None: ...
@@ -109,20 +110,24 @@ class Node(Api, ABC):
 
 
 async def _moved(listed: Mapping[str, Neighbour]) -> dict[str, Neighbour]:
-    """The HORNET peers whose address is to change, by their new URI. `listed` maps each requested URI to the peer that
-    has its identity. If several URIs name one peer, the first is used."""
+    """Return the HORNET peers that are being added again under a different address, keyed by the new URI.
+
+    `listed` maps each URI to be added to the node's existing peer with the same identity. If several URIs name one
+    peer, the first is used.
+    """
     moved = {}
     for peer in {one.uri: one for one in listed.values() if one.relation == "known"}.values():
         given = [uri for uri, one in listed.items() if one.uri == peer.uri]
         known = (peer.address, *peer.other_addresses)
-        # HORNET may list the IP address of a peer that was added by its name.
+        # A peer that was added by host name may be listed by IP address, which is no change of address.
         if is_move(known, given) and set(known).isdisjoint(await _by_ip_address(given)):
             moved[given[0]] = peer
     return moved
 
 
 async def _by_ip_address(uris: Sequence[str]) -> set[str]:
-    """Resolve the hosts of these multi-addresses, and return the addresses by IP, without the peer identity."""
+    """Convert libp2p multi-addresses such as `/dns/HOST/tcp/PORT/p2p/ID` to the form `/ip4/ADDRESS/tcp/PORT` (or
+    `/ip6/…`), by resolving their hosts."""
     found = set()
     for uri in uris:
         _, _, host, _, port, *_ = uri.split("/")
@@ -141,7 +146,8 @@ _IRI_COUNTERS = {
     "requested": ("numberOfRandomTransactionRequests", "numberOfReceivedTransactionReq"),
     "dropped": ("numberOfDroppedSentPackets",),
 }
-"""For each counter, its field name in IRI's response, followed by any alternative that HORNET 0.x uses."""
+"""For each neighbour counter, its field name in IRI's `getNeighbors` response. A second name is the one that HORNET 0.x
+uses instead."""
 _HORNET_COUNTERS = {
     "all": ("receivedMessages", "receivedBlocks"),
     "new": ("newMessages", "newBlocks"),
@@ -150,7 +156,7 @@ _HORNET_COUNTERS = {
     "requested": ("receivedMessageRequests", "receivedBlockRequests"),
     "dropped": ("droppedPackets",),
 }
-"""For each counter, its field names in HORNET 1 and in HORNET 2."""
+"""For each neighbour counter, its field name in the peer metrics of HORNET 1, and then in those of HORNET 2."""
 
 
 def node(
@@ -196,7 +202,8 @@ class Iri(Node):
         return found
 
     async def _add(self, uris: Sequence[str], alias: str) -> None:
-        # The count is only validated, not used, because it includes neighbours that were there already.
+        # Check that the response has the count `addedNeighbors`, but ignore its value: it includes neighbours that the
+        # node already had.
         self._count(await self._command("addNeighbors", uris=list(uris)), "addedNeighbors")
 
     async def _remove(self, uris: Sequence[str]) -> Removal:
@@ -238,7 +245,8 @@ class Iri(Node):
 
 
 async def _iri_aliases(uri: str) -> set[str]:
-    """The other ways in which IRI may list `uri`: by an address of its host, or without a port if it has none."""
+    """Other spellings under which IRI may list the neighbour `uri`: with one of its host's IP addresses, or, if IRI
+    cannot resolve the host, with the host name and no port."""
     parts = urlsplit(uri)
     aliases = {parts.hostname or ""}
     with suppress(OSError, UnicodeError):

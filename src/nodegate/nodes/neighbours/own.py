@@ -38,9 +38,11 @@ def has_neighbour_api(node: Node) -> bool:
 
 @asynccontextmanager
 async def client_for(node: Node, settings: Settings, address: str | None) -> AsyncIterator[clients.Node]:
-    """Open a client for an own IRI or HORNET node at the `address` that its probes have verified, if any.
+    """Open a client for the neighbour API of an IRI or HORNET node that the operator runs. `address` is the IP address
+    at which probes have reached the node; None uses the node's configured host.
 
-    Raises Refused for any other node, and Unavailable or BadDocument if its token cannot be used."""
+    Raises Refused for any other node, and Unavailable or BadDocument if the node's token file cannot be used.
+    """
     if not has_neighbour_api(node):
         raise Refused(f"{node.id} is not an own IRI or HORNET node")
     kind = NodeKind(node.kind)
@@ -51,7 +53,7 @@ async def client_for(node: Node, settings: Settings, address: str | None) -> Asy
         if_unreachable="check that it runs",
         if_refused=_IF_REFUSED[kind],
     )
-    # Messages show this URL, so it lacks the path and the query, which may hold a key.
+    # Leave the path and the query out of the client's URL: error messages show it, and they may hold an API key.
     client = clients.node(
         kind, f"{target.scheme}://{host_port(target.host, target.port)}", jwt=jwt, access=access
     )
@@ -62,7 +64,8 @@ async def client_for(node: Node, settings: Settings, address: str | None) -> Asy
 
 
 async def rebased_peers(node: Node, address: str | None) -> Peers:
-    """Read the peers of an own IOTA Rebased node from its metrics. Raises like `client_for`, and like `Api`."""
+    """Read the peers of an IOTA Rebased node from its metrics, at the IP `address` if one is given. Raises Refused if
+    the operator does not run the node, and Unavailable or Malformed if the metrics cannot be read."""
     if not is_own(node):
         raise Refused(f"{node.id} is not an own node")
     port = int(node.options.get("metrics_port", METRICS_PORT))
@@ -82,7 +85,7 @@ def _token(node: Node) -> str | None:
     if "jwt_file" not in node.options:
         return None
     if node.source not in {Source.FILE, Source.REGISTRY}:
-        # Otherwise anyone who can register a service could have a local file sent to their own server.
+        # Without this check, anyone who can register a service could have a local file sent to their own server.
         raise Refused("`jwt_file` counts only for a node from nodegate.toml or from a command")
     path = Path(str(node.options["jwt_file"]))
     try:
@@ -108,7 +111,7 @@ class _TargetTransport(httpx.AsyncHTTPTransport):
             host=self._address, raw_path=with_query(path, target.query).encode()
         )
         for name, value in target.headers.items():
-            request.headers.setdefault(name, value)  # HORNET's token takes precedence
+            request.headers.setdefault(name, value)  # does not overwrite the header with HORNET's token
         request.headers["Host"] = target.host_header
         request.extensions["sni_hostname"] = target.host
         return await super().handle_async_request(request)

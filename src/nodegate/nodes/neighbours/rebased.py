@@ -38,7 +38,8 @@ class Peers:
     count: int
     """The number of connected peers."""
     named: tuple[Peer, ...]
-    """The peers with their own metrics: only those that the node knows in advance, such as its seed peers."""
+    """The peers for which the node reports individual metrics. It does so only for peers that it knows in advance, such
+    as its seed peers."""
 
 
 class RebasedMetrics(Api):

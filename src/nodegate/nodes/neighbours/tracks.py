@@ -1,12 +1,15 @@
-"""Neighbour history: rates, idle times and dead neighbour detection. Pure: each reading carries its time.
+"""The history of an IOTA node's neighbours, and the detection of dead ones. Pure: the time is passed in.
 
-`quiet` is the time since a neighbour's last new transaction. `behind` is the part of that time in which other
-neighbours did deliver, and `mute` is the time since it has sent anything at all. A neighbour is dead if either lasts
-for the grace period. Being quiet is not enough, because on a quiet network, IRI's neighbours send only old
-transactions.
+Each neighbour has three idle times:
+- `quiet`: the time since it last delivered a transaction that was new to the node.
+- `behind`: the part of `quiet` during which other neighbours did deliver new transactions.
+- `mute`: the time since it last sent any transaction at all.
 
-If all are silent, the node is isolated or the network has stalled, and no neighbour is to blame. So only neighbours
-that are `behind` for the grace period are removed.
+A neighbour is dead once `behind` or `mute` reaches a grace period. `quiet` alone is not enough, because on a quiet
+network IRI's neighbours send only old transactions.
+
+Only `behind` leads to removal. If all neighbours are silent, the node is isolated or the network has stalled, and no
+neighbour is to blame.
 """
 
 from __future__ import annotations
@@ -28,10 +31,11 @@ MAX_SAMPLES = 61
 SPARKS = 20
 BARS = "▁▂▃▄▅▆▇█"
 GRACE = Seconds(1800.0)
-"""The default time after which an idle neighbour counts as dead. Half an hour is the iri-playbook's threshold for a
-stuck node, and enough for a neighbour to restart."""
+"""The default time after which an idle neighbour counts as dead. Half an hour is enough for a neighbour to restart. The
+IRI installer iri-playbook uses the same threshold for a stuck node."""
 KEEP = 2
-"""The default number of neighbours that automatic removal leaves, because having fewer triggers an alert."""
+"""By default, the automatic removal of dead neighbours leaves at least this many, because having fewer triggers an
+alert."""
 
 
 class State(StrEnum):
@@ -51,7 +55,7 @@ class Track:
     behind: Seconds = NONE
     mute: Seconds = NONE
     is_overdue: bool = False
-    """Whether it has been quiet for the grace period."""
+    """Whether the neighbour has delivered no new transaction for so long that the grace period has run out."""
 
     @property
     def news(self) -> tuple[int, ...]:
@@ -63,7 +67,7 @@ class Track:
 
     @property
     def per_minute(self) -> Mapping[str, float]:
-        """The rate of each counter; nothing after a single sample."""
+        """The increase per minute of each of the neighbour's counters; empty until there are two samples."""
         if len(self.samples) < 2:
             return {}
         *before, (now, counters) = self.samples
@@ -77,8 +81,12 @@ class Track:
 
 
 def _without_delivery(old: Track, track: Track, *, gap: Seconds, grace: Seconds, is_behind: bool) -> Track:
-    """Add `gap` to the idle times of a neighbour that has delivered no new transaction since its `old` track.
-    `is_behind` is true if another neighbour has."""
+    """Return the `track` (history) of a neighbour that has delivered no new transaction since its previous track,
+    `old`.
+
+    Its idle times grow by `gap` seconds. `is_behind` says that another neighbour did deliver meanwhile. The neighbour
+    is marked dead once it has been behind in that way, or completely silent, for `grace` seconds.
+    """
     has_sent = track.neighbour.counters.get("all", 0) > old.neighbour.counters.get("all", 0)
     quiet = Seconds(old.quiet + gap)
     behind = Seconds(old.behind + gap) if is_behind else old.behind
@@ -90,11 +98,13 @@ def _without_delivery(old: Track, track: Track, *, gap: Seconds, grace: Seconds,
 def observed(
     before: Sequence[Track], neighbours: Sequence[Neighbour], at: Instant, *, max_gap: Seconds, grace: Seconds
 ) -> tuple[Track, ...]:
-    """Add a reading: all neighbours in the node's order, at the monotonic time `at`.
+    """Update the neighbour histories `before` with one poll of the node, which listed `neighbours` at the monotonic
+    time `at`. Neighbours that are no longer listed are dropped. `grace` is the idle time after which one counts as
+    dead.
 
-    A gap between readings counts as at most `max_gap` seconds, so unobserved time is not held against a neighbour.
-    Unlisted neighbours are dropped. If all counters went backwards, the node restarted and all idle times reset. If
-    only one neighbour's did, it reconnected, which by itself does not count as activity.
+    The time since the last poll counts as at most `max_gap` seconds, so that unobserved time is not held against a
+    neighbour. If the counters of all neighbours went backwards, the node has restarted, and all idle times are reset.
+    If only one neighbour's counters did, it has reconnected, which does not count as activity.
     """
     elapsed = 0.0
     if before:
@@ -122,13 +132,15 @@ def observed(
 
 
 def removable(found: Sequence[Track], *, grace: Seconds, keep: int) -> tuple[Track, ...]:
-    """Select the neighbours `behind` for the grace period, worst first, leaving at least `keep`."""
+    """Select the neighbours to remove, worst first: those that delivered no new transaction for `grace` seconds while
+    others did. At least `keep` neighbours remain."""
     worst = sorted((row for row in found if row.behind >= grace), key=lambda row: -row.behind)
     return tuple(worst[: max(0, len(found) - keep)])
 
 
 def cut_off(found: Sequence[Track]) -> bool:
-    """True if no neighbour has had anything new for the grace period, which points to the node or the network."""
+    """True if every neighbour has gone too long without delivering a new transaction. The fault then probably lies with
+    the node or the network, not with the neighbours."""
     return bool(found) and all(row.is_overdue for row in found)
 
 
@@ -146,7 +158,8 @@ def sparkline(values: Sequence[int]) -> str:
 
 
 def _new_transactions(before: Counters, after: Counters) -> int:
-    """New transactions since `before`. Falls back to `all` if the software has no `new` counter."""
+    """The number of new transactions that a neighbour delivered between two polls. If the node's software does not
+    count new transactions separately, all received ones are counted."""
     earlier, later = (each.get("new", each.get("all", 0)) for each in (before, after))
     if later < earlier:
         return later
@@ -162,7 +175,7 @@ def list_document(node: str, neighbours: Sequence[Neighbour]) -> dict[str, Any]:
 
 
 def poll_document(node: str, at: str, found: Sequence[Track], removed: Sequence[str]) -> dict[str, Any]:
-    """The JSON output of `watch` after each poll; times are in seconds."""
+    """Build the JSON object that `nodegate neighbours watch` prints after each poll. Durations are in seconds."""
     return {
         "node": node,
         "url": node,

@@ -25,7 +25,8 @@ COUNTERS = ("all", "new", "invalid", "stale", "known", "sent", "requested", "dro
 snapshot; `known`: duplicates; `sent`: sent to it; `requested`: requested by it; `dropped`: discarded packets to it.
 """
 Counters = Mapping[str, int]
-"""The values of those `COUNTERS` that the node's software provides, by name."""
+"""One neighbour's transaction counters by name (see `COUNTERS`). Counters that the node's software does not provide are
+absent."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,13 +69,13 @@ class Addition:
     """The neighbour as the node lists it after the addition."""
     is_new: bool
     replaced: Neighbour | None = None
-    """The peer's former entry, if it has moved."""
+    """The neighbour as it was listed before, if the addition has changed its address."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Removal:
-    """The outcome of removing neighbours. `count` is how many were removed. `guests` are those of them that no operator
-    had added, and that can connect again by themselves."""
+    """The outcome of removing neighbours. `count` is how many were removed. `guests` are the removed neighbours that no
+    operator had added; they can connect again by themselves."""
 
     count: int
     guests: tuple[Neighbour, ...] = ()
@@ -106,7 +107,8 @@ def validate_iri_uri(text: str) -> str:
 
 
 def _validate_listed_iri_uri(text: str) -> str:
-    """Like `validate_iri_uri`, for an address that may be copied from the node's list."""
+    """Validate the `tcp://HOST:PORT` of an IRI neighbour that is to be removed. Raises ValueError, with a special hint
+    for an address without a port, which is how IRI lists a name that does not resolve."""
     if _WITHOUT_PORT.fullmatch(text):
         raise ValueError(
             f"{text!r} has no port: write tcp://HOST:PORT. The list shows none if the name does not resolve; "
@@ -139,8 +141,8 @@ def peer_address(peer: Neighbour) -> str:
 
 
 def is_move(known: Iterable[str], given: Iterable[str]) -> bool:
-    """True if the `given` multi-addresses of one peer replace its `known` ones. They do not if one of them is known, or
-    if they only add IPv6 to IPv4, or the reverse."""
+    """True if a peer has moved from its `known` addresses to the `given` ones (libp2p multi-addresses). It has not
+    moved if the two sets overlap, or if one is all IPv4 and the other all IPv6."""
     old, new = ({each.partition("/p2p/")[0] for each in addresses} for addresses in (known, given))
     families = [{each[:4] for each in addresses} for addresses in (old, new)]
     return old.isdisjoint(new) and families not in ([{"/ip4"}, {"/ip6"}], [{"/ip6"}, {"/ip4"}])
@@ -174,7 +176,8 @@ def validate_token(text: str) -> str:
 
 
 def survives_restart(kind: NodeKind, app: str | None) -> bool:
-    """Whether the software stores a change of its neighbours. HORNET does, also version 0.x, which has IRI's API."""
+    """Whether a change of the node's neighbours outlasts a restart, which is true only for HORNET. `app` is the
+    software name that the node reports; it identifies HORNET 0.x, which has IRI's API."""
     return kind is NodeKind.HORNET or (app or "").upper().startswith("HORNET")
 
 
