@@ -1,8 +1,9 @@
-"""DNS resolution for probes: names are resolved regularly and after a failure, but the chosen address is sticky.
+"""DNS resolution for probes. Host names are resolved regularly and after a failure, but probes stay with one address.
 
-An address that has responded is kept while its name resolves to it, so that probes, health state and HAProxy's server
-refer to the same machine. An address of the other IP version is assumed to be the same machine, and may replace it
-after one failure. A failed lookup keeps the last known addresses: a broken name server must not empty the pool.
+An address that has responded is used for as long as the name resolves to it, so that probes, health state and HAProxy
+all refer to the same machine. One failure is enough to switch between IPv4 and IPv6, because both addresses are assumed
+to be the same machine. A failed lookup keeps the last known addresses, so that a broken name server does not empty a
+pool.
 """
 
 from __future__ import annotations
@@ -15,15 +16,15 @@ from nodegate.common.addresses import is_ipv6
 from nodegate.common.dialing import resolve
 from nodegate.common.model import Failure, FailureKind
 
-# Seconds for which a lookup is cached: records that are meant to change usually have a TTL of 30 to 60.
+# Seconds for which a DNS lookup is cached. DNS records that are meant to change usually have a TTL of 30 to 60 seconds.
 LOOKUP_TTL = 30.0
-# Seconds for which a lookup is cached after a failure, which may mean that the node has moved.
+# Seconds for which a DNS lookup is cached once a probe has failed. This is short because the node may have moved.
 RETRY_TTL = 1.0
-# Seconds for which a probe waits for a new lookup after a failure. A slow name server must leave it time to try the
-# known address.
+# Seconds that a probe waits for a new DNS lookup after a failure. This is short so that, with a slow name server, the
+# probe still has time to try the known address.
 RETRY_WAIT = 0.25
-# Consecutive failures before another address of the same family is tried. By then the node is down (after three by
-# default), so the switch takes nothing out of service.
+# Consecutive failures of a node's IP address before another address of the same IP version is tried. By default a node
+# is marked down after three failures, so the switch takes nothing out of service.
 MAX_FAILURES = 5
 
 # getaddrinfo errors that mean "no such name", as opposed to "try again later".
@@ -32,8 +33,8 @@ _NO_SUCH_NAME = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", -5)}
 
 @dataclass(slots=True)
 class _Name:
-    """The resolver state of one host name. `looked_up` is the loop time of the last lookup, and `has_failed` is True if
-    one of its addresses has failed since."""
+    """The cached DNS result for one host name. `looked_up` is the event loop's time of the last lookup. `has_failed` is
+    True if a request to one of the addresses has failed since that lookup."""
 
     addresses: tuple[str, ...] = ()
     looked_up: float = float("-inf")
@@ -52,14 +53,16 @@ class _Choice:
 
 @dataclass(slots=True)
 class Addresses:
-    """The addresses of all hosts. For one event loop; keeps as many entries as it has seen hosts."""
+    """Resolves the nodes' host names, and remembers which IP address is in use for each. A host's entry stays until
+    `keep` drops it. Use this from one event loop only."""
 
     _names: dict[str, _Name] = field(default_factory=dict)
     _choices: dict[tuple[str, int], _Choice] = field(default_factory=dict)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(16))
 
     async def candidates(self, host: str, port: int) -> tuple[str, ...] | Failure:
-        """The addresses of the name `host` to try, in order: only the one in use while it responds, else several."""
+        """The IP addresses of `host` to try, in order, or a Failure if it does not resolve. While the address in use
+        keeps responding, only that one is returned."""
         name = self._names.setdefault(host, _Name())
         ttl = RETRY_TTL if name.has_failed or not name.addresses else LOOKUP_TTL
         if asyncio.get_running_loop().time() - name.looked_up > min(ttl, LOOKUP_TTL):
@@ -90,8 +93,8 @@ class Addresses:
         if choice is not None and choice.failures < MAX_FAILURES:
             choice.failures += choice.address == address
         elif host != address:
-            # No working address is in use: start with the next one, since this one may accept connections but not
-            # respond.
+            # No address is known to work. Mark this one as exhausted, so that the next probe starts with the following
+            # address: this one may accept connections but never respond.
             self._choices[host, port] = _Choice(address, failures=MAX_FAILURES)
 
     def keep(self, hosts: set[str]) -> None:
@@ -104,7 +107,8 @@ class Addresses:
                 name.lookup.cancel()
 
     async def _refresh(self, host: str, name: _Name) -> None:
-        """Start one lookup per name, shared by all waiters; it continues if one of them is cancelled."""
+        """Start a DNS lookup of `host` unless one is running, and wait for it if no address is known or one has failed.
+        The lookup is shared, so it continues if a waiting caller is cancelled."""
         if name.lookup is None:
             name.lookup = asyncio.create_task(self._look_up(host, name))
         if not name.addresses:

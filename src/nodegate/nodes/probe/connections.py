@@ -29,11 +29,12 @@ MAX_AGE = 60.0
 valid certificate."""
 
 IDLE_TIMEOUT = 45.0
-"""Seconds for which an unused connection is kept: longer than the pause between an idle pool's comparisons."""
+"""Seconds for which an unused connection is kept. This is longer than the pause between two comparisons of the nodes in
+a pool without traffic, so that those can reuse connections."""
 
 MAX_IDLE = 2048
-"""The most idle connections in a connection pool, which bounds the memory for TLS. A larger fleet is probed so rarely
-that handshakes cost its nodes little."""
+"""The most idle connections in a connection pool; this bounds the memory for TLS. With more nodes than this, each is
+probed so rarely that a new handshake per probe costs it little."""
 
 MAX_IDLE_PER_NODE = 8
 
@@ -41,8 +42,8 @@ FILE_SHARE = 1 / 8
 """The share of the process's limit of open files that the idle connections of one connection pool may use."""
 
 ACKNOWLEDGEMENT_DELAY = 0.25
-"""Seconds, in addition to a round trip, within which a host's TCP stack acknowledges a request, however busy the node
-is."""
+"""Seconds to wait for the TCP acknowledgement of a request, on top of one round trip, before a reused connection counts
+as dead. The host's kernel acknowledges within this time however busy the node is."""
 
 
 def raise_file_limit() -> None:
@@ -89,12 +90,14 @@ class Connection(aiohttp.TCPConnector):
             limit=0,
             keepalive_timeout=IDLE_TIMEOUT,
             happy_eyeballs_delay=None,
-            resolver=aiohttp.ThreadedResolver(),  # the cheapest resolver; the URLs have only IP addresses
+            # The cheapest resolver suffices: URLs have only IP addresses.
+            resolver=aiohttp.ThreadedResolver(),
         )
         self.session = new_session(self)
         self.http2: Http2Client | None = None
         self.transport: asyncio.WriteTransport | None = None
-        # When it was opened, or when another connection to its endpoint was last replaced.
+        # The time from which this connection's age is counted. It is also reset when another connection to the same
+        # endpoint is replaced for its age, so that only one is replaced at a time.
         self.renewed_at = 0.0
         self.is_reused = False
         self.on_ready: Callable[[], None] = lambda: None
@@ -107,7 +110,7 @@ class Connection(aiohttp.TCPConnector):
         return connected
 
     def adopt(self, transport: asyncio.WriteTransport | None) -> None:
-        """Take over a new socket."""
+        """Make the newly opened `transport` this connection's socket, and reset the connection's age."""
         self.transport = transport
         self.renewed_at = perf_counter()
         self.is_reused = False
@@ -158,7 +161,8 @@ class _Idle(asyncio.Protocol):
 
 
 class Connections:
-    """A pool of connections by endpoint, for one event loop. Its callers bound the number in use."""
+    """A pool of keep-alive connections, grouped by endpoint, for one event loop. It limits only idle connections;
+    callers must limit how many they use at once."""
 
     def __init__(self, max_age: float) -> None:
         self._max_age = max_age
@@ -169,8 +173,8 @@ class Connections:
 
     @contextmanager
     def use(self, endpoint: Hashable) -> Iterator[Connection]:
-        """Lend a connection for one exchange. An error closes the endpoint's idle connections too, because they may
-        also be dead, or hide that the node accepts no new ones."""
+        """Lend a connection to `endpoint` for one request. On an error, the endpoint's idle connections are closed too:
+        they may be dead as well, and working ones would hide that the node accepts no new connections."""
         connection = self._take(endpoint)
         check = None
         if connection.is_reused and (round_trip := round_trip_of(connection.transport)) is not None:
@@ -196,7 +200,8 @@ class Connections:
 
     def _take(self, endpoint: Hashable) -> Connection:
         if idle := self._idle.get(endpoint):
-            connection = next(reversed(idle))  # the most recently used, so that surplus ones expire
+            # Take the most recently used connection, so that surplus ones stay idle and expire.
+            connection = next(reversed(idle))
             self._wake(endpoint, connection)
             now = perf_counter()
             if now - connection.renewed_at > self._max_age:
@@ -212,8 +217,9 @@ class Connections:
         return connection
 
     def _keep(self, endpoint: Hashable, connection: Connection) -> None:
-        """Keep a connection for reuse, or close it if the pool is full. Older ones are not evicted: nodes are probed in
-        turn, so each connection would be evicted before its next use."""
+        """Keep a connection for reuse, or close it if the connection pool is full. Evicting the oldest connection
+        instead would defeat reuse: nodes are probed in turn, so each connection would be evicted before its next
+        use."""
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         is_full = self._idle_count >= min(MAX_IDLE, files * FILE_SHARE)
         transport = connection.open_transport

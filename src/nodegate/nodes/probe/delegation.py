@@ -1,8 +1,10 @@
-"""Delegates the HTTP exchanges of a large fleet's probes to a separate process.
+"""Hands the probes' HTTP requests to a separate process when there are very many nodes.
 
-A thousand exchanges per second take most of a core. In the daemon, the time of a reconciliation would also count as
-latency of the nodes that respond meanwhile. Scheduling, address selection and the adapters stay in the daemon, which
-sends the requests itself whenever the probe process is not running.
+A thousand requests per second take most of a core. Also, while the daemon is busy reconciling, it reads responses late,
+and the delay would count as the nodes' latency.
+
+Scheduling, address selection and the interpretation of responses stay in the daemon. Whenever the probe process is not
+running, the daemon sends the requests itself.
 """
 
 from __future__ import annotations
@@ -30,16 +32,17 @@ log = logging.getLogger("nodegate.probe")
 MODULE = "nodegate.nodes.probe.process"
 
 MAX_SILENCE = 15.0
-"""Seconds without a reply, in addition to the probe timeout, after which the probe process is killed as hung or
-unused."""
+"""The probe process is killed if it sends no reply for this many seconds plus the probe timeout. It is then either hung
+or no longer needed."""
 
 RESTART_DELAY = 60.0
 """Seconds after a failure of the process before the next one is started."""
 
 
 class DelegatingExchanger(Exchanger):
-    """An exchanger that uses the probe process while `is_wanted` returns True. Pools with `tls_ca` never use it,
-    because a TLS context cannot be passed to another process."""
+    """An HTTP client for probes that hands its requests to the separate probe process while the callback `is_wanted`
+    returns True. Requests to pools with `tls_ca` are never handed over, because a TLS context cannot be passed to
+    another process."""
 
     def __init__(self, settings: ProbeSettings, *, is_wanted: Callable[[], bool]) -> None:
         super().__init__(max_bytes=settings.max_bytes)
@@ -61,7 +64,7 @@ class DelegatingExchanger(Exchanger):
             await super().__aexit__(kind, error, trace)
 
     def delegates(self, target: Target) -> bool:
-        """True if the process would get an exchange with `target` now."""
+        """True if a request to `target` would now be sent by the separate probe process instead of the daemon."""
         return self._channel is not None and self._qualifies(target)
 
     def _qualifies(self, target: Target) -> bool:
@@ -90,7 +93,8 @@ class DelegatingExchanger(Exchanger):
             del self._waiting[number]
         if isinstance(reply.result, str):
             raise Unavailable(reply.result)
-        # Extend the deadline by the time that the messages spent between the processes, which is not the node's fault.
+        # Extend the deadline by the time spent passing messages to and from the probe process, so that the node is not
+        # blamed for it.
         deadline.at = max(deadline.at, loop.time() + reply.time_left)
         return reply.result
 

@@ -23,8 +23,8 @@ DETECTION_TIMEOUT = Seconds(3.0)
 
 
 async def kind_of(urls: Sequence[str], clock: Clock) -> str | None:
-    """Detect the common kind of the nodes at `urls`; None while none of the first few responds. A plain HTTP service
-    does not count: it would have no policy, which must be an explicit choice."""
+    """Detect the kind of the nodes at `urls` by probing the first few; None if none of those responds as a node. The
+    kind `http` is never returned: it has no firewall policy, so an operator must choose it explicitly."""
 
     async def ask(url: str) -> str | None:
         try:
@@ -39,10 +39,13 @@ async def kind_of(urls: Sequence[str], clock: Clock) -> str | None:
 
 
 async def detect(nodes: Sequence[Node], settings: ProbeSettings, clock: Clock) -> tuple[Node, Observation]:
-    """Return the first of `nodes` (from `nodegate.nodes.kinds.detect.candidates`) that responds as its kind should,
-    with its observation. A plain HTTP service counts only if none is a node. If none matches, the node has no kind and
-    the failure explains why. `settings.timeout` covers all requests. Raises Unavailable if this machine cannot
-    probe."""
+    """Detect a node's kind. `nodes` are guesses: the same address with different kinds. Return the first guess that
+    responds as its kind should, and the result of its probe.
+
+    The kind `http` is chosen only if no blockchain kind matches. If nothing matches, the returned node has an empty
+    kind, and the observation's failure explains why. `settings.timeout` covers all requests. Raises Unavailable if this
+    machine cannot probe.
+    """
     started = clock.now()
     deadline = Deadline.within(settings.timeout)
 
@@ -51,7 +54,8 @@ async def detect(nodes: Sequence[Node], settings: ProbeSettings, clock: Clock) -
             return node, await probe_once(adapter_of(node.kind), node, settings, clock, exchanger=exchanger)
         except Unavailable:
             raise
-        except Exception as error:  # a plug-in may not expect other software's responses
+        except Exception as error:
+            # A plug-in kind may crash on a response from software that it does not know.
             return node, failed_observation(node, clock, started, f"{type(error).__name__}: {error}")
 
     async with Exchanger(max_bytes=settings.max_bytes) as exchanger:

@@ -49,8 +49,9 @@ STALL_CHECK_INTERVAL = 0.25
 
 @dataclass(slots=True, kw_only=True)
 class Deadline:
-    """The deadline of a probe. `at` is its loop time, which `_Timer` may postpone. `seconds` is the original timeout,
-    for messages. `grace` is the number of seconds by which handshakes may still extend it."""
+    """The deadline of a probe. `at` is in the event loop's time, and is postponed for delays that are not the node's
+    fault. `seconds` is the original timeout, for messages. `grace` is how many more seconds the deadline may be
+    postponed for connection handshakes."""
 
     at: float
     seconds: float
@@ -62,7 +63,8 @@ class Deadline:
         return cls(at=asyncio.get_running_loop().time() + seconds, seconds=seconds, grace=grace)
 
     def excuse(self, seconds: float) -> None:
-        """Postpone the deadline by the `seconds` of a handshake, up to the remaining `grace`."""
+        """Postpone the deadline by the `seconds` that a connection handshake took. The total of such extensions is
+        limited by `self.grace`."""
         granted = min(self.grace, max(0.0, seconds))
         self.grace -= granted
         self.at += granted
@@ -70,8 +72,8 @@ class Deadline:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExchangeResult:
-    """The outcome of one exchange. `address` is the last one tried, if any. If `connected` is False, the node never saw
-    the request."""
+    """The outcome of one HTTP request to a node. `address` is the last IP address that was tried, if any. If
+    `connected` is False, the node never saw the request."""
 
     outcome: Answer | Failure
     address: str | None
@@ -80,8 +82,8 @@ class ExchangeResult:
 
 @dataclass(slots=True)
 class _Stage:
-    """The progress of an exchange, for its timeout message. `connected_at` uses `perf_counter`, because the loop's
-    clock may be frozen."""
+    """How far a request to a node has got, so that a timeout can say what did not happen. `connected_at` is a
+    `perf_counter` time, because the event loop's clock may be frozen."""
 
     timeout_message: str = ""
     connected_at: float | None = None
@@ -123,7 +125,8 @@ class Exchanger:
         """Send one request to one node. Node and network errors are returned as a Failure. Raises Unavailable if
         this machine cannot probe (out of file descriptors or memory)."""
         if request.websocket:
-            # A filtered port must not use up the time of the probe's other requests.
+            # Give a WebSocket request only part of the remaining time. If a firewall drops its packets, the probe's
+            # other requests must still have time to run.
             remaining = deadline.at - asyncio.get_running_loop().time()
             target = target.at(request.websocket)
             deadline = Deadline.within(Seconds(remaining * WEBSOCKET_TIME_SHARE))
@@ -162,7 +165,8 @@ class Exchanger:
     async def send_to(
         self, address: str, target: Target, request: Question, deadline: Deadline
     ) -> ExchangeResult:
-        """Like `send`, but to one given address of the target."""
+        """Send one request to `target` at the given IP `address`, without a DNS lookup. Node and network errors are
+        returned as a Failure. Raises Unavailable if this machine is out of file descriptors or memory."""
         peer = host_port(address, target.port)
         stage = _Stage()
         try:
@@ -188,11 +192,14 @@ class Exchanger:
             return await self._over_websocket(target, address, path, request)
         send = self._over_http2 if request.http2 else self._over_http1
         endpoint = (target.scheme, address, target.port, target.host, target.tls, request.http2)
-        while True:  # runs at most twice, because an error closes the endpoint's other reusable connections
+        # Retry if a reused connection turns out to be dead. This happens at most once, because the error also closes
+        # the endpoint's other idle connections.
+        while True:
             try:
                 with self._connections.use(endpoint) as connection:
                     if not connection.is_reused:
-                        # An aborted socket frees its file descriptor only in the next loop iteration.
+                        # Yield to the event loop before opening a socket, so that a socket that was just aborted frees
+                        # its file descriptor first.
                         await asyncio.sleep(0)
                     connection.on_ready = stage.connect
                     return await send(connection, target, address, path, request, stage)
@@ -289,7 +296,8 @@ class Exchanger:
     async def _read(
         self, response: aiohttp.ClientResponse, length: int | None, stage: _Stage, *, partial: bool
     ) -> bytes | Failure:
-        """Read the body. An oversized one is truncated with `partial`, and a failure otherwise."""
+        """Read the response's body, whose declared size is `length`. A body over the size limit gives a Failure, or
+        with `partial` is cut off."""
         body = bytearray()
         if partial or length is None or length <= self._max_bytes:
             stage.timeout_message = "the response was not complete"
@@ -356,15 +364,16 @@ class _Timer:
 
 
 def _expire(timeout: asyncio.Timeout, at: float) -> None:
-    """Time out an exchange with the deadline `at`. If this runs late, the machine was busy and the response may be
-    waiting unread, so the deadline is extended by the delay."""
+    """Make `timeout` expire, now that the deadline `at` has come. If this callback runs late, the machine was busy and
+    the response may be waiting unread, so the expiry is postponed by the same delay."""
     now = asyncio.get_running_loop().time()
     timeout.reschedule(now + (now - at))
 
 
 def _refuse_redirects() -> aiohttp.TraceConfig:
     async def redirected(*_: object) -> None:
-        # `ws_connect` has no switch for this, and a node must not direct probes to other hosts.
+        # Raise to stop the redirect, because a node must not direct probes to other hosts, and aiohttp's `ws_connect`
+        # has no option to turn redirects off.
         raise aiohttp.ClientConnectionError("redirects are not followed")
 
     trace = aiohttp.TraceConfig()
@@ -380,7 +389,8 @@ def _url(scheme: str, address: str, path: str) -> URL:
 
 # Local resource shortages, which must not affect a node's health state.
 _LOCAL_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-# Connection errors; after REFUSED the next address is tried.
+# The failure kind and message for each errno of a connection. After a failure of the kind REFUSED, the probe tries the
+# node's next IP address.
 _CONNECT_ERRORS: dict[int, tuple[FailureKind, str]] = {
     errno.ECONNREFUSED: (FailureKind.REFUSED, "connection refused"),
     errno.EHOSTUNREACH: (FailureKind.REFUSED, "no route to the host"),

@@ -34,15 +34,16 @@ class Response:
 
 
 def tls_context(verified: ssl.SSLContext | bool) -> ssl.SSLContext:
-    """A TLS context that offers HTTP/2. A pool's own context is modified in place, which is safe because all its nodes
-    need HTTP/2."""
+    """A TLS context that offers HTTP/2. `verified` is True to trust the system's CAs, False to skip verification, or a
+    pool's own context. A pool's context is modified in place, which is safe because all nodes of that pool need
+    HTTP/2."""
     return _tls_context(verified, system_context() if verified is True else None)
 
 
 @lru_cache(maxsize=8)
 def _tls_context(verified: ssl.SSLContext | bool, _system: ssl.SSLContext | None) -> ssl.SSLContext:
-    """Build the context for `tls_context`. `_system` is only part of the cache key, so that a reload of the system's
-    CAs gives a new context."""
+    """Build and cache a TLS context that offers HTTP/2. The argument `_system` is unused except as part of the cache
+    key, so that a new context is built after the system's CAs were reloaded."""
     context = verified if isinstance(verified, ssl.SSLContext) else client_context(None)
     if verified is False:
         context.check_hostname = False
@@ -65,8 +66,8 @@ async def _connect(target: Target, address: str) -> Http2Client:
 async def exchange(
     target: Target, address: str, path: str, request: Question, max_bytes: int, connection: Connection
 ) -> Response:
-    """Send a request and read its response up to a little more than `max_bytes`. Raises OSError, IncompleteReadError,
-    and Malformed for another protocol."""
+    """Send an HTTP/2 request and read its response, stopping once the body exceeds `max_bytes`. Raises OSError or
+    IncompleteReadError if the connection fails, and Malformed if the node does not speak HTTP/2."""
     if connection.http2 is None or not connection.is_reused:
         connection.http2 = await _connect(target, address)
         connection.adopt(connection.http2.writer.transport)
@@ -96,7 +97,8 @@ async def exchange(
             for event in client.receive_data(data):
                 _handle_event(response, client, event)
         if response.complete and connection.open_transport is not None:
-            writer.write(client.data_to_send())  # the node may be waiting for HTTP/2 acknowledgements
+            # Flush pending frames now, because the node may be waiting for HTTP/2 acknowledgements.
+            writer.write(client.data_to_send())
         else:
             connection.abort()
         return response

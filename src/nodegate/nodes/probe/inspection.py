@@ -1,4 +1,5 @@
-"""Tries a kind file on nodes: for `nodegate check`, and before a reload replaces the file."""
+"""Tests a kind file, which defines a kind of node and its probe, against real nodes. This is used by `nodegate check`,
+and before a reload activates a changed kind file."""
 
 from __future__ import annotations
 
@@ -18,7 +19,8 @@ from nodegate.nodes.probe.target import Subject, Target
 async def inspect_node(
     adapter: FileKind, node: Node, target: Target, settings: ProbeSettings
 ) -> tuple[InspectedValue, ...]:
-    """Perform each read of the kind file's `[probe]` on the node. Raises Unavailable if this machine cannot probe."""
+    """Fetch from the node each value that the `[probe]` section of a kind's definition file (`adapter`) declares.
+    Raises Unavailable if this machine cannot probe."""
     async with Exchanger(max_bytes=settings.max_bytes) as exchanger:
         values, _ = await converse(
             adapter.inspect(), node, exchanger, target, Deadline.within(settings.timeout)
@@ -29,8 +31,12 @@ async def inspect_node(
 async def require_readable(
     adapter: FileKind, healthy: Sequence[Subject], chains: Mapping[str, str | None], settings: ProbeSettings
 ) -> None:
-    """Raise BadDocument if each of the first few `healthy` nodes would fail with this adapter: a required read fails,
-    or the node seems to be on another chain than its pool. `chains` are by pool."""
+    """Test a kind's definition file (`adapter`) on the first few `healthy` nodes, and raise BadDocument if it fails on
+    all of them.
+
+    It fails on a node if a required value cannot be read, or if it reads another chain than that of the node's pool.
+    `chains` maps each pool's name to its chain.
+    """
 
     async def faults_of(subject: Subject) -> list[Fault]:
         values = await inspect_node(adapter, subject.node, subject.target, settings)

@@ -18,8 +18,8 @@ _LENGTH_BYTES = 4
 
 
 class Order(NamedTuple):
-    """The daemon's request to perform one exchange. `timeout` is that of its probe, and `time_left` what remains of it,
-    both in seconds."""
+    """A message that tells the probe process to send one HTTP request to a node. `timeout` is the whole probe's
+    timeout, and `time_left` is how much of that remains, both in seconds."""
 
     number: int
     address: str
@@ -30,8 +30,8 @@ class Order(NamedTuple):
 
 
 class Reply(NamedTuple):
-    """The probe process's reply to an order. `result` is an error message if the process itself has failed to perform
-    it."""
+    """A message from the probe process with the outcome of the HTTP request that has this `number`. `result` is a
+    string with an error message if the process itself failed, rather than the node."""
 
     number: int
     result: ExchangeResult | str

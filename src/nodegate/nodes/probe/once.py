@@ -35,9 +35,11 @@ from nodegate.nodes.probe.exchange import REDIRECTS, Deadline, Exchanger, Exchan
 from nodegate.nodes.probe.reuse import ReusableResponses
 from nodegate.nodes.probe.target import Target
 
-# Stops an adapter that keeps yielding requests from holding its probe until the timeout.
+# The most requests in one probe. Without a limit, a kind's adapter that keeps asking for more would occupy the probe
+# until its timeout.
 MAX_REQUESTS = 32
-# The number of responses needed to estimate a node's round trip. Fewer might all be to slow calls.
+# The number of responses needed to estimate a node's round-trip time. With fewer, all of them might belong to calls
+# that are slow to execute.
 MIN_TIMED_RESPONSES = 3
 
 Learn = Callable[[Mapping[str, Scalar]], None]
@@ -46,8 +48,8 @@ Learn = Callable[[Mapping[str, Scalar]], None]
 async def with_exact_history(
     first: Observation, node: Node, settings: ProbeSettings, clock: Clock
 ) -> Observation:
-    """Refine the history in a node's `first` observation with further probes, until half the timeout has passed since
-    the first one began."""
+    """Probe the node again to find out more exactly how far back its stored history reaches, and return the `first`
+    observation with that result. Probing stops half of `settings.timeout` after the first probe began."""
     reading = first.outcome
     options: dict[str, Scalar] = {}
     end = first.at - first.duration + settings.timeout / 2
@@ -76,12 +78,14 @@ async def probe_once(
     reusable: ReusableResponses | None = None,
     grace: float = 0.0,
 ) -> Observation:
-    """Probe one node within `settings.timeout` seconds. Any node error becomes part of the observation. `learn`
-    receives the options that the adapter learned for later probes. Raises Unavailable if this machine cannot probe.
-    Handshakes that lead to a response may take `grace` further seconds.
+    """Probe one node within `settings.timeout` seconds, plus up to `grace` seconds for connection handshakes that lead
+    to a response.
 
-    A path with a final slash is tried as it was given. If the server responds there, but not as a node, the path is
-    tried without the slash.
+    The node's errors are returned in the observation. Raises Unavailable if this machine cannot probe. `learn` is
+    called with any options that the adapter has found out about the node, for use in later probes.
+
+    If the node's path ends in a slash and the server responds there, but not as a node, the path is also tried without
+    the slash.
     """
     if exchanger is None:
         async with Exchanger(max_bytes=settings.max_bytes) as own:
@@ -97,7 +101,7 @@ async def probe_once(
                 grace=grace,
             )
     target = target or Target.of(node)
-    if has_final_slash(node.url):  # adapters treat the path as a prefix
+    if has_final_slash(node.url):  # remove the slash, because adapters use the path as a prefix
         node = replace(node, url=without_final_slash(node.url))
     deadline = Deadline.within(settings.timeout, grace=grace)
     probe = partial(
@@ -124,8 +128,8 @@ async def probe_once(
 
 
 def _asks_with_final_slash(adapter: Adapter, node: Node, target: Target) -> bool:
-    """Whether the probe requests the node's own path, and that has a trailing slash. False for a REST API, whose routes
-    lie below the path, so that the slash makes no difference."""
+    """True if the node's path ends in a slash and the probe requests exactly that path. False for a REST API: its
+    requests go to routes below the path, so the slash makes no difference."""
     return target.path.endswith("/") and any(not request.path for request in adapter.ask(node, ()))
 
 
@@ -183,9 +187,10 @@ async def _probe_at(
         if outcome.kind is FailureKind.CLOSED and (hint := conventions_of(node.kind).closed):
             text += f"; {hint}"
         text = without_key(text, node)
-        # This is only a message, so a key of any length can be redacted safely.
+        # Redact the API key however short it is. An accidental match does no harm, because the text is only an error
+        # message.
         outcome = replace(outcome, text=text.replace(node.secret.value or KEY, KEY))
-    # Not `isinstance`: checking a protocol takes as long as parsing a response.
+    # Test for the `Learner` protocol with `getattr`, because `isinstance` takes as long as parsing a response.
     if learn is not None and isinstance(outcome, Reading) and getattr(adapter, "learned", None):
         learn(cast(Learner, adapter).learned(node, responses))
     return Observation(
@@ -203,8 +208,12 @@ async def _probe_at(
 async def converse(
     conversation: Conversation[Result], node: Node, exchanger: Exchanger, target: Target, deadline: Deadline
 ) -> tuple[Result, int]:
-    """Run a conversation whose requests are all optional; return its result, and the calls that a provider counts.
-    Raises Unavailable if this machine cannot probe, Malformed if the conversation does not end, and its own errors."""
+    """Run `conversation`, a generator that yields requests to the node and receives their responses. Return its result,
+    and the number of calls that a provider would charge for.
+
+    A failed request gets a placeholder response. Raises Unavailable if this machine cannot probe, and Malformed if the
+    generator does not end. The generator's own errors propagate.
+    """
     calls = 0
     try:
         requests = next(conversation)
@@ -230,15 +239,16 @@ async def converse(
 
 
 def failed_observation(node: Node, clock: Clock, began: Instant, text: str) -> Observation:
-    """The observation of a probe that failed because of the node's record or its adapter."""
+    """Build the result of a probe that failed on nodegate's side: the node's configuration is invalid, or its kind's
+    adapter has raised an error. `text` is the error message."""
     now = clock.now()
     failure = Failure(kind=FailureKind.MALFORMED, text=text)
     return Observation(node_id=node.id, at=now, duration=Seconds(now - began), outcome=failure)
 
 
 def _is_too_late(responses: Sequence[Answer], deadline: Deadline) -> bool:
-    """Whether another request would miss the deadline even if it were as fast as the fastest of these `responses`. Such
-    a request is not worth sending, because a timeout closes its connection."""
+    """True if a further request would miss the deadline, even at the speed of the fastest of the `responses` so far. It
+    is better not to send that request, because its timeout would close a reusable connection."""
     durations = [each.duration for each in responses if each.status]
     if len(durations) < MIN_TIMED_RESPONSES:
         return False
@@ -250,7 +260,8 @@ def _placeholder(failure: Failure) -> Answer:
 
 
 def _without_key(response: Answer, node: Node) -> Answer:
-    """Redact the API key, which a provider may echo, before parsing: a truncated key would no longer match."""
+    """Return the response with the node's API key redacted, since a provider may echo it. Call this before parsing: an
+    error message may quote only part of the key, which redaction would no longer find."""
     if not node.secret.value:
         return response
     body = without_key(response.body.decode(errors="surrogateescape"), node)
@@ -263,7 +274,8 @@ def _without_key(response: Answer, node: Node) -> Answer:
 
 
 def _is_metered(kind: str, result: ExchangeResult) -> bool:
-    """Return True if a provider meters these calls: they reached it and were not rate limited."""
+    """True if a provider would charge for the request with this `result`: the request reached the provider and was not
+    rate limited."""
     outcome = result.outcome
     return result.connected and not (isinstance(outcome, Answer) and is_throttled(kind, outcome))
 
@@ -275,7 +287,11 @@ async def _send_all(
     deadline: Deadline,
     reusable: ReusableResponses | None = None,
 ) -> Sequence[ExchangeResult]:
-    """The results in order: sent concurrently if all requests allow it, else sequentially up to the first failure."""
+    """Send the `requests` and return their results in order.
+
+    They are sent concurrently if all of them allow it. Otherwise they are sent one by one, stopping at the first
+    failure of a request that is not optional.
+    """
 
     async def send(request: Question) -> ExchangeResult:
         if reusable is None or not request.reuse_key:
@@ -305,7 +321,8 @@ async def _send_all(
 
 
 def _read(adapter: Adapter, node: Node, responses: tuple[Answer, ...]) -> Reading | Failure:
-    """The adapter's reading, or a failure whose kind depends on the last HTTP status."""
+    """Have the adapter interpret a probe's `responses`. If it cannot, return a Failure, classified by the last
+    response's HTTP status."""
     try:
         return adapter.read(node, responses)
     except Malformed as error:

@@ -1,7 +1,7 @@
-"""The probe process: `python -m nodegate.nodes.probe.process MAX_BYTES`, with a socket to the daemon as standard input.
+"""The probe process, which sends the probes' HTTP requests on behalf of the daemon and returns the responses.
 
-It only sends requests and reads their responses. It keeps only connections, and exits when the daemon closes the
-socket.
+It runs as `python -m nodegate.nodes.probe.process MAX_BYTES`, with a socket to the daemon as standard input, and exits
+when the daemon closes that socket. Its only state is its connections to nodes.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ GC_THRESHOLD = 20_000
 """The garbage collector's threshold. With Python's default, it would scan the exchanges in flight over and over."""
 
 MAX_STARTS_PER_ITERATION = 4
-"""The most exchanges to start in one iteration of the event loop. Orders come in bursts, and exchanges that start
-together add to each other's latency."""
+"""The most requests that the probe process starts in one iteration of its event loop. The daemon hands them over in
+bursts, and requests that start together add to each other's latency."""
 
 
 async def serve(connection: socket.socket, max_bytes: int) -> None:

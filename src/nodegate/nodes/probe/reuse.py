@@ -10,7 +10,8 @@ MAX_BODY_BYTES = 4096
 
 
 class ReusableResponses:
-    """One node's latest successful responses to requests that have a `reuse_key`."""
+    """Caches one node's successful responses to probe requests whose result rarely changes, such as its version. Such
+    requests are marked by a `reuse_key`."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, bytes], tuple[str, Answer]] = {}

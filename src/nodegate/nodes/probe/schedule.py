@@ -15,25 +15,28 @@ from dataclasses import dataclass
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.settings import ProbeSettings
 
-# How fast a batch of new nodes gets its first probes: at once for a few (a lone node must not wait), within
-# a second for up to a thousand, and then a thousand a second, but always within one probe interval.
+# The first probes of nodes that are added together are spread over FIRST_PROBE_STEP seconds per node, up to
+# FIRST_PROBE_WINDOW seconds in all, so that a few nodes hardly wait. A very large batch is probed at FIRST_PROBE_RATE
+# nodes per second instead. The spread never exceeds one probe interval.
 FIRST_PROBE_STEP = 0.05
 FIRST_PROBE_WINDOW = 1.0
 FIRST_PROBE_RATE = 1000.0
-# Probes of failing nodes often take the whole timeout. They may hold half of the slots, so that a dead rack
-# cannot starve the probes of all others just when those matter most.
+# The share of the concurrent probes that may go to failing nodes. Their probes often take the whole timeout, so without
+# a limit, a dead rack would delay the probes of all other nodes just when those matter most.
 FAILING_SHARE = 0.5
 
 TARGET_PROBE_RATE = 500.0
-"""Probes per second above which the interval is stretched. They take a quarter to a half of a core."""
+"""The probe interval is lengthened to keep the total at this many probes per second. That rate takes a quarter to a
+half of a CPU core."""
 
 MIN_SUCCESSES = 3
-"""Consecutive successful probes before a node's own, longer interval applies."""
+"""A node that has a longer probe interval than the default gets it only after this many consecutive successful
+probes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Start:
-    """A probe to be started now. `lateness` is how long after its due time that is, in seconds."""
+    """A probe to be started now. `lateness` is the number of seconds by which it is overdue."""
 
     node_id: str
     due: Instant
@@ -42,8 +45,8 @@ class Start:
 
 @dataclass(slots=True)
 class _Entry:
-    """The schedule of one node. `base` is its next regular time, without jitter. `ticket` distinguishes its valid heap
-    entry from stale ones."""
+    """The probe schedule of one node. `base` is the time of its next regular probe, without jitter. `ticket` is the
+    serial number of its current item in the schedule's heaps; items with another number are obsolete."""
 
     phase: float
     base: float = 0.0
@@ -51,8 +54,9 @@ class _Entry:
     cycle: int = 0
     ticket: int = 0
     in_flight: bool = False
-    counted_failing: bool = False  # whether the probe in flight counts against the share of failing nodes
-    first: bool = False  # whether it has priority over regular probes, as a new or urgent one
+    counted_failing: bool = False  # whether the running probe counts towards the limit for failing nodes
+    # Whether the next probe goes before regular ones, because the node is new or the probe urgent.
+    first: bool = False
     again: bool = False
     failing_since: float | None = None
     doublings: int = 0
@@ -63,9 +67,11 @@ _Heap = list[tuple[float, int, str]]
 
 
 class Schedule:
-    """The probe times of all nodes. Never returns a node that is already in flight. `intervals` are longer per-node
-    intervals, used once a node has proven healthy. In large fleets the interval stretches up to `max_interval`
-    seconds."""
+    """Decides when each node is probed next. A node never has two probes in flight.
+
+    With very many nodes, the interval between probes grows, up to `max_interval` seconds. The attribute `intervals`
+    gives individual nodes a longer interval, which applies once they have proven healthy.
+    """
 
     def __init__(self, settings: ProbeSettings, max_interval: float = 0.0) -> None:
         self._settings = settings
@@ -118,7 +124,8 @@ class Schedule:
             self._put(node_id, entry, now, first=True)
 
     def start(self, now: Instant, capacity: int) -> list[Start]:
-        """Take up to `capacity` due nodes, in flight until `done`: new and urgent first, then the most overdue."""
+        """Return up to `capacity` probes that are due, and count them as in flight until `done` is called. New nodes
+        and urgent probes come first, then the most overdue."""
         started: list[Start] = []
         while len(started) < capacity and (node_id := self._pop(now)) is not None:
             entry = self._entries[node_id]
@@ -131,8 +138,8 @@ class Schedule:
         return started
 
     def done(self, node_id: str, now: Instant, *, ok: bool | None, again_in: Seconds | None = None) -> None:
-        """Finish a probe and schedule the next. `ok` is None if it was inconclusive. `again_in` overrides the node's
-        regular schedule."""
+        """Record that a node's probe has ended, and schedule its next one. `ok` is None if the probe says nothing about
+        the node's health. With `again_in`, the next probe is in that many seconds instead of at the regular time."""
         entry = self._entries.get(node_id)
         if entry is None or not entry.in_flight:
             return
@@ -162,7 +169,8 @@ class Schedule:
         return Instant(min(heads))
 
     def _next(self, node_id: str, entry: _Entry, now: float) -> float:
-        """The next time on the node's grid, or a capped exponential backoff for a node that has long been failing."""
+        """Return the time of the node's next probe: its next regular time, or a capped exponential backoff if it has
+        been failing for long."""
         settings = self._settings
         node_interval = self.intervals.get(node_id, self.interval)
         interval = node_interval if entry.successes >= MIN_SUCCESSES else self.interval
@@ -172,7 +180,7 @@ class Schedule:
             max_backoff = max(node_interval, settings.backoff_max)
             backoff = min(max_backoff, settings.interval * 2.0 ** min(entry.doublings + 1, 32))
             entry.doublings += 1
-            # The grid resumes after the backoff, so that a recovered node falls back into step.
+            # Count the regular probe times from the end of the backoff, so that they resume there if the node recovers.
             entry.base = now + backoff
             return now + backoff * (1 - spread)
         entry.base = min(entry.base, now + interval)  # the interval may have become shorter
@@ -203,7 +211,7 @@ class Schedule:
 
     def _open_heaps(self) -> tuple[_Heap, ...]:
         if self._failing_in_flight >= self._max_failing_in_flight:
-            return self._heaps[:2]  # without the failing nodes
+            return self._heaps[:2]  # leave out the last heap, which has the failing nodes
         return self._heaps
 
     def _clean(self, heap: _Heap) -> bool:

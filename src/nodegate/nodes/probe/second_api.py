@@ -19,10 +19,11 @@ TIMEOUT = 2.0
 
 
 def likely_ports(node: Node) -> list[int]:
-    """The ports at which the node may serve gRPC: that of its URL, as behind a proxy, and the default gRPC port.
+    """The ports at which an IOTA Rebased node may serve gRPC: the port of its JSON-RPC URL, which a proxy may share
+    between both APIs, and the default gRPC port.
 
-    The default port is tried only if JSON-RPC is at its default port too; otherwise it could be another node's. It is
-    not tried for a node with a key, which must not be sent elsewhere.
+    The default gRPC port is included only if JSON-RPC is at its default port too; otherwise it could belong to another
+    node on that host. It is never included for a node with an API key, which must not be sent elsewhere.
     """
     if node.kind != PRIMARY_KIND:
         return []
@@ -41,9 +42,8 @@ async def find_grpc(
     ports: Sequence[int] | None = None,
     timeout: float = TIMEOUT,
 ) -> int | None:
-    """Return the first of the `ports`, by default the likely ones, at which the node has gRPC for the same `chain`.
-
-    Raises Unavailable if this machine cannot probe."""
+    """Return the first of `ports` at which the node serves gRPC for `chain` (None: any chain); None if there is none.
+    `ports` defaults to `likely_ports(node)`. Raises Unavailable if this machine cannot probe."""
 
     async def responds(port: int) -> bool:
         candidate = replace(node, url=url_at_port(node.url, port), kind=COMPANION_KIND, options={})

@@ -1,4 +1,5 @@
-"""Probe targets: a node's address, its pool's connection settings, and its learned options."""
+"""What a probe needs in order to reach a node: its address, its pool's connection settings, and the options that
+earlier probes have found out."""
 
 from __future__ import annotations
 
@@ -35,16 +36,19 @@ class Upstream:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """A cache key that compares settings by identity, so that a reload reads their CA files again even if no value has
-    changed."""
+    """Wraps a Settings object as a cache key that compares by identity. Reloaded settings thus miss the cache, and
+    their CA files are read again even if no setting has changed."""
 
     identity: int
     settings: Settings = field(compare=False)
 
 
 def upstreams_of(settings: Settings) -> Mapping[str, Upstream]:
-    """How the nodes of each declared pool are reached. Each `tls_ca` is read once for these settings, as HAProxy does.
-    Raises Unavailable, naming the file."""
+    """Return the connection settings (TLS context and Host header) of each pool in `settings`, by pool name.
+
+    Each `tls_ca` file is read only once per Settings object, just as HAProxy reads it once per configuration. Raises
+    Unavailable, naming the file, if one cannot be used.
+    """
     return _upstreams(_Loaded(id(settings), settings))
 
 
@@ -70,8 +74,11 @@ def tls_context(ca_file: Path | None) -> ssl.SSLContext:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """The endpoint of a node's API. `literal`: `host` is an IP address. `pinned` is the only address to probe (None:
-    resolve the host). `headers` are the node's own; `key` replaces `{key}` in paths."""
+    """Where and how to send requests to a node's API.
+
+    `literal` is True if `host` is an IP address. `pinned` is a fixed IP address to use instead of resolving `host`.
+    `headers` are the extra headers configured for the node. `key` is the API key, which replaces `{key}` in paths.
+    """
 
     scheme: str
     host: str
@@ -87,13 +94,14 @@ class Target:
 
     @property
     def connect_host(self) -> str:
-        """The host under which address selection records successes and failures. A pinned address is tracked apart from
-        its host name."""
+        """The node's pinned IP address if it has one, or else its host. Connection successes and failures are recorded
+        under this name, so a pinned address does not affect other nodes with the same host."""
         return self.pinned or self.host
 
     @classmethod
     def of(cls, node: Node, upstream: Upstream | None = None) -> Target:
-        """The target of `node`, with its pool's connection settings. Raises Malformed like `upstream_of`."""
+        """Build the target of `node`, with its pool's connection settings from `upstream`. Raises Malformed if the
+        node's API key cannot be used."""
         upstream = upstream or Upstream()
         sent = upstream_of(node)
         parts = urlsplit(node.url)
@@ -118,7 +126,8 @@ class Target:
         )
 
     def path_of(self, relative: str) -> str:
-        """The path of a request. `relative` is empty for the API's own path, and otherwise begins with a slash."""
+        """The full path for a request to the node's API. `relative` is empty for the API's base path, and otherwise
+        begins with a slash."""
         return self.path.rstrip("/") + relative if relative else self.path
 
     def at(self, url: str) -> Target:
@@ -133,28 +142,32 @@ class Target:
 
 
 LEARNED_OPTIONS_TTL = Seconds(3600.0)
-"""Seconds until learned options expire, because nodes are upgraded and providers change their plans. For rarely probed
-nodes they last a fixed number of probes instead, because learning takes many calls."""
+"""Seconds for which options that probes have found out about a node stay valid. They expire because nodes are upgraded
+and providers change their plans. For a rarely probed node they last longer, a fixed number of probes, because finding
+them out takes many calls."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Subject:
-    """A node with data that is computed once for all its probes; `fault` explains why it cannot be probed."""
+    """A node prepared for probing, with its adapter, its target and the state that is kept between its probes. `fault`
+    is the reason why the node cannot be probed, or None."""
 
     node: Node
     adapter: Adapter | None
     target: Target
     fault: str | None
     is_idle_provider: bool = False
-    brief_until: float = 0.0  # in an idle pool, the node gets only brief probes until this time
-    # Set only for a third party's node, to save its owner's traffic.
+    # Until this time, the node gets shortened probes, with fewer requests, if its pool has no traffic.
+    brief_until: float = 0.0
+    # A cache of responses that rarely change. Only a third party's node has one, to save its owner's traffic.
     reusable: ReusableResponses | None = None
     _learned: Mapping[str, Scalar] = field(default_factory=dict)
     _until: float = 0.0
 
     @property
     def checked_node(self) -> Node:
-        """The node with the limits that currently apply to its probes: the standby quota if it is an idle provider."""
+        """The node as it is probed now. An idle backup provider gets its standby quota instead of its normal one, so
+        that it is probed less."""
         return with_standby_quota(self.node) if self.is_idle_provider else self.node
 
     def learn(self, options: Mapping[str, Scalar], now: Instant) -> None:
@@ -164,14 +177,15 @@ class Subject:
             self._until = now + max(LEARNED_OPTIONS_TTL, PROBES_PER_FULL_PROBE * interval)
 
     def follow(self, observation: Observation) -> None:
-        """Keep or drop the trailing slash of the node's path, whichever has worked in this probe. After a failure, the
-        configured path is tried first again."""
+        """Set the path for the node's next probe, with or without its trailing slash, whichever worked in
+        `observation`. After a failed probe, go back to the configured path."""
         if self.fault is None and has_final_slash(self.node.url):
             node = at_verified_url(self.node, observation) if observation.reading else self.node
             self.target = replace(self.target, path=upstream_of(node).path)
 
     def with_learned_options(self, now: Instant) -> Node:
-        """The node with its learned options; the record's own options take precedence."""
+        """The node with the options that earlier probes have found out, unless they have expired. Configured options
+        take precedence."""
         if self._learned and now < self._until:
             return replace(self.checked_node, options={**self._learned, **self.node.options})
         return self.checked_node
@@ -201,7 +215,8 @@ def subject_of(node: Node, upstreams: Mapping[str, Upstream]) -> Subject:
 
 
 def probe_config_changed(before: Node, after: Node) -> bool:
-    """Return True if the change invalidates observations of `before`."""
+    """True if the node has changed in a way that affects its probes, such as its URL or kind, so that earlier probe
+    results no longer apply."""
 
     def probe_config(node: Node) -> tuple[object, ...]:
         return node.url, node.kind, node.pool, node.tls_verify, dict(node.options), node.address, node.headers

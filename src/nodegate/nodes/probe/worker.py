@@ -36,31 +36,36 @@ __all__ = ["ProbeStats", "Prober", "probe_once"]
 
 log = logging.getLogger("nodegate.probe")
 
-# Minimum seconds between scheduler ticks: starting many probes per tick is cheaper than one each.
+# Minimum seconds between two runs (ticks) of the probe scheduler. Starting several probes in one run is cheaper than
+# waking up for each.
 MIN_TICK_INTERVAL = 0.01
-# Maximum probes started per tick. A machine short of CPU ticks less often and so has fewer probes in flight; with many,
-# each would exceed the latency limit.
+# The most probes that the daemon itself starts per scheduler tick. A machine that is short of CPU ticks less often, and
+# so starts fewer probes. Without this limit, its probes would slow each other down beyond the latency limit.
 MAX_STARTS_PER_TICK = 10
-# Maximum probes started per tick, including those that are delegated to the probe process. More would make the event
-# loop's iterations so long that a reconciliation, which needs dozens of them, would starve.
+# The most probes started per scheduler tick, including those handed to the separate probe process. With more, each
+# event loop iteration would take so long that the daemon's reconciliation, which needs dozens of iterations, would
+# starve.
 MAX_DELEGATED_PER_TICK = 60
 # With more nodes than this, the probes' requests are sent by the separate probe process.
 MAX_NODES_IN_PROCESS = 1000
-# Seconds after a failed probe at which a serving node is probed again in a large fleet, whose regular interval is long.
+# Seconds until a node that has failed a probe, but still serves, is probed again. This applies only with very many
+# nodes, where the regular interval is long.
 RECHECK_DELAY = 1.0
 # Seconds before the same kind of error is logged again.
 LOG_REPEAT_INTERVAL = 60.0
 # Seconds until a node that rate limited a probe is probed again.
 RATE_LIMIT_BACKOFF = Seconds(5.0)
-# Seconds between the full probes of a healthy node in an idle pool. The others are brief.
+# Seconds between the full probes of a healthy node in a pool without traffic. The probes in between are shortened to
+# fewer requests.
 FULL_PROBE_INTERVAL = Seconds(60.0)
-# Maximum lateness samples kept until they are collected.
+# The most measurements of how late probes started that are kept until `take_lateness` collects them.
 MAX_SAMPLES = 20_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeStats:
-    """`probes` counts finished probes by kind and outcome: "reading", a failure's kind, or "fault" (internal error)."""
+    """Statistics on probes. `probes` counts the finished ones by node kind and outcome. The outcome is "reading" for a
+    success, "fault" for an internal error, or else the type of the failure."""
 
     nodes: int
     in_flight: int
@@ -68,12 +73,14 @@ class ProbeStats:
 
 
 class Prober:
-    """Runs the probes. All methods are for the event loop's thread.
+    """Probes all nodes on a schedule, and keeps the latest result of each. Use it only from the event loop's thread.
 
-    `on_observation` is called with each new observation. `upstreams` (by pool) define how nodes are reached.
-    `max_interval` is as for `Schedule`. Where gateways share probes, `may_skip` returns True if another gateway covers
-    a due node, and `record_own` is called with each local observation. Without such sharing, most probes in the
-    `idle_pools` are brief.
+    `on_observation` is called with each new result. `upstreams` has the connection settings by pool. With very many
+    nodes, the probe interval grows up to `max_interval` seconds.
+
+    Gateways that divide the probes among themselves set two callback attributes: `may_skip` returns True if another
+    gateway covers a node, and `record_own` receives each local result. A gateway that probes alone shortens most probes
+    of the pools in the attribute `idle_pools`.
     """
 
     def __init__(
@@ -109,11 +116,12 @@ class Prober:
 
     @property
     def observations(self) -> Mapping[str, Observation]:
-        """The latest observation of each present node that has one; a copy."""
+        """A copy of the latest probe results, by node id. Nodes that have not been probed yet are absent."""
         return dict(self._observations)
 
     def subject(self, node_id: str) -> Subject | None:
-        """A present node's probe target and learned options."""
+        """The state that is kept for probing a node, such as its target and the options that probes have found out.
+        None for an unknown id."""
         return self._subjects.get(node_id)
 
     def stats(self) -> ProbeStats:
@@ -126,8 +134,11 @@ class Prober:
         return samples
 
     def update(self, inventory: Inventory) -> frozenset[str]:
-        """Switch to the nodes of `inventory`. Observations of removed nodes, and of those whose probe config changed,
-        are dropped; the others keep their times. Returns the ids of the dropped ones."""
+        """Probe the nodes of `inventory` from now on; unchanged nodes keep their schedule.
+
+        Returns the ids of the nodes whose probe results were discarded, because they were removed or their connection
+        or probe settings changed.
+        """
         now = self._clock.now()
         before = self._subjects
         forgotten = set()
@@ -158,8 +169,11 @@ class Prober:
         self._schedule.intervals = intervals
 
     def set_idle_providers(self, node_ids: Iterable[str]) -> None:
-        """Set the idle backup providers, which are probed rarely. One that stops being idle is probed at once, unless
-        its own quota makes its probes equally rare: that quota is too small for a probe at each failover."""
+        """Set which nodes are idle backup providers; these are probed rarely.
+
+        A provider that stops being idle is probed at once. The exception is one whose normal quota allows no more
+        frequent probes, because it cannot afford a probe at each failover.
+        """
         idle = frozenset(node_ids)
         if idle == self._idle_providers:
             return
@@ -171,7 +185,8 @@ class Prober:
                 self.probe_soon(node_id)
 
     def _subject_for(self, node: Node) -> Subject:
-        """The existing subject for `node`, with its learned options, or a new one if the node has changed."""
+        """The probing state for `node`: the existing one if the node is unchanged, so that what probes have found out
+        is kept, or else a new one."""
         known = self._subjects.get(node.id)
         if known is not None and (known.node is node or known.node == node):
             return known
@@ -182,7 +197,8 @@ class Prober:
         self._probe_at(node_id, self._clock.now())
 
     def recheck(self, failure: Observation) -> None:
-        """In a large fleet, schedule an early probe of a node that still serves after this `failure`."""
+        """Probe a node again soon after this failed probe, although it still serves. Does nothing unless there are so
+        many nodes that the regular interval is long."""
         if self._is_large() and failure.node_id not in self._tasks:
             self._probe_at(failure.node_id, Instant(max(self._clock.now(), failure.at + RECHECK_DELAY)))
 
@@ -192,7 +208,8 @@ class Prober:
         self._wake.set()
 
     def set_throttled(self, node_ids: Iterable[str]) -> None:
-        """Pause probes of these nodes, which their providers throttle, and probe those whose cooldown has ended."""
+        """Set which nodes are currently throttled by their providers. Their probes are paused. A node that is no longer
+        throttled is probed at once."""
         before = self._throttled
         self._throttled = frozenset(node_ids)
         for node_id in before - self._throttled:
@@ -321,15 +338,19 @@ class Prober:
             return failed_observation(node, self._clock, began, text)
 
     def _reusable_reading(self, subject: Subject, now: Instant) -> Reading | None:
-        """The node's last reading if its next probe may be brief, otherwise None. Shared probes are never brief,
-        because the pool may not be idle on other gateways."""
+        """Return the node's last successful probe result if its next probe may be shortened, or None if it must be a
+        full one. A shortened probe takes the missing values from that result.
+
+        Probes are shortened only in pools without traffic. They never are if gateways share their probes, because the
+        pool may have traffic on another gateway.
+        """
         node = subject.node
         if node.pool not in self.idle_pools or self.shares_probes or now >= subject.brief_until:
             return None
         last = self._observations.get(node.id)
         if last is None or last.reading is None or last.reading.syncing:
             return None
-        # A metered provider's probes are minimal already.
+        # A node on a paid plan needs no shortened probe, because its regular probes are minimal already.
         return last.reading if conventions_of(node.kind).brief_probe and node.paid_plan is None else None
 
     async def _probe_briefly(
@@ -407,7 +428,8 @@ class Prober:
 
 
 def _is_inconclusive(observation: Observation, known: Mapping[str, Observation]) -> bool:
-    """Return True for a rate-limited probe of a node that already has an observation."""
+    """True if the probe was rate limited and `known` has an earlier result for the node. That result should then be
+    kept, because rate limiting says nothing about the node's health."""
     outcome = observation.outcome
     limited = isinstance(outcome, Failure) and outcome.kind is FailureKind.LIMITED
     return limited and observation.node_id in known
