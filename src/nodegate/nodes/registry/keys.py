@@ -26,9 +26,12 @@ UNTRUSTED_KEY_ERROR = (
 
 
 class KeyedRegistry:
-    """`ports.Registry` that attaches the current API key to each node. A literal key is stored in the record, so that
-    other gateways have it too. Locally it is written to a file in `directory` and the node refers to that file, so
-    listings and exports show no secret."""
+    """Wraps the registry `inner`, and fills in each node's current API key.
+
+    A key that was given literally, not as `file:` or `env:`, is stored in `inner`, so that other gateways get it too.
+    Nodes returned by this class instead refer to a file with that key in `directory`, so that listings and exports show
+    no secret.
+    """
 
     def __init__(self, inner: Recoverable, directory: Path, environ: Mapping[str, str]) -> None:
         self._inner = inner
@@ -42,7 +45,7 @@ class KeyedRegistry:
         self._cleaned = False
 
     async def read(self) -> Inventory:
-        """Read the inner registry, and attach the current keys."""
+        """Read all nodes from the wrapped registry, and fill in the current value of each node's API key."""
         inventory = await self._inner.read()
         if not self._cleaned:
             await asyncio.to_thread(self._clean, inventory.nodes)
@@ -54,7 +57,8 @@ class KeyedRegistry:
         return (await self.put_all([node]))[0]
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """Store the nodes with their literal keys, and return them with references."""
+        """Store the nodes. An API key that was given literally is stored as it is, but the returned nodes refer to a
+        local file with that key instead."""
         stored = await self._inner.put_all([self._record(node) for node in nodes])
         return await asyncio.to_thread(lambda: tuple(map(self._with_key, stored)))
 
@@ -65,11 +69,13 @@ class KeyedRegistry:
         return await self._inner.restore()
 
     def environ_for_commands(self) -> dict[str, str]:
-        """The environment for external programs: without node keys and nodegate's own secrets."""
+        """The environment variables for external programs that nodegate runs, without those that hold nodes' API keys
+        or nodegate's own secrets."""
         return subprocess_environ(self._environ, tuple(self._known))
 
     def _record(self, node: Node) -> Node:
-        """The node as it is stored: with its literal key, if it has one."""
+        """Prepare `node` for storing. If its API key was given literally, put that key back in place of the reference
+        to the local key file."""
         key = self._known[node.key].value if node.key in self._literal else node.key
         return replace(node, key=key, secret=Secret())
 
@@ -83,7 +89,8 @@ class KeyedRegistry:
         if node.key is None:
             return node
         if is_reference(node.key):
-            # Otherwise anyone who can register a service could have any local file sent to their own server.
+            # A node from a Consul service may not refer to a local key. Otherwise anyone who can register a service
+            # could have any local file sent to their own server.
             if node.source is Source.SERVICE:
                 return replace(node, secret=Secret(fault=UNTRUSTED_KEY_ERROR))
             return replace(node, secret=self._read(node.key))
@@ -95,7 +102,8 @@ class KeyedRegistry:
         return replace(node, key=reference, secret=secret)
 
     def _read(self, key: str) -> Secret:
-        """Read the key; while that fails, return the last value with the error."""
+        """Resolve a reference to an API key, such as `file:PATH`. If that fails, return the last known value together
+        with the error."""
         last = self._known.get(key, Secret())
         try:
             secret = Secret(value=read_key(key, self._environ))
@@ -107,8 +115,8 @@ class KeyedRegistry:
         return secret
 
     def _write_key(self, path: Path, key: str) -> None:
-        """Write the key file. A failure is only logged, because the key itself is in the record and the file only gives
-        listings something to refer to."""
+        """Write a node's API key to the file at `path`. A failure is only logged: the registry has the key too, and the
+        file exists only so that listings can show its path instead of the key."""
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_private(path, key + "\n")
@@ -116,7 +124,8 @@ class KeyedRegistry:
             log.warning("cannot write the key file of node %s: %s", path.name, error)
 
     def _clean(self, nodes: Sequence[Node]) -> None:
-        """Delete the keys of nodes removed before this start. Users may keep their own key files there."""
+        """Delete the API key files of nodes that were removed before this start. A file that any node refers to is
+        kept, because users may put their own key files in the same directory."""
         self._cleaned = True
         references = {node.key for node in nodes}
         node_ids = {node.id for node in nodes}

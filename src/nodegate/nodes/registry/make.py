@@ -27,8 +27,8 @@ SQLITE_FILE = "registry.db"
 REPLICATED_FILE = "gateways.db"
 CACHE_FILE = "inventory.json"
 KUBERNETES_CACHE_FILE = "kubernetes-inventory.json"
-"""Both cache files hold literal API keys. Their names contain `inventory.json`, so that support bundles leave them
-out."""
+"""The file in which the Kubernetes registry caches its nodes. Like `CACHE_FILE`, it holds API keys, so its name must
+contain `inventory.json`: support bundles leave such files out."""
 
 
 def make_registry(

@@ -13,14 +13,15 @@ from nodegate.common.ports import Clock
 log = logging.getLogger("nodegate.registry")
 
 SAVE_DELAY = 0.5
-"""Seconds from a change until it is saved: applying it has priority, and other changes often follow."""
+"""Seconds between a change and saving it to disk. The delay lets the daemon apply the change first, and lets one save
+cover the changes that often follow."""
 MAX_TIME_SHARE = 0.05
 """The share of wall time that saving may take. The state can be large: 10,000 nodes are 2 MB."""
 
 
 class Saver:
-    """Calls `save` shortly after `schedule`, once for all changes until then. If it raises Unavailable, the error is
-    logged unless it is the same as last time."""
+    """Calls `save` in the background shortly after `schedule` is called; several calls of `schedule` lead to one save.
+    If `save` raises Unavailable, the error is logged, unless it repeats the previous one."""
 
     def __init__(self, save: Callable[[], Awaitable[None]], clock: Clock) -> None:
         self._save = save

@@ -29,16 +29,18 @@ log = logging.getLogger("nodegate.registry")
 
 FORMAT = 1
 TOUCH_INTERVAL = 10.0
-"""Seconds between updates of the file's mtime, which records when the cached inventory was last confirmed."""
+"""Seconds between updates of the cache file's mtime, which records when Consul last confirmed the cached nodes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CachedInventory:
-    """The cached data from which an inventory is rebuilt.
+    """The data from Consul that is cached on disk, from which the inventory of nodes can be rebuilt.
 
-    `store` identifies Consul's data set, `origin` has Consul's addresses, and `index` is the inventory's.
-    `lost_instances` are the keys of the `instances` that Consul has lost. `lost` are those of the lost `entries`; only
-    releases without automatic recovery wrote it.
+    - `store` identifies the data in Consul, so that a wiped or replaced Consul is noticed.
+    - `origin` has the addresses of the Consul that was read.
+    - `index` is the inventory's change counter.
+    - `lost_instances` names those of the service `instances` that Consul has lost.
+    - `lost` names those of the key-value `entries` that Consul has lost. Only older releases set it.
     """
 
     store: StoreIdentity
@@ -70,7 +72,8 @@ class CacheWriter:
         return cached
 
     def update(self, make: Callable[[], CachedInventory], *, unchanged: bool) -> None:
-        """Schedule a write of the result of `make`; `unchanged` means that it equals the previous one."""
+        """Schedule a write of the cache file, with the data that `make` returns. `unchanged` says that the data is the
+        same as last time, so that only the file's mtime may need an update."""
         if self._path is None:
             return
         self._read_at = self._clock.now()
@@ -81,7 +84,8 @@ class CacheWriter:
         self._saver.schedule()
 
     async def _save(self) -> None:
-        """Write the pending data, if any. The mtime is the time of the last read, however late the write is."""
+        """Write the cache file if new data is pending. Then set its mtime to the time at which Consul was last read, so
+        that a later start knows the data's age."""
         assert self._path is not None
         make = self._make
         self._make = None
@@ -150,7 +154,7 @@ def _parse_cache(document: Any, confirmed: float) -> CachedInventory:
         read_at=Instant(max(float(document["read_at"]), confirmed)),
         entries={entry.key: entry for entry in entries},
         instances=_INSTANCES.validate_python(document["instances"]),
-        # Files of older releases do not have the following fields.
+        # The remaining fields are optional, because cache files of older releases lack them.
         lost=frozenset(map(str, document.get("lost", ()))),
         lost_instances=frozenset((str(node), str(name)) for node, name in document.get("lost_instances", ())),
         origin=tuple(map(str, document.get("origin", ()))),

@@ -25,15 +25,19 @@ _KEYS = {"TLSSkipVerify": "tls_skip_verify", "CheckID": "id", "TCP": "tcp", "HTT
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportedServices:
-    """Nodes for another registry, and a message for everything that it cannot store."""
+    """The result of importing Consul's services into another registry: the `nodes`, and `warnings` about everything
+    that cannot be imported."""
 
     nodes: tuple[Node, ...]
     warnings: tuple[str, ...]
 
 
 def import_services(instances: Iterable[Instance], settings: FabioSettings) -> ImportedServices:
-    """Convert a catalogue's services to nodes. Failing instances are included, since nodegate probes them. Only a
-    Consul registry stores routes, so each is reported with its equivalent in nodegate.toml, or as having none."""
+    """Convert Consul's service instances to nodes that any registry can store.
+
+    Instances that fail their checks are included, since nodegate probes them itself. Fabio routes cannot be imported,
+    so each yields a warning, which gives the equivalent settings for nodegate.toml if there are any.
+    """
     lenient = settings.model_copy(update={"strict": False, "unchecked": True})
     found = assemble(Records(), [_without_markers(one) for one in instances], lenient)
     nodes = tuple(replace(node, source=Source.REGISTRY, version=0, failing="") for node in found.nodes)
@@ -41,7 +45,8 @@ def import_services(instances: Iterable[Instance], settings: FabioSettings) -> I
 
 
 def _without_markers(instance: Instance) -> Instance:
-    """Strip the markers from a service that another nodegate registered, making it an ordinary node."""
+    """Make a service that another nodegate registered look like anyone else's, so that it is imported as a node: remove
+    nodegate's bookkeeping entries from its meta, and give it the node's id."""
     if RECORD_META_KEY not in instance.meta:
         return instance
     meta = {key: text for key, text in instance.meta.items() if key not in {RECORD_META_KEY, DIGEST_META_KEY}}
@@ -95,9 +100,11 @@ def service_definitions(
     probe: ProbeSettings,
     prefix: str,
 ) -> dict[str, Any]:
-    """Build a document for `consul services register`: definitions with checks, meta and tags. `commands` are route
-    commands, from which the nodes' tags are rebuilt. Nodes being removed are omitted. Drained nodes are registered
-    like any other; the caller should warn about that."""
+    """Export `nodes` as a document for `consul services register`, with checks, meta and tags.
+
+    The routing tags are rebuilt from `commands`, which are Fabio's `route add` lines, and begin with `prefix`. Nodes
+    that are being removed are omitted. Drained nodes are exported like any other; the caller should warn about that.
+    """
     routed = _tags_by_address(commands, prefix)
     services = []
     for node in nodes:
@@ -120,7 +127,7 @@ def service_definitions(
             document["Tags"] = list(service[1])
             document["Weights"] = {"Passing": max(1, node.weight), "Warning": 1}
         if node.kind == "http" and "path" not in node.options:
-            # The root path's status is unknown, and Consul's HTTP check requires 2xx.
+            # Use a TCP check. Consul's HTTP check requires a 2xx status, which the root path may not return.
             document["Checks"] = [
                 {"Name": "port is open", "TCP": address, "Interval": "10s", "Timeout": "3s"}
             ]
@@ -143,7 +150,7 @@ def _extra_meta(node: Node) -> dict[str, str]:
     if node.maxconn is not None:
         meta[f"{META_PREFIX}maxconn"] = str(node.maxconn)
     meta |= {META_PREFIX + FIELD_PREFIX + name: value for name, value in node.labels.items()}
-    if node.ownership is not None:  # for a third party, `definition` has set it already
+    if node.ownership is not None:  # `definition` writes the ownership only for third parties
         meta[f"{META_PREFIX}ownership"] = node.ownership.value
     if node.tier != 1:
         meta[f"{META_PREFIX}tier"] = str(node.tier)
@@ -159,8 +166,12 @@ def _extra_meta(node: Node) -> dict[str, str]:
 def _service_of(
     node: Node, at_address: Mapping[str, list[str]], redirecting: Mapping[str, list[str]]
 ) -> tuple[str, list[str]] | None:
-    """Find the node's service name and tags, among the services at its address or else those that redirect. The pool
-    is named after the service unless the meta overrides it; node ids usually start with the service name."""
+    """Find the Consul service that `node` came from, and return its name and tags, or None.
+
+    The candidates map service names to tags: first the services `at_address` of the node, then the `redirecting` ones,
+    whose routes are redirects. A service matches if the node's pool is named after it or, among the first, if the
+    node's id starts with its name.
+    """
     if node.source is not Source.SERVICE:
         return None
     names = {as_name(name): name for name in sorted(at_address, key=len, reverse=True)}
@@ -173,8 +184,11 @@ def _service_of(
 
 
 def _tags_by_address(commands: str, prefix: str) -> dict[str, dict[str, list[str]]]:
-    """Rebuild the services and their tags from route commands, by `HOST:PORT`. A redirect names its destination, not
-    its instance, so it becomes a tag of all the service's instances; services with redirects are also under ""."""
+    """Rebuild Consul services' tags from Fabio's `route add` lines. Returns the tags by `HOST:PORT` and service name.
+
+    A redirect's line has no instance address, so its tag is added to all instances of its service. Services with
+    redirects are also listed under the address "".
+    """
     found: dict[str, dict[str, list[str]]] = {}
     redirects: dict[str, list[str]] = {}
     for line in commands.splitlines():

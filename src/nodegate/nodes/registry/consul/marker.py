@@ -1,4 +1,5 @@
-"""The marker key, which identifies Consul's data set. Pure."""
+"""A marker key in Consul holds a random id, which changes if Consul's data is wiped or replaced. This module defines
+and parses its content. Pure."""
 
 from __future__ import annotations
 
@@ -13,27 +14,32 @@ from nodegate.common.ports import Entry
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreIdentity:
-    """The identity of Consul's data set, stored in a marker key beside the nodes to detect lost or replaced data.
-    `after` is the id of the previous data set, as known to the gateway that created the marker. `confirmed` changes
-    each time an operator confirms that the data is right."""
+    """The content of the marker key, which nodegate keeps in Consul to notice that Consul's data was lost or replaced.
+
+    `id` is random, and chosen when the key is created. `after` is the previous id, as known to the gateway that created
+    the key. `confirmed` changes each time an operator confirms that Consul's data is right.
+    """
 
     id: str = ""
     after: str = ""
     confirmed: str = ""
 
     def document(self) -> dict[str, str]:
-        """The marker's content; releases that know only `store` can read it too."""
+        """This identity as the JSON object that is stored in Consul. The id is in the field `store`, where older
+        releases expect it."""
         return {"store": self.id, "after": self.after, "confirmed": self.confirmed}
 
     @classmethod
     def of(cls, document: Mapping[str, object]) -> Self:
-        """Parse a marker's content, also one with only `store`. Raises KeyError if `store` is missing."""
+        """Build the identity from the JSON object that is stored in Consul. Only the field `store`, which has the id,
+        is required; raises KeyError without it."""
         given = {key: str(document.get(key, "")) for key in ("after", "confirmed")}
         return cls(id=str(document["store"]), **given)
 
 
 def parse_marker(marker: Entry, known: StoreIdentity) -> StoreIdentity:
-    """Parse the marker. If it is corrupt, raise Malformed with the `known` value as the one to restore."""
+    """Parse `marker`, the key whose value identifies the data in Consul. If it is corrupt, raise Malformed with advice
+    on how to restore the last `known` identity."""
     try:
         found = json.loads(marker.value)
     except ValueError:

@@ -1,8 +1,11 @@
 """Converts Consul's keys and services to nodes. Pure.
 
-A node that nodegate registered is a record below `nodegate/nodes/`: one key, so that it is created, changed and
-deleted by compare-and-set. A service is registered for it too (see `services`), for other programs and for Consul's
-checks. Services that others registered become nodes by their meta or tags; for them the keys hold only the intent.
+A node that was added through nodegate is stored as one key below `nodegate/nodes/` (its *record*), so that it can be
+created, changed and deleted by compare-and-set. nodegate also registers a Consul service for it, for the use of other
+programs and of Consul's checks.
+
+A service that another program has registered becomes a node through its meta or tags. The record of such a node
+supplies only its intent.
 """
 
 from __future__ import annotations
@@ -24,16 +27,18 @@ from nodegate.nodes.registry.records.strictjson import strict_json
 
 NODES_PREFIX = "nodegate/nodes/"
 MARKER_KEY = f"{NODES_PREFIX}.store"
-"""The key that identifies Consul's data set; its name is no valid node id. If it is missing from a listing, Consul has
-hidden or lost the keys."""
+"""The key whose value identifies the data in Consul. If a listing of the node keys lacks it, Consul has hidden or lost
+those keys. It cannot collide with a node's key, because `.store` is not a valid node id."""
 
 RECORD_META_KEY = "nodegate-record"
-"""Meta key of a service that was registered for a record; its value is the node's id."""
+"""The meta key that marks a Consul service as registered by nodegate for one of its stored nodes. Its value is the
+node's id."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredNode:
-    """A stored record: the node, and the Consul node whose agent has its service."""
+    """A node as stored in Consul's key-value store. `agent` names the Consul agent on which the node's service is
+    registered."""
 
     node: Node
     agent: str = ""
@@ -41,7 +46,8 @@ class StoredNode:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Records:
-    """All records by node id, and the errors of invalid ones."""
+    """The nodes in Consul's key-value store by id (`stored`), and an error message for each invalid entry
+    (`faults`)."""
 
     stored: Mapping[str, StoredNode] = field(default_factory=dict)
     faults: tuple[str, ...] = ()
@@ -86,8 +92,8 @@ def check_id(service: str) -> str:
 
 @dataclass(slots=True)
 class AssemblyCache:
-    """Memoised results of the last `assemble`, so that only changed nodes are rebuilt. Valid only for the same
-    settings."""
+    """The nodes last built from Consul's keys and services, so that only changed ones are built again. Reuse it only
+    with the same settings."""
 
     others: ConversionCache = field(default_factory=ConversionCache)
     checked: Memo[str, Node] = field(default_factory=Memo)
@@ -100,8 +106,12 @@ def assemble(
     settings: FabioSettings,
     cache: AssemblyCache | None = None,
 ) -> CatalogNodes:
-    """Build all nodes: those of records, with their state in Consul, and those of externally registered services, with
-    the intents from records. `instance_keys` covers the latter. Updates `cache`."""
+    """Build all nodes from Consul's key-value `records` and service `instances`. Updates `cache`.
+
+    A node that nodegate has stored gets its health and maintenance state from its service in Consul. A node from a
+    service that another program has registered gets its intent from its record, if it has one. Only nodes of this
+    second sort appear in the result's `instance_keys`.
+    """
     if cache is None:
         cache = AssemblyCache()
     services = {one.meta[RECORD_META_KEY]: one for one in instances if RECORD_META_KEY in one.meta}
@@ -129,15 +139,18 @@ def assemble(
 
 
 def is_node(instance: Instance, settings: FabioSettings) -> bool:
-    """True if the instance is an externally registered node, not a record's service or an unrelated one."""
+    """True if another program has registered this Consul service instance, with meta or tags that make it a node. False
+    for the services that nodegate itself registers."""
     return RECORD_META_KEY not in instance.meta and is_relevant(instance, settings)
 
 
 def _with_consul_health(node: Node, service: Instance | None, settings: FabioSettings) -> Node:
-    """Apply the state that others set in Consul to `node`: maintenance, and checks that they added to its service.
+    """Apply to `node` the state that others have set on its Consul `service`: maintenance mode and additional checks.
 
-    The service belongs to the agent of the gateway that registered it, not to the node's machine. So a lost agent and
-    nodegate's own check are no evidence about the node: other gateways may reach it, and each probes it itself."""
+    The check that nodegate registered is ignored, and so is a failure of the Consul agent. That agent runs beside the
+    gateway that registered the service, not on the node's machine. Other gateways may still reach the node, and each
+    gateway probes it anyway.
+    """
     if service is None or any(check.status == CRITICAL for check in service.node_checks):
         return node
     others = tuple(check for check in service.checks if check.id != check_id(service.id))
@@ -148,7 +161,8 @@ def _with_consul_health(node: Node, service: Instance | None, settings: FabioSet
 
 
 def _with_intent(node: Node, record: StoredNode | None) -> Node:
-    """A service's node with the intent from its record; maintenance in Consul takes precedence."""
+    """Give a node that comes from a Consul service the intent that an operator has stored in `record`. A node in
+    Consul's maintenance mode stays drained."""
     if record is None or record.node.source is not Source.SERVICE:
         return node
     intent = Intent.DRAIN if node.intent is Intent.DRAIN else record.node.intent

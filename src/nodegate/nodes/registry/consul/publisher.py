@@ -1,8 +1,10 @@
 """Registers services in Consul for nodegate's nodes, and publishes their health states as TTL checks.
 
-Each sync compares the local agent's services with the desired ones, and writes the difference. A service belongs to
-the agent on which it was first registered; if another gateway changes the record, this one updates the service. If an
-agent stays unreachable, another gateway takes over its services."""
+Each sync compares the services on the local Consul agent with the desired ones, and writes the difference.
+
+A node's service stays on the agent where it was first registered. That agent's gateway updates the service, whichever
+gateway has changed the node. If an agent stays unreachable, another gateway takes over its services.
+"""
 
 from __future__ import annotations
 
@@ -35,17 +37,20 @@ from nodegate.nodes.registry.consul.services import (
 log = logging.getLogger("nodegate.registry")
 
 SYNC_INTERVAL = 10.0
-"""Seconds between syncs without changes; an agent that has lost a service gets it back within this time."""
+"""Seconds between two checks of the services on the local Consul agent while nothing changes. A service that the agent
+has lost is registered again within this time."""
 RETRY_INTERVAL = 2.0
-"""Seconds until the next sync if the agent is unreachable or records were just taken over."""
+"""Seconds until the services on the local Consul agent are synchronised again, after a failure or after this gateway
+has taken over another agent's services."""
 FABIO_POLL_INTERVAL = 30.0
-"""Seconds between reads of Fabio's keys, which rarely change."""
+"""Seconds between reads of Fabio's settings in Consul's key-value store. They rarely change."""
 MIN_SYNC_INTERVAL = 0.05
 MAX_CONCURRENT_WRITES = 8
 
 
 def sync_interval(settings: RegistrySettings, *, soon: bool) -> float:
-    """Seconds until the next idle sync; `soon` if work is left. Health is refreshed three times per TTL."""
+    """Seconds until the services on the local Consul agent are synchronised again, unless a change comes first. Pass
+    `soon` if work is left over. If health is published, the interval is at most a third of the checks' TTL."""
     interval: float = SYNC_INTERVAL
     if settings.publish_verdict:
         interval = min(interval, settings.verdict_ttl / 3)
@@ -55,10 +60,14 @@ def sync_interval(settings: RegistrySettings, *, soon: bool) -> float:
 
 
 class Publisher:
-    """Keeps the services of the local agent (the client's first address) in sync with the registry and node health.
+    """Keeps the services on the local Consul agent in line with the registry's nodes and their health.
 
-    `gateway` is this gateway's name if it registers itself; the aliases that routes request are registered beside it.
-    `leads` returns True if this gateway is the live one elected for a task. `faults` are the last sync's errors."""
+    Its attributes:
+    - `gateway` is this gateway's name, if the gateway is itself a Consul service. It is then also registered under the
+      names that routing tags request with `register=NAME`.
+    - `leads(task)` returns True if this gateway is the one elected to perform `task`.
+    - `faults` are the errors of the last synchronisation.
+    """
 
     def __init__(
         self,
@@ -85,12 +94,12 @@ class Publisher:
         registry.extra_errors = lambda: self.faults
 
     def wake(self, *_: object) -> None:
-        """Sync soon: a record or a health state has changed."""
+        """Synchronise the services in Consul soon, because a node or its health has changed."""
         self._changed.set()
 
     def published(self, snapshot: Snapshot) -> None:
-        """Sync soon if a node's status in `snapshot`, or the path at which it responds, differs from the previous
-        one."""
+        """Take note of a new `snapshot` of the gateway's state. Update Consul soon if a node's health status has
+        changed, or the path at which the node responds (with or without a trailing slash)."""
         if (slashes := _final_slashes(snapshot)) != self._slashes:
             self._slashes = slashes
             self.wake()
@@ -118,7 +127,8 @@ class Publisher:
             await asyncio.sleep(MIN_SYNC_INTERVAL)
 
     async def sync(self) -> tuple[str, ...]:
-        """Sync once and return the error messages. Raises Unavailable if the agent is unreachable."""
+        """Bring the services and checks on the local Consul agent up to date, and return the error messages. Raises
+        Unavailable if the agent is unreachable."""
         await self._registry.fetch_agent_name()
         if not self._registry.current:
             return ()  # Consul was not read yet, so nothing may be deregistered
@@ -150,7 +160,8 @@ class Publisher:
         return tuple(errors)
 
     async def leave(self) -> None:
-        """Deregister the TTL checks, which would turn critical, and the gateway's aliases."""
+        """Clean up in Consul before the gateway stops. Deregister the TTL checks with the nodes' health, which would
+        turn critical without updates, and the extra service names (`register=NAME`) of this gateway."""
         names = list(self._published)
         self._published = {}
         aliases, _ = alias_definitions(self._registry.registers, self._settings, self.gateway)
@@ -178,29 +189,34 @@ class Publisher:
             if one.agent == self._registry.agent
             and one.node.source is Source.REGISTRY
             and one.node.intent is not Intent.REMOVE
-            and one.node.key is None  # consumers of the catalogue could not use it without the key
+            # Skip a node that needs an API key: other users of Consul's catalogue could not call it.
+            and one.node.key is None
         }
 
     def _definition(self, node: Node, present: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
-        """The node's service, with a check of the path at which the node responds."""
+        """Build the Consul service definition for `node`. Its HTTP check has a trailing slash only if the node responds
+        with one. `present` are the services that the local agent has now, by id."""
         define = partial(
             definition, node, adapters().get(node.kind), self._settings.registry, self._settings.probe
         )
         if not has_final_slash(node.url):
             return define()
-        # After a restart, keep the path that is registered at the agent until the node has been probed again.
+        # After a restart, it is not yet known whether the node needs its trailing slash. Until a probe shows that, keep
+        # the form that is already registered in Consul.
         was_dropped = _is_registered(define(keeps_slash=False), present)
         return define(keeps_slash=self._slashes.get(node.id, not was_dropped))
 
     def _is_own(self, service: Mapping[str, Any]) -> bool:
-        """True if nodegate registered the service: for a record, or as an alias of this gateway."""
+        """True if nodegate has registered this Consul service, either for a stored node or as an extra name of this
+        gateway."""
         meta = _meta(service)
         return RECORD_META_KEY in meta or (
             self.gateway is not None and meta.get(ALIAS_META_KEY) == self.gateway
         )
 
     def _adoptable(self) -> list[Node]:
-        """Nodes that this gateway must take over: those without an agent, or whose agent has long been lost."""
+        """The nodes whose Consul services this gateway must move to its own Consul agent: those that are assigned to no
+        agent, or to one that has been unreachable for `registry.take_over_after`."""
         now = self._registry.clock.now()
         timeout = self._settings.registry.take_over_after
         self._lost = {agent: self._lost.get(agent, now) for agent in self._registry.lost_agents()}
@@ -213,7 +229,8 @@ class Publisher:
         ]
 
     async def _register(self, document: Mapping[str, Any]) -> None:
-        self._published.pop(document["ID"], None)  # a registration replaces the checks
+        # Registering a service removes its TTL check, so forget that the check was published.
+        self._published.pop(document["ID"], None)
         try:
             await self._client.put(
                 "/v1/agent/service/register", document, params={"replace-existing-checks": "true"}, local=True
@@ -279,7 +296,8 @@ class Publisher:
 
 
 def _final_slashes(snapshot: Snapshot) -> dict[str, bool]:
-    """For each node that has responded and whose URL has a trailing slash, whether it has responded with the slash."""
+    """Map node ids to whether the node has responded at its URL with the trailing slash (True) or without it (False).
+    Nodes whose URL has no such slash, or that have never responded, are left out."""
     return {
         node.id: seen.last_reading.final_slash
         for node in (snapshot.inventory.nodes if snapshot.inventory else ())

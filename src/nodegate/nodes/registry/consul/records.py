@@ -1,4 +1,5 @@
-"""Node records in Consul's key-value store, written by compare-and-set, and the identity of its data set."""
+"""Reads and writes the nodes in Consul's key-value store, by compare-and-set, and notices if Consul's data was lost or
+replaced."""
 
 from __future__ import annotations
 
@@ -36,7 +37,7 @@ EXTERNAL_SERVICE_ERROR = (
 
 
 class DataChange(Enum):
-    """The change in Consul's data set that a listing reveals."""
+    """What has happened to Consul's data as a whole since it was last read."""
 
     NONE = "none"
     LOSS = "loss"  # Consul has lost data
@@ -44,7 +45,8 @@ class DataChange(Enum):
 
 
 def data_change(known: StoreIdentity, found: StoreIdentity) -> DataChange:
-    """Classify the change from the `known` marker to the one that was `found` in Consul."""
+    """Tell whether Consul has lost its data or an operator has confirmed that data, by comparing the identity that was
+    `found` in Consul with the last `known` one."""
     if not known.id:
         return DataChange.NONE
     is_same = found.id == known.id
@@ -56,8 +58,11 @@ def data_change(known: StoreIdentity, found: StoreIdentity) -> DataChange:
 
 
 class RecordKeys:
-    """The keys of all nodes as last read, and their `records`. `shared` has all of the cluster's keys, with a copy in
-    `copy_file`, and writes back what Consul loses. Methods also raise the errors of `ConsulClient`."""
+    """Reads and writes the nodes in Consul's key-value store. `records` has the nodes as last read.
+
+    The attribute `shared` gives access to all of nodegate's keys in Consul. It keeps a local copy of them in
+    `copy_file`, and writes back what Consul loses. Methods also raise the errors of `ConsulClient`.
+    """
 
     def __init__(
         self,
@@ -87,8 +92,11 @@ class RecordKeys:
     def load_cached(
         self, store: StoreIdentity, entries: Mapping[str, Entry], lost: Set[str], origin: tuple[str, ...]
     ) -> None:
-        """Start from the cached data of the Consul at the addresses `origin`. `lost` has the keys that Consul had lost,
-        and that a release without automatic recovery did not write back."""
+        """Start from the node keys (`entries`) that an earlier run has cached.
+
+        `store` identifies the Consul data that they came from, and `origin` has that Consul's addresses. `lost` names
+        the keys that Consul had lost and that an older release did not write back.
+        """
         self.store = store
         self.entries = entries
         self.records = read_records(entries, self._parsed)
@@ -107,13 +115,18 @@ class RecordKeys:
         )
 
     async def listing(self, *, wait: bool = False) -> Listing:
-        """List all keys; with `wait`, block until one has changed since `update`."""
+        """List the node keys in Consul. With `wait`, block until they differ from the listing last passed to
+        `update`."""
         index = max(1, self.index) if wait else None
         return await self._consul.below(NODES_PREFIX, index=index, stale=True)
 
     async def update(self, listing: Listing) -> DataChange:
-        """Apply a listing, after writing back any keys that Consul has lost. An outdated listing from a stale read is
-        ignored. Raises Refused if it has another cluster's data."""
+        """Take the nodes from a new `listing` of Consul's node keys, after writing back any keys that Consul has lost.
+        Return whether Consul has lost data or an operator has confirmed its data.
+
+        An outdated listing that was served without a leader is ignored. Raises Refused if the listing has another
+        cluster's data.
+        """
         listing = await self._with_marker(listing)
         if not listing.fresh and listing.index < self.index:
             return DataChange.NONE
@@ -142,8 +155,9 @@ class RecordKeys:
             await self._check_origin(parse_marker(listing.entries[MARKER_KEY], self.store))
 
     async def _check_origin(self, store: StoreIdentity) -> None:
-        """Raise Refused if `registry.url` has changed to a Consul with another data set. Once an operator has confirmed
-        that data set, discard the old data instead."""
+        """Raise Refused if `registry.url` now points to a different Consul, whose data (identified by `store`) is not
+        the data that this gateway knows. If an operator has confirmed the new data, discard the local copy of the old
+        data instead."""
         if not self._has_moved or store.id == self.store.id:
             return
         if data_change(self.store, store) is DataChange.CONFIRMED:
@@ -156,26 +170,29 @@ class RecordKeys:
         self._origin = self._client.addresses
 
     def _is_older(self, listing: Listing) -> bool:
-        """True if Consul's index went backwards; stale reads do not count."""
+        """True if `listing` has a lower change counter (index) than Consul last reported. Always False for a listing
+        that was served without a leader."""
         return listing.fresh and 0 < listing.index < self.index
 
     async def intact(self) -> bool:
-        """True if Consul still has the same data set. Raises Unavailable without a leader."""
+        """True if Consul's data was neither wiped nor replaced since it was last read. Raises Unavailable if Consul has
+        no leader."""
         marker = await self._keys.get(MARKER_KEY)
         return not self.store.id or (
             marker is not None and parse_marker(marker, self.store).id == self.store.id
         )
 
     async def require_current(self, node_id: str) -> None:
-        """Raise Conflict if the leader has another version of the record than was last read, and Unavailable if there
-        is no leader."""
+        """Raise Conflict if Consul's leader has another version of this node than was last read. Raises Unavailable if
+        Consul has no leader."""
         known = self.entries.get(NODES_PREFIX + node_id)
         found = await self._keys.get(NODES_PREFIX + node_id)
         if version_of(found) != version_of(known):
             raise Conflict(f"node {node_id!r} was changed meanwhile; read it again")
 
     async def confirm(self) -> None:
-        """Confirm for all gateways that Consul's present data is right."""
+        """Record in Consul that an operator has accepted its present data, so that all gateways stop treating the data
+        as lost or foreign."""
         listing = await self._with_marker(await self._consul.below(NODES_PREFIX))
         marker = listing.entries[MARKER_KEY]
         store = parse_marker(marker, self.store)
@@ -184,11 +201,13 @@ class RecordKeys:
         await self._keys.put(MARKER_KEY, json.dumps(confirmed.document()).encode(), version=marker.version)
 
     async def _with_marker(self, listing: Listing) -> Listing:
-        """Return `listing`, or a newer one, after checking that Consul has not hidden anything.
+        """Return `listing` of the node keys, or a newer listing, after checking that it is complete and current.
 
-        A token without read access gets an empty listing and no error. So a marker key is created on first use, and
-        listings without it are not accepted. A listing older than the last may just have arrived out of order, so it is
-        repeated as a consistent read.
+        Consul gives a token without read access an empty listing and no error. To detect that, a marker key is created
+        among the node keys if it is missing, and a listing without that key is never accepted.
+
+        A listing that is older than the previous one may just have arrived out of order, so the keys are listed again
+        in consistent mode.
         """
         known = 0
         while self._is_older(listing) and known < self.index:
@@ -213,7 +232,8 @@ class RecordKeys:
         return await self._with_marker(await self._consul.below(NODES_PREFIX))
 
     async def put(self, node: Node, agent: str) -> Node:
-        """Write by compare-and-set; return the node with its new version. Raises Conflict with the reason."""
+        """Store `node` if its version is still current, and return it with its new version; otherwise raise Conflict.
+        `agent` names the Consul agent on which the node's service is to be registered."""
         try:
             version = await self.shared.put(
                 NODES_PREFIX + node.id, write_stored(node, agent), version=node.version
@@ -223,7 +243,8 @@ class RecordKeys:
         return replace(node, version=version)
 
     async def delete(self, node_id: str, version: int) -> None:
-        """Delete by compare-and-set on `version`. Raises NotFound, Conflict, or Refused for an external service."""
+        """Delete the stored node if it has this `version`. Raises NotFound, Conflict for another version, or Refused if
+        the node is a service that another program has registered in Consul."""
         found = await self.shared.get(NODES_PREFIX + node_id)
         if found is None:
             raise NotFound(f"there is no node {node_id!r} in the registry")

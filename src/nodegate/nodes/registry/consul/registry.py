@@ -26,17 +26,23 @@ from nodegate.nodes.registry.embedded.losses import joined, loss_of
 from nodegate.nodes.registry.recovery.losses import describe_loss, drop_lost_nodes, keep_lost_nodes
 
 REUSE_SECONDS = 0.1
-"""Seconds for which `read` reuses what `changed` has just read, which halves the requests."""
+"""Seconds for which the inventory that `ConsulRegistry.changed` has fetched is reused by the next `read`. Callers read
+after each change, so this halves the requests to Consul."""
 
 
 class ConsulRegistry:
-    """`ports.Registry` on the Consul behind `client`. Errors are those of the port.
+    """A node registry in Consul. It implements `ports.Registry`, and raises that interface's errors.
 
-    The last inventory is cached in `cache_file` (None: no cache); see `cached`. `shared` has all of the cluster's keys,
-    with a copy in `copy_file`. `agent` is the Consul node whose agent
-    gets the services of new nodes (see `publisher`). `registers` are the aliases that routes request. `on_write` is
-    called when they change, or a record is written through this object. `extra_errors` returns further errors to
-    show. `current` is True once Consul has been read."""
+    The last inventory is cached in `cache_file` (None: no cache), for a start while Consul is unreachable.
+
+    Its attributes:
+    - `shared` gives access to all of nodegate's keys in Consul, and keeps a local copy of them in `copy_file`.
+    - `agent` names the local Consul agent, on which the services of new nodes are registered.
+    - `registers` are the extra service names for the gateway that routing tags request with `register=NAME`.
+    - `on_write` is called when `registers` changes, or a node is written through this object.
+    - `extra_errors` returns further errors to show with the inventory.
+    - `current` is True once Consul has been read.
+    """
 
     def __init__(
         self,
@@ -82,13 +88,14 @@ class ConsulRegistry:
         return self._records.stored
 
     def external_services(self) -> Mapping[str, str]:
-        """Service ids by node id, for the externally registered nodes on the agent `agent`."""
+        """Map node ids to Consul service ids, for the nodes that other programs have registered on the local Consul
+        agent."""
         return {
             node_id: name for node_id, (owner, name) in self._instance_keys.items() if owner == self.agent
         }
 
     def lost_agents(self) -> frozenset[str]:
-        """Agents that own services of records and are unknown to Consul or considered dead."""
+        """The Consul agents to which nodes' services are assigned, but which Consul does not know or considers dead."""
         live = self._watch.live_agents()
         named = {one.agent for one in self.stored.values() if one.agent}
         if not live:
@@ -109,7 +116,7 @@ class ConsulRegistry:
         self._last = replace(self._last, index=cached.index, read_at=cached.read_at)
 
     async def read(self) -> Inventory:
-        """Read all nodes. Without a leader, Consul's servers respond from their own copy."""
+        """Read all nodes. If Consul has no leader, any of its servers may respond, possibly with outdated data."""
         loop = asyncio.get_running_loop()
         if self._last is not None and loop.time() < self._fresh_until:
             self._fresh_until = 0.0
@@ -119,7 +126,8 @@ class ConsulRegistry:
         return self._update_inventory()
 
     async def changed(self, after: int) -> int:
-        """Wait until the index differs from `after`: within milliseconds of the change in Consul."""
+        """Wait until the inventory's change counter (its index) differs from `after`, and return it. A change in Consul
+        is noticed within milliseconds."""
         if self._last is None or self._last.index != after:
             await self.read()
         while self._last is not None and self._last.index == after:
@@ -133,7 +141,8 @@ class ConsulRegistry:
         return self._last.index
 
     async def put(self, node: Node) -> Node:
-        """Compare-and-set on `node.version`. Raises Refused for an external service, unless only intent changes."""
+        """Store `node` if its version is still current, and return it with its new version. For a service that another
+        program has registered in Consul, only the intent may change; otherwise raises Refused."""
         self._fresh_until = 0.0
         if node.source is Source.SERVICE:
             self._require_intent_only(node)
@@ -146,17 +155,20 @@ class ConsulRegistry:
         return written
 
     async def require_current(self, node_id: str) -> None:
-        """Check with Consul's leader that the node's record is as last read; see `RecordKeys.require_current`. `read`
-        alone may have been served by a partitioned server."""
+        """Raise Conflict if Consul's leader has another version of the node than was last read, and Unavailable if
+        there is no leader. `read` gives no such guarantee, because a server that is cut off from the leader may serve
+        it."""
         self._fresh_until = 0.0
         await self._records.require_current(node_id)
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """Write one by one, since a Consul transaction holds only 64 keys; roll back if a write fails."""
+        """Store the nodes one by one, because a Consul transaction holds only 64 keys. If a write fails, the earlier
+        ones are undone."""
         return await put_one_by_one(self, nodes)
 
     async def delete(self, node_id: str, version: int) -> None:
-        """Delete by compare-and-set on `version`. Raises Refused for an externally registered service."""
+        """Delete the node if it has this `version`. Raises NotFound, Conflict, or Refused if the node is a service that
+        another program has registered in Consul."""
         self._fresh_until = 0.0
         try:
             await self._records.delete(node_id, version)
@@ -167,18 +179,21 @@ class ConsulRegistry:
         self.on_write()
 
     async def fetch_agent_name(self) -> str:
-        """The name of the Consul node whose agent is at the client's first address. Errors are the client's."""
+        """Return the node name of the local Consul agent, which is fetched only once. Raises the errors of
+        `ConsulClient`."""
         if not self.agent:
             found = (await self.client.get("/v1/agent/self", local=True)).value
             self.agent = str(found["Config"]["NodeName"])
         return self.agent
 
     async def adopt(self, node: Node) -> None:
-        """Assign the service to this machine's agent. Raises Conflict."""
+        """Record that the Consul service for `node` now belongs on this gateway's Consul agent. Raises Conflict if the
+        node has changed meanwhile."""
         await self._records.put(node, self.agent)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Confirm for all gateways that Consul's data is right; return the ids of the lost nodes, now dropped."""
+        """Accept a data loss in Consul on behalf of all gateways: remove the nodes that Consul had lost, and return
+        their ids."""
         before = {node.id for node in self._nodes()}
         await self._records.confirm()
         await self._read_now()
@@ -187,7 +202,8 @@ class ConsulRegistry:
         return tuple(sorted(before - {node.id for node in (await self._read_now()).nodes}))
 
     async def restore(self) -> tuple[str, ...]:
-        """Accept the keys that were written back after a data loss; return the ids of the nodes among them."""
+        """End the alert about a data loss in Consul, keeping what the gateways have written back. Return the ids of the
+        nodes that Consul had lost."""
         await self._read_now()
         return await keep_lost_nodes(self.shared)
 
@@ -218,7 +234,8 @@ class ConsulRegistry:
             await asyncio.wait((keys, services), return_when=asyncio.FIRST_COMPLETED)
             began = self.clock.now()
             if keys.done():
-                # A pending query is kept for the next wait: Consul notices a cancelled request only after a minute.
+                # Forget the query only once it has finished. A pending one is reused for the next wait rather than
+                # cancelled, because Consul notices a cancelled request only after a minute.
                 self._waiting = None
                 await self._use_records(keys.result())
             if services.done():
@@ -231,7 +248,8 @@ class ConsulRegistry:
         self._budget.spend(Seconds(now - began), now)
 
     async def _use_records(self, listing: Listing) -> None:
-        """Apply new records, and notify the catalogue watch of a data loss or its confirmation."""
+        """Take the stored nodes from a new `listing` of Consul's keys. If it reveals a data loss, or an operator's
+        confirmation of one, pass that on to the watcher of Consul's services."""
         change = await self._records.update(listing)
         if change is DataChange.LOSS:
             await self._watch.report_data_loss()
@@ -239,14 +257,16 @@ class ConsulRegistry:
             await self._watch.confirm()
 
     def _update_inventory(self) -> Inventory:
-        """Build the inventory from the data that was read; its index grows only when something changed."""
+        """Rebuild and cache the inventory from the keys and services last read from Consul. The inventory's change
+        counter (`index`) grows only if its content has changed."""
         catalog = self._watch.catalog
         last = self._last
         assert catalog is not None
         new = self._assemble(catalog)
         same = last is not None and last == replace(new, index=last.index, read_at=last.read_at)
         if last is not None and same:
-            new = replace(last, read_at=self.clock.now())  # same objects, so comparisons are fast
+            # Reuse the previous inventory's objects, so that callers can compare by identity, which is fast.
+            new = replace(last, read_at=self.clock.now())
         else:
             index = max(1, self._records.index, catalog.index)
             if last is not None:
@@ -289,7 +309,8 @@ class ConsulRegistry:
         return self._last.nodes if self._last is not None else ()
 
     async def _own_agent(self) -> str:
-        """The agent for a new node; "" while it is unreachable, so that a gateway with a working agent adopts it."""
+        """The name of the local Consul agent, on which a new node's service is to be registered. Returns "" if the
+        agent is unreachable, so that a gateway with a working agent takes the service over."""
         try:
             return await self.fetch_agent_name()
         except NodegateError:
@@ -316,7 +337,8 @@ log = logging.getLogger("nodegate.registry")
 
 
 async def put_one_by_one(registry: Registry, nodes: Sequence[Node]) -> tuple[Node, ...]:
-    """`Registry.put_all` using `put`. Rolls back if a write fails, and logs a failed rollback."""
+    """Store `nodes` with one `registry.put` each. If a write fails, undo the earlier ones and raise its error. A
+    failure to undo is only logged."""
     previous = {node.id: node for node in (await registry.read()).nodes}
     stored: list[Node] = []
     try:

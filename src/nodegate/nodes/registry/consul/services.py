@@ -27,8 +27,8 @@ from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, check_id
 DIGEST_META_KEY = "nodegate-digest"
 """Meta key with a digest of the registration, to detect changes."""
 HEALTH_CHECK_PREFIX = "_nodegate_verdict:"
-"""Id prefix of the TTL check that carries nodegate's health state. The underscore excludes it from the checks that
-nodegate reads, so that a health state cannot confirm itself."""
+"""The id prefix of the TTL check by which nodegate publishes a node's health in Consul. nodegate ignores checks whose
+id begins with an underscore, so it does not read its own result back as evidence."""
 MAX_META_CHARS = 512
 """Consul's limit for a meta value."""
 MAX_OUTPUT_CHARS = 400
@@ -55,8 +55,8 @@ def definition(
     *,
     keeps_slash: bool = True,
 ) -> dict[str, Any]:
-    """Build the node's service definition. `keeps_slash` says whether its HTTP check keeps a trailing slash in the
-    node's path."""
+    """Build the Consul service definition for `node`. If `keeps_slash` is False, the URL of its HTTP check omits a
+    trailing slash that the node's path has."""
     parts = urlsplit(node.url)
     document: dict[str, Any] = {
         "ID": service_id(node),
@@ -206,11 +206,13 @@ ALIAS_META_KEY = "nodegate-alias"
 def alias_definitions(
     names: Iterable[str], settings: Settings, gateway: str | None
 ) -> tuple[dict[str, dict[str, Any]], list[str]]:
-    """Build the gateway's aliases, which routes request with `register=NAME`: the bodies of
-    `/v1/agent/service/register` by service id, and a message for each name that cannot be registered.
+    """Build the Consul services that register this gateway under the extra `names` that routing tags request with
+    `register=NAME`. A Consul DNS lookup of such a name then finds the gateways.
 
-    A Consul DNS lookup of NAME then finds the gateways, which know the route. Each gateway registers the name as a
-    service whose check mirrors that of the gateway's own service. `gateway` is None if it has no such service."""
+    Returns the bodies for `/v1/agent/service/register` by service id, and an error message for each name that cannot be
+    registered. Each service's check mirrors the health of the gateway's own service. `gateway` is the gateway's name,
+    or None if it has no service of its own.
+    """
     cluster = settings.cluster
     documents = dict[str, dict[str, Any]]()
     errors = []

@@ -1,6 +1,8 @@
-"""Consul's key-value store as a `recovery.Store`.
+"""Adapts Consul's key-value store to `recovery.Store`, the interface for recovering from data loss.
 
-A key's stamp is in its flags: the highest bit, which older releases never set, then the stamp, then random bits."""
+Recovery needs the time of each key's last change (its *stamp*), which is kept in the key's 64-bit `Flags` field. The
+highest bit says that a stamp is present; older releases never set it. Then follow the stamp and some random bits.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +35,11 @@ def _flags_for(stamp: int) -> int:
 
 
 class ConsulStore:
-    """`recovery.Store` on Consul. The node records form one container, which the marker key identifies. The callback
-    `require_own` implements `Store.require_own`."""
+    """Consul's key-value store, adapted for data loss recovery (`recovery.Store`).
+
+    The node keys count as one unit that can be lost, and the id in the marker key beside them shows whether that unit
+    was replaced. The callback `require_own` raises Refused if Consul has another cluster's data.
+    """
 
     stamp_of = staticmethod(stamp_of)
 
@@ -91,7 +96,8 @@ class ConsulStore:
     def _note_marker(self, prefix: str, listing: Listing) -> Listing:
         if MARKER_KEY.startswith(prefix):
             marker = listing.entries.get(MARKER_KEY)
-            with suppress(Malformed):  # `RecordKeys` reports a corrupt marker
+            # Ignore a corrupt marker key here: `RecordKeys` reports it when it reads the nodes.
+            with suppress(Malformed):
                 store_id = parse_marker(marker, StoreIdentity()).id if marker else ""
                 self._nodes = Container(store_id)
         return listing

@@ -23,7 +23,8 @@ class Recoverable(Registry, Protocol):
 
 
 def loss_of(nodes: Iterable[str], cause: str) -> Loss | None:
-    """Describe the loss of the nodes with these ids; None if there are none. `cause` is the evidence."""
+    """Build the alert about nodes that the registry has lost, given their ids; None if there are none. `cause` starts
+    the message, and says what has happened to the registry."""
     lost = tuple(sorted(nodes))
     if not lost:
         return None
@@ -56,5 +57,6 @@ def format_ids(nodes: Sequence[str]) -> str:
 
 
 def is_worth_keeping(record: Node) -> bool:
-    """True if losing the record loses information. For a node declared elsewhere it holds only the intent."""
+    """True if this registry record must be recovered when it is lost. That is so unless it belongs to a node that is
+    defined elsewhere, such as in nodegate.toml, and holds nothing but the default intent `serve`."""
     return record.source in {Source.REGISTRY, Source.DISCOVERED} or record.intent is not Intent.SERVE

@@ -25,17 +25,19 @@ log = logging.getLogger("nodegate.registry")
 
 
 class RecoverableRegistry:
-    """`ports.Registry` in the file at `path`, with a backup copy.
+    """A node registry in the SQLite file at `path`, which keeps a backup and notices if the file loses nodes.
 
-    If the index has decreased, the file was replaced by a new one or an old copy; a deletion increases it.
-    The nodes that it lacks stay in the inventory, with version 0, until `confirm` or `restore` is called, or
-    their records are written or deleted."""
+    The file's change counter grows with every write, even a deletion. If it has decreased, the file was replaced by a
+    new one or an old copy. Nodes that are then missing stay in the inventory, with version 0, until `confirm` drops
+    them, `restore` writes them back, or they are written or deleted individually.
+    """
 
     def __init__(self, path: Path, clock: Clock) -> None:
         self._path = path.absolute()
         self._clock = clock
         self._file = file = SqliteRegistry(self._path, clock)
-        # A lost node has version 0, so writing it creates it.
+        # These methods need no special case for a node that the file has lost: such a node has version 0, so writing it
+        # simply creates it again.
         self.changed = file.changed
         self.put = file.put
         self.put_all = file.put_all
@@ -55,7 +57,8 @@ class RecoverableRegistry:
             return self._with_lost(found)
 
     async def delete(self, node_id: str, version: int) -> None:
-        """Delete by compare-and-set on `version`; a lost node has version 0."""
+        """Delete the node if it has this `version`. A node that the registry file has lost, but that is still in use,
+        has version 0."""
         try:
             await self._file.delete(node_id, version)
         except NotFound:
@@ -75,7 +78,8 @@ class RecoverableRegistry:
             if gone:
                 self._sibling("lost").replace(self._sibling("confirmed"))
         if gone:
-            await self._file.add(())  # increases the index, which wakes the callers of `changed`
+            # Insert nothing, only to raise the change counter, which wakes the callers of `changed`.
+            await self._file.add(())
         return gone
 
     async def restore(self) -> tuple[str, ...]:
@@ -91,10 +95,9 @@ class RecoverableRegistry:
         await self._saver.finish()
         await self._file.close()
 
-    # Lost nodes
-
     async def _compare(self, found: Inventory) -> None:
-        """Compare the file's nodes with the last known ones, and keep those that it has lost."""
+        """Detect whether the registry file, whose inventory is `found`, was replaced by a new file or an old copy. If
+        so, remember the nodes that it lacks, so that they stay in use."""
         before = self._last
         if before is None:
             if self._sibling("lost").exists():
@@ -120,7 +123,8 @@ class RecoverableRegistry:
         return replace(found, nodes=ordered, loss=loss_of(self._lost, cause))
 
     async def _read_backup(self, found: Inventory) -> Inventory | None:
-        """The inventory of the backup copy, None when there is none or it is not newer than `found`."""
+        """Read the registry's backup file. Returns None if it is missing, unreadable, or not newer than `found`, the
+        inventory of the main file."""
         path = backup_of(self._path)
         if not path.exists():
             return None

@@ -47,8 +47,8 @@ _TABLES = """
         record TEXT NOT NULL
     ) WITHOUT ROWID;
 """
-# The application id spells "nodg". `synchronous` is FULL so that an acknowledged intent, such as a drain, survives a
-# power cut. Our writes hold the lock for milliseconds.
+# The format of the registry's SQLite file; its application id is "nodg" in ASCII. `synchronous` is FULL so that an
+# acknowledged change, such as a drain, survives a power cut. A write holds the file's lock for only milliseconds.
 _FORM = DatabaseSpec(
     name="registry",
     application=0x6E6F6467,
@@ -60,18 +60,19 @@ _FORM = DatabaseSpec(
 _COPY_FORM = replace(_FORM, has_reserve=False)
 
 _Contents = tuple[int, tuple[Node, ...], tuple[str, ...]]
-"""The index, the nodes and the faults."""
+"""The result of reading the registry file: its change counter, its nodes, and an error message for each invalid
+record."""
 
 
 class DatabaseFile(SqliteFile):
-    """A registry's SQLite file at `path`. It counts as damaged unless it has the `tables`. Methods raise Unavailable,
-    with advice."""
+    """A registry's SQLite file at `path`. It counts as damaged if it lacks any of `tables`, a comma-separated list.
+    Methods raise Unavailable, with a message that tells the operator what to do."""
 
     def __init__(self, path: Path, form: DatabaseSpec | None = None, tables: str = "state, nodes") -> None:
         super().__init__(path, form or _FORM)
         self._tables = tables
         self._last_fingerprint: Fingerprint | None = None  # the file as we left it
-        self._commits = 0  # SQLite increments this when another connection commits
+        self._commits = 0  # the last `PRAGMA data_version`, which changes when another connection commits
         self._seen = False
         has_backup = self._form.application == _FORM.application
         self._cost_of_new_file = (
@@ -121,7 +122,8 @@ class DatabaseFile(SqliteFile):
                 create_schema(db, self._form)
             with reserve.directory_lock(self._path.parent), suppress(FileExistsError):
                 if not self._path.exists():
-                    # SQLite would apply the WAL of a removed file to the new one.
+                    # Delete any write-ahead log that a removed database has left behind, or SQLite would apply it to
+                    # the new file.
                     wal_of(self._path).unlink(missing_ok=True)
                 os.link(draft, self._path)
         folder = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -149,7 +151,8 @@ class DatabaseFile(SqliteFile):
         path = self._path
         if isinstance(error, OSError):
             return f"registry {path}: {error.strerror}; check its directory"
-        # SQLite's error quotes the damaged schema, which Python cannot decode.
+        # A UnicodeDecodeError means a damaged file: SQLite's error message quotes the corrupt schema, and Python fails
+        # to decode that message.
         if isinstance(error, UnicodeDecodeError):
             return _damage_message(path, "its schema is not text", self._cost_of_new_file)
         if isinstance(error, NewerSchema):
@@ -171,7 +174,7 @@ def _backup_hint(path: Path) -> str:
     backup = backup_of(path)
     if not backup.exists():
         return ""
-    # SQLite would apply the WAL of the replaced file to the backup.
+    # The suggested command first deletes the write-ahead log, or SQLite would apply it to the restored backup.
     removal = f"rm -f {wal_of(path)} && " if has_commits(path) else ""
     return f" (`{removal}cp {backup} {path}` restores nodegate's own backup)"
 
@@ -207,8 +210,11 @@ POLL_INTERVAL = 1.0
 
 
 class SqliteRegistry(SqliteStore, Registry):
-    """`ports.Registry` in the file at `path`, which is created on first use. Several processes may share it. With
-    `is_copy`, no disk space is reserved for writing on a full disk."""
+    """A node registry in the SQLite file at `path`, which is created on first use. Several processes may share it.
+
+    It normally reserves some disk space, so that it can still be written on a full disk. `is_copy` turns that off, for
+    backups and other copies.
+    """
 
     _file: DatabaseFile
 
@@ -231,15 +237,17 @@ class SqliteRegistry(SqliteStore, Registry):
         return Inventory(nodes=nodes, index=index, read_at=read_at, faults=faults)
 
     async def changed(self, after: int) -> int:
-        """Wait until the index differs from `after`: within `POLL_INTERVAL` for a write by another process."""
+        """Wait until the registry's change counter differs from `after`, and return it. A write by another process is
+        noticed within `POLL_INTERVAL` seconds."""
         return await self.next_index(_index, after, POLL_INTERVAL)
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """Create or replace by compare-and-set on their versions, in one transaction."""
+        """Create or replace `nodes` in one transaction, and return them with their new versions. Raises Conflict if any
+        node's version is not the stored one."""
         return await self.transact(lambda db: tuple(_put(db, node) for node in nodes))
 
     async def delete(self, node_id: str, version: int) -> None:
-        """Delete by compare-and-set on `version`."""
+        """Delete the node if it has this `version`. Raises NotFound or Conflict."""
 
         def work(db: sqlite3.Connection) -> None:
             if not db.execute("SELECT 1 FROM nodes WHERE id = ?", (node_id,)).fetchone():
@@ -251,7 +259,8 @@ class SqliteRegistry(SqliteStore, Registry):
         await self.transact(work)
 
     async def add(self, nodes: Iterable[Node]) -> None:
-        """Insert the nodes whose ids are free, ignoring their versions. The index always increases."""
+        """Insert those of `nodes` whose ids are not taken, ignoring their versions. The registry's change counter
+        increases even if nothing is inserted."""
 
         def work(db: sqlite3.Connection) -> None:
             version = _next_index(db)
@@ -265,8 +274,8 @@ class SqliteRegistry(SqliteStore, Registry):
         await self._run(lambda: self._file.copy(target))
 
     def _read(self, db: sqlite3.Connection) -> _Contents:
-        # The last result is valid for the same connection and index: our own writes raise the index, and another
-        # writer's make us reopen the file.
+        # Reuse the last result if the connection and the change counter are the same. Any write changes one of them:
+        # our own writes raise the counter, and another process's writes make us reopen the file.
         index = _index(db)
         if self._last_read is not None:
             connection, contents = self._last_read

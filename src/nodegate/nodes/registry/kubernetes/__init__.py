@@ -1,5 +1,10 @@
 """The registry in the Kubernetes API (`kubernetes://NAMESPACE/NAME`).
 
-`layout` assigns keys to a fixed set of ConfigMaps and Secrets, the shards. `contents` is a shard's stored format,
-`shard` reads, watches and writes one, `keys` joins them to a key-value store, and `registry` keeps nodes in that.
+Its keys are spread over a fixed set of ConfigMaps and Secrets, each of which is called a *shard*.
+
+- `layout` assigns keys to shards.
+- `contents` is a shard's stored format.
+- `shard` reads, watches and writes one shard.
+- `keys` combines the shards into a key-value store.
+- `registry` keeps the nodes in that store.
 """

@@ -1,4 +1,5 @@
-"""The keys of one shard: changes to them, and their stored format, which is gzipped JSON. Pure."""
+"""The keys in one ConfigMap or Secret of the registry: how they are changed, and their stored format, which is gzipped
+JSON. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ from nodegate.nodes.registry.recovery.store import Repair, Write
 
 FORMAT = 1
 MAX_JSON_BYTES = 64 * 2**20
-"""Limit of a shard's size before compression."""
+"""The most JSON that one ConfigMap or Secret of the registry may hold, before compression."""
 
 Change = tuple[str, bytes | None, int]
 """A key, its value (None: deleted), and the version of that change."""
@@ -25,11 +26,13 @@ Change = tuple[str, bytes | None, int]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
-    """The keys of one shard. `index` grows with every change and is no less than any version; 0 means that nothing was
-    ever written.
+    """The keys in one ConfigMap or Secret of the registry.
 
-    While a `migration` from `gateways://` is running, `tombstones` has the versions of deletions, so that an old
-    gateway's copy cannot bring a key back.
+    `index` is a counter that grows with every change, and is never below any key's version. It is 0 if nothing was ever
+    written.
+
+    `migration` is the state of a move from the replicated registry (`gateways://`). While that is running, `tombstones`
+    has the versions of deleted keys, so that a gateway on the old registry cannot bring them back.
     """
 
     index: int = 0
@@ -38,7 +41,8 @@ class Contents:
     tombstones: Mapping[str, int] = field(default_factory=dict)
 
     def put(self, writes: Sequence[Write], now: Instant) -> Contents:
-        """Write all keys, with the new index as their version. Raises Conflict."""
+        """Return new contents with all `writes` applied. The written keys get the result's `index` as their version.
+        Raises Conflict if a key does not have its expected version."""
         index = self._next_index(now)
         entries = dict(self.entries)
         for key, value, expected in writes:
@@ -60,8 +64,8 @@ class Contents:
         return replace(self, index=index, entries=entries, tombstones=tombstones)
 
     def write_back(self, repairs: Iterable[Repair], now: Instant) -> Contents:
-        """Apply the repairs, except to keys that have changed since they were read. A restored key gets its original
-        version, which is the repair's stamp."""
+        """Return new contents with lost changes (`repairs`) applied again, skipping keys that have changed since the
+        loss was detected. A restored key gets its original version back."""
         index = self._next_index(now)
         entries = dict(self.entries)
         for repair in repairs:
@@ -77,8 +81,9 @@ class Contents:
         return replace(self, index=index, entries=entries)
 
     def merge(self, changes: Iterable[Change], now: Instant) -> Contents:
-        """Apply the changes of a `gateways://` registry by its rule: the higher version wins. Starts the migration, and
-        has no effect after it."""
+        """Return new contents with `changes` from the replicated registry (`gateways://`) merged in; for each key, the
+        higher version wins. The first call marks the migration from that registry as running. Once the migration is
+        done, calls have no effect."""
         if self.migration == "done":
             return self
         entries = dict(self.entries)
@@ -101,7 +106,8 @@ class Contents:
         return Contents(index=index, entries=entries, migration="running", tombstones=tombstones)
 
     def changes(self) -> list[Change]:
-        """The latest change of each key, for a `gateways://` registry."""
+        """The latest change of each key, including deletions, for sending to the replicated registry (`gateways://`)
+        during a migration."""
         return [
             *((key, entry.value, entry.version) for key, entry in self.entries.items()),
             *((key, None, version) for key, version in self.tombstones.items()),
@@ -113,8 +119,8 @@ class Contents:
         return Contents(index=self._next_index(now), entries=self.entries, migration="done")
 
     def _next_index(self, now: Instant) -> int:
-        # The index is a time in microseconds, like the versions of `gateways://`, so it is not reused even if the shard
-        # is lost.
+        # Base the counter on the time in microseconds, so that no value is used twice even if the Kubernetes object is
+        # lost. The replicated registry (`gateways://`) uses the same unit for its versions.
         return max(self.index + 1, int(now * 1000) * 1000)
 
 
@@ -125,8 +131,8 @@ def _check_version(key: str, entry: Entry | None, expected: int | None) -> None:
 
 
 def to_json(contents: Contents) -> bytes:
-    """Serialise a shard. UTF-8 values are stored as text instead of base64, which compresses better and which an
-    operator can read."""
+    """Serialise the keys of one ConfigMap or Secret. A value that is valid UTF-8 is stored as text rather than base64,
+    because text compresses better and an operator can read it."""
     keys = {}
     for key, entry in sorted(contents.entries.items()):
         try:
@@ -148,7 +154,7 @@ def compress(text: bytes) -> bytes:
 
 
 def decode(data: bytes) -> Contents:
-    """The inverse of `to_json` and `compress`. Raises Malformed."""
+    """Parse the gzipped JSON that a ConfigMap or Secret of the registry holds. Raises Malformed."""
     try:
         document = json.loads(zlib.decompressobj(wbits=31).decompress(data, MAX_JSON_BYTES))
         if document["format"] != FORMAT:

@@ -19,10 +19,11 @@ from nodegate.nodes.registry.recovery.store import Write
 
 
 class KubernetesKeys:
-    """`ports.KeyValues` in the namespace and under the name that `settings` gives. Connects on first use.
+    """A key-value store (`ports.KeyValues`) in ConfigMaps and Secrets. `settings` gives their namespace and the prefix
+    of their names. Connects on first use.
 
-    Reads go to the API server, except for blocking ones, which watches serve. All methods raise Unavailable, and
-    Refused for a missing permission or a full shard.
+    Ordinary reads go to the API server; reads that wait for a change are served from Kubernetes watches. Methods raise
+    Unavailable, or Refused if a permission is missing or an object is full.
     """
 
     def __init__(self, settings: RegistrySettings, clock: Clock) -> None:
@@ -46,7 +47,8 @@ class KubernetesKeys:
         self._connecting = asyncio.Lock()
         self._connection = AsyncExitStack()
         self._watches: dict[str, asyncio.Task[None]] = {}
-        self._followed: dict[str, int] = {}  # the index of the last blocking read, by prefix
+        # For each prefix, the change counter that its last blocking read returned.
+        self._followed: dict[str, int] = {}
         self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter wakes
 
     async def api(self) -> Api:
@@ -68,8 +70,11 @@ class KubernetesKeys:
         await self._connection.aclose()
 
     async def create_secrets(self) -> None:
-        """Create the missing Secrets. The permission to create one could be abused to obtain a service account's token.
-        That is impossible once they all exist, because a Secret's type cannot change."""
+        """Create those of the registry's Secrets that do not exist yet.
+
+        This closes a security hole: the permission to create a missing Secret could be abused to give it the type that
+        receives a service account's token. The type of an existing Secret cannot change.
+        """
         parts = (part for group in GROUPS if group.resource == "secrets" for part in group.shards)
         await asyncio.gather(*(self.shards[part].create() for part in parts))
 
@@ -85,8 +90,9 @@ class KubernetesKeys:
         """List the keys with `prefix`; with an `index`, first wait up to `wait` seconds for a change."""
         parts = shards_below(prefix)
         if index == 0 and any(self.shards[part].error for part in parts):
-            # A watcher passes index 0 after an error. Resume from its last index instead, so that one failing shard
-            # does not hold back the changes of the others.
+            # After an error, a watching caller passes index 0, which would re-read every object and fail again.
+            # Continue from the caller's last index instead, so that one failing object does not hold back changes in
+            # the others.
             index = self._followed.get(prefix, 0)
         if not index or not self._watches.keys() >= set(parts):
             await self.refresh(parts)
@@ -107,14 +113,15 @@ class KubernetesKeys:
         return Listing(entries=dict(sorted(found.items())), index=self.index(parts))
 
     def index(self, parts: Iterable[str]) -> int:
-        """A number that grows with every change of these shards."""
+        """A counter that grows with every change in the ConfigMaps and Secrets that `parts` names."""
         return sum(self.shards[part].contents.index for part in parts) or 1
 
     async def refresh(self, parts: Iterable[str]) -> None:
         await asyncio.gather(*(self.shards[part].refresh() for part in parts))
 
     async def changed(self, parts: Sequence[str], after: int) -> int:
-        """Watch these shards from now on. Wait until their index differs from `after`, then return it."""
+        """Wait until the change counter of the ConfigMaps and Secrets that `parts` names differs from `after`, and
+        return it. The Kubernetes watches that this starts keep running afterwards."""
         for part in set(parts) - self._watches.keys():
             self._watches[part] = asyncio.create_task(self.shards[part].follow(), name=f"watch of {part}")
         while (index := self.index(parts)) == after:
@@ -128,7 +135,8 @@ class KubernetesKeys:
         return (await self.put_all([(key, value, version)]))[0]
 
     async def put_all(self, writes: Sequence[Write]) -> tuple[int, ...]:
-        """Write all keys or none, and return their versions. They must belong to one shard, as all nodes do."""
+        """Write all keys or none, and return their versions. The keys must belong to the same ConfigMap or Secret, as
+        those of all nodes do."""
         if not writes:
             return ()
         (part,) = {shard_of(key) for key, _, _ in writes}
@@ -136,7 +144,8 @@ class KubernetesKeys:
         return (written.index,) * len(writes)
 
     async def put_missing(self, values: Mapping[str, bytes]) -> int:
-        """Create the keys that do not exist, with one write per shard, and return their number."""
+        """Create those keys of `values` that do not exist yet, with one write per ConfigMap or Secret. Return how many
+        were created."""
         created: dict[str, int] = {}
 
         def add(part: str, contents: Contents) -> Contents:

@@ -12,17 +12,18 @@ from typing import Literal
 CLUSTER_LABEL = "nodegate/cluster"
 """Every object has this label, with the cluster's name as its value."""
 MAX_GATEWAYS = 64
-"""The number of Leases for membership."""
+"""The most gateways in a cluster. Each gateway announces itself in one of this many Kubernetes Leases."""
 USAGE_DAYS = 31
-"""Days for which the usage of API keys is shared: enough for monthly quotas. Each day of the month has its own shard,
-and the totals of past months are spread over all of them."""
+"""Days for which gateways share the usage counts of API keys: enough for monthly quotas. Each day of the month has its
+own ConfigMap. The totals of past months are spread over the same ConfigMaps."""
 
 Resource = Literal["configmaps", "secrets"]
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """`count` shards for the keys that begin with one of `prefixes`."""
+    """A group of `count` ConfigMaps or Secrets (shards), over which the keys that begin with one of `prefixes` are
+    spread."""
 
     name: str
     resource: Resource
@@ -36,12 +37,12 @@ class Group:
         return tuple(f"{self.name}-{n}" for n in range(self.count))
 
 
-# The nodes are in one shard, so that a change of many is atomic. It is a Secret, because records contain literal keys
-# and headers.
+# All nodes are in one Kubernetes object, so that a change of several nodes is atomic. That object is a Secret, because
+# nodes may contain API keys and headers.
 NODES = Group("nodes", "secrets", ("nodegate/nodes/",))
 KEY_USAGE = Group("key-usage", "configmaps", ("nodegate/key-usage/",), USAGE_DAYS)
 OTHER = Group("cluster", "secrets", ())
-"""The group of all other keys, such as the cluster secret."""
+"""The Secret for all keys that belong to no other group, such as the key with the cluster's shared secret."""
 GROUPS = (
     NODES,
     Group("api-keys", "secrets", ("nodegate/api-keys/",), 8),
@@ -60,7 +61,7 @@ def _group_of(key: str) -> Group:
 
 
 def shard_of(key: str) -> str:
-    """The shard that holds `key`."""
+    """The name of the shard (one of the registry's ConfigMaps or Secrets) that holds `key`."""
     group = _group_of(key)
     day = _USAGE_DAY.match(key)
     number = int(day[1]) - 1 if day else zlib.crc32(key.encode(errors="surrogatepass"))
@@ -68,7 +69,7 @@ def shard_of(key: str) -> str:
 
 
 def shards_below(prefix: str) -> tuple[str, ...]:
-    """The shards that can hold keys with `prefix`."""
+    """The names of the shards (the registry's ConfigMaps and Secrets) that can hold keys with `prefix`."""
     if _USAGE_DAY.match(prefix):
         return (shard_of(prefix),)
     narrower = (
@@ -78,8 +79,8 @@ def shards_below(prefix: str) -> tuple[str, ...]:
 
 
 def object_name(cluster: str, part: str) -> str:
-    """The name of one of a cluster's objects. A cluster's name has no dot, so the names of two clusters' objects never
-    collide."""
+    """The name of one of a nodegate cluster's Kubernetes objects: `CLUSTER.PART`. Cluster names contain no dot, so the
+    objects of two clusters never collide."""
     return f"{cluster}.{part}"
 
 
@@ -88,8 +89,11 @@ def member_leases(cluster: str) -> tuple[str, ...]:
 
 
 def role_rules(cluster: str) -> list[dict[str, list[str]]]:
-    """The rules of the Role that the gateways need. Objects are created by server-side apply, because Kubernetes cannot
-    restrict a POST to names. The Lease with the cluster's own name is the leader's."""
+    """The rules of the Kubernetes Role that the gateways of `cluster` need.
+
+    Write access is limited to named objects. That works for creation too, because gateways use server-side apply
+    instead of POST. The Lease that is named after the cluster is for leader election.
+    """
     shards = [
         {
             "apiGroups": [""],

@@ -31,8 +31,11 @@ log = logging.getLogger("nodegate.registry")
 
 
 class KubernetesRegistry(Registry):
-    """`ports.Registry` in `keys`. `cache_file` has the nodes as last read. `shared` has all of the cluster's keys, with
-    a copy in `copy_file`, and writes back what Kubernetes loses."""
+    """A node registry in Kubernetes, on top of the key-value store `keys`. `cache_file` keeps the nodes as last read.
+
+    The attribute `shared` gives access to all of nodegate's keys. It keeps a local copy of them in `copy_file`, and
+    writes back what Kubernetes loses.
+    """
 
     def __init__(
         self, keys: KubernetesKeys, clock: Clock, *, cache_file: Path, copy_file: Path | None = None
@@ -71,26 +74,29 @@ class KubernetesRegistry(Registry):
         return self._inventory(self._read_at)
 
     async def changed(self, after: int) -> int:
-        """Wait until the index differs from `after`."""
+        """Wait until the nodes' change counter differs from `after`, and return it."""
         await self._shard.refresh()
         return await self.keys.changed(NODES.shards, after)
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """Create or replace by compare-and-set on their versions, in one write."""
+        """Create or replace `nodes` in one write, and return them with their new versions. Raises Conflict if any
+        node's version is not the stored one."""
         writes = [(PREFIX + node.id, write_record(node).encode(), node.version) for node in nodes]
         versions = await self.shared.put_all(writes)
         return tuple(replace(node, version=version) for node, version in zip(nodes, versions, strict=True))
 
     async def delete(self, node_id: str, version: int) -> None:
-        """Delete by compare-and-set on `version`."""
+        """Delete the node if it has this `version`. Raises NotFound or Conflict."""
         await self.shared.delete(PREFIX + node_id, version=version)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Delete the nodes that were written back after a loss; return their ids."""
+        """Accept a data loss in Kubernetes: delete the lost nodes that the gateways had written back, and return their
+        ids."""
         return await drop_lost_nodes(self.shared)
 
     async def restore(self) -> tuple[str, ...]:
-        """Accept the keys that were written back after a data loss; return the ids of the nodes among them."""
+        """End the alert about a data loss in Kubernetes, keeping what the gateways have written back. Return the ids of
+        the nodes that Kubernetes had lost."""
         return await keep_lost_nodes(self.shared)
 
     def _inventory(self, read_at: Instant) -> Inventory:

@@ -19,31 +19,37 @@ from nodegate.nodes.registry.kubernetes.layout import CLUSTER_LABEL, Resource, o
 
 DATA_KEY = "keys.json.gz"
 FILLED_ANNOTATION = "nodegate/filled"
-"""The annotation with the index at which an empty object first got data. It is an annotation because older releases
-preserve those, but drop unknown fields in the data."""
+"""The annotation that records when an empty ConfigMap or Secret first got data, as the value of its change counter. It
+reveals an object that was emptied and filled again. It is not a field in the data, because older releases drop unknown
+fields but preserve annotations."""
 MAX_BYTES = 2**20 - 1024
 """Kubernetes allows 1 MiB of data in an object."""
 MAX_BYTES_FOR_NEW_KEYS = 900 * 1024
-"""The size up to which a shard accepts new keys. The rest is reserved, so that a node can be drained and an API key
-revoked even when the shard is full."""
+"""The size up to which a ConfigMap or Secret accepts new keys. The rest of Kubernetes' 1 MiB is reserved for changes to
+existing keys, so that a node can still be drained and an API key revoked."""
 WRITE_BYTES_PER_SECOND = 2**20
-"""The write rate limit of one gateway for one shard. It protects etcd, which keeps every version of an object for five
-to ten minutes."""
+"""The rate at which one gateway may write to one ConfigMap or Secret. The limit protects etcd, which keeps every
+version of an object for five to ten minutes."""
 MIN_WRITE_INTERVAL = 0.02
 CHANGE_TIMEOUT = 10.0
-"""Seconds for which a change waits for other writers."""
+"""Seconds for which a write to a ConfigMap or Secret is retried while it conflicts with other writers."""
 WATCH_SECONDS = 30
-"""Seconds per watch, which limits how long a hung one goes unnoticed."""
+"""Seconds after which a Kubernetes watch is ended and started again. This limits how long a hung watch goes
+unnoticed."""
 MIN_WATCH_INTERVAL = 1.0
-"""Seconds between the starts of two watches, in case they fail at once."""
+"""Minimum seconds between the starts of two Kubernetes watches, so that watches that fail at once cause no busy
+loop."""
 
 _METADATA_ONLY = {"Accept": "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json"}
 
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    """A shard's object at the resourceVersion `version`, which is empty if the object does not exist. `identity`
-    changes when the object is replaced, or refilled after it was emptied; it is empty while the object has no data."""
+    """A ConfigMap or Secret of the registry, as last read.
+
+    `version` is its resourceVersion; empty if the object does not exist. `identity` is a string that changes when the
+    object is replaced, or is emptied and filled again; empty while the object has no data.
+    """
 
     version: str
     contents: Contents
@@ -51,9 +57,11 @@ class _Stored:
 
 
 class Shard:
-    """The shard `part` of a cluster. `changed` is called when `contents` or `error` has changed.
+    """One ConfigMap or Secret of the registry, named `CLUSTER.PART`. The callback `changed` is called when the
+    attribute `contents` or `error` has changed.
 
-    All methods raise Unavailable, and Refused for a missing permission."""
+    Methods raise Unavailable, or Refused for a missing permission.
+    """
 
     def __init__(
         self,
@@ -82,7 +90,8 @@ class Shard:
         self._lock = asyncio.Lock()
         self._next_write_at = 0.0
         self.error: NodegateError | None = None
-        """Why the watch has failed; None after any successful read."""
+        """The error with which the Kubernetes watch on this object has last failed. Any successful read resets it to
+        None."""
 
     @property
     def contents(self) -> Contents:
@@ -94,7 +103,7 @@ class Shard:
         return self._stored.identity
 
     def remember(self, contents: Contents) -> None:
-        """Start from the copy of an earlier run."""
+        """Use `contents`, which an earlier run has cached, until the object is first read from Kubernetes."""
         self._stored = _Stored("", contents)
 
     async def create(self) -> None:
@@ -107,15 +116,18 @@ class Shard:
         """Read the object, so that `contents` has every change that was acknowledged before this call."""
         before = self._stored
         found = await self._read(before)
-        # A concurrent read or write may have stored the same or newer contents meanwhile.
+        # Do not overwrite newer contents that a concurrent read or write has stored while this read was waiting.
         if self._stored is before or found.contents.index > self.contents.index:
             self._accept(found)
         self.error = None
 
     async def change(self, edit: Callable[[Contents], Contents], *, use_reserve: bool = False) -> Contents:
-        """Replace the contents with `edit(contents)`, atomically, and return them. `edit` is called again after a
-        concurrent change. Raises what `edit` raises, and Refused if the result is too large; `use_reserve` allows new
-        keys up to the hard limit."""
+        """Atomically replace the object's contents with `edit(contents)`, and return the new contents. After a conflict
+        with another writer, `edit` is called again. Its errors propagate.
+
+        Raises Refused if the result is too large. `use_reserve` lets new keys use the space that is normally kept for
+        changes to existing keys.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + CHANGE_TIMEOUT
         async with self._lock:
@@ -155,8 +167,8 @@ class Shard:
     def _accept(self, stored: _Stored) -> None:
         before = self._stored
         if before.contents.migration and not stored.contents.migration:
-            # The object has lost its migration state in a data loss. Keep it, so that the next write restores it and a
-            # finished migration does not start again.
+            # The object no longer says that a migration from `gateways://` has taken place, so it has lost data. Keep
+            # the known migration state: the next write then restores it, and a finished migration does not start again.
             contents = replace(
                 stored.contents, migration=before.contents.migration, tombstones=before.contents.tombstones
             )
@@ -188,7 +200,8 @@ class Shard:
         return await (await self._api()).create(self._path, "v1", self._kind, self._labels)
 
     async def _write(self, before: _Stored, contents: Contents, *, adds_keys: bool) -> None:
-        """Write the object if it is still as `before`. Raises Conflict otherwise."""
+        """Write `contents` to the ConfigMap or Secret, or raise Conflict if it has changed since `before` was read.
+        Raises Refused if the contents are too large; with `adds_keys`, a lower size limit applies."""
         version = before.version
         text = await asyncio.to_thread(to_json, contents)
         data = await asyncio.to_thread(compress, text)

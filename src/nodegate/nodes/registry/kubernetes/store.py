@@ -1,4 +1,5 @@
-"""The keys in Kubernetes as a `recovery.Store`. Versions are times already, so they serve as stamps."""
+"""Adapts the keys in Kubernetes to `recovery.Store`, the interface for recovering from data loss. Recovery needs the
+time of each key's last change; here a key's version is that time."""
 
 from __future__ import annotations
 
@@ -13,7 +14,8 @@ from nodegate.nodes.registry.recovery.store import Container, Repair, Write, pre
 
 
 class KubernetesStore:
-    """`recovery.Store` on Kubernetes. Each shard is one container, because it can be lost separately."""
+    """The keys in Kubernetes, adapted for data loss recovery (`recovery.Store`). Each ConfigMap or Secret counts as a
+    unit that can be lost separately."""
 
     def __init__(self, keys: KubernetesKeys, clock: Clock) -> None:
         self._keys = keys
@@ -24,7 +26,8 @@ class KubernetesStore:
         self.delete = keys.delete
 
     async def require_own(self) -> None:
-        """Do nothing: the cluster's name is part of the location."""
+        """Do nothing. This store cannot hold another cluster's data, because its objects' names include the cluster's
+        name."""
 
     async def read_consistent(self, prefix: str) -> Listing:
         return await self._keys.below(prefix)
@@ -39,7 +42,7 @@ class KubernetesStore:
         return [Entry(key, value, version) for (key, value, _), version in zip(writes, versions, strict=True)]
 
     async def write_back(self, repairs: Sequence[Repair]) -> None:
-        """Apply the repairs, with one write per shard."""
+        """Write lost changes back to Kubernetes, with one write per ConfigMap or Secret."""
         by_shard: dict[str, list[Repair]] = {}
         for repair in repairs:
             by_shard.setdefault(shard_of(repair.key), []).append(repair)

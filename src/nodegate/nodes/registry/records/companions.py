@@ -1,5 +1,5 @@
-"""Adds companions to the inventory: the gRPC nodes derived from IOTA Rebased nodes that serve both APIs. They are never
-stored, so they always follow their JSON-RPC nodes. Pure."""
+"""Adds a second node, called a *companion*, for the gRPC API of each IOTA Rebased node that serves both JSON-RPC and
+gRPC. Companions are derived on each read and never stored, so they always match their JSON-RPC nodes. Pure."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ MAX_PORT = 65_535
 
 
 def with_companions(inventory: Inventory, settings: Settings) -> Inventory:
-    """The inventory with a gRPC companion for each node that has both APIs, and an error for each companion that cannot
-    be created."""
+    """Return the inventory with an extra node for the gRPC API of each IOTA Rebased node that serves both JSON-RPC and
+    gRPC. If such a node cannot be created, an error is added to the inventory's `faults`."""
     pools = companion_pools(settings)
     if not pools:
         return inventory
@@ -45,7 +45,7 @@ def with_companions(inventory: Inventory, settings: Settings) -> Inventory:
 
 
 def _companion(node: Node) -> Node:
-    """Build the gRPC companion of a JSON-RPC node. Raises ValueError."""
+    """Build the extra node for the gRPC API of `node`, an IOTA Rebased JSON-RPC node. Raises ValueError."""
     if node.paid_plan is not None:
         raise ValueError(
             "both APIs would get the provider's whole quota; add its gRPC as a node with its own limits"

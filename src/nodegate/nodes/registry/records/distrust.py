@@ -1,5 +1,5 @@
-"""Preserves the ownership, probation and drains of third parties' nodes when a restore or a registry move replaces
-their records. Pure."""
+"""Keeps third parties' nodes from gaining trust when the registry is restored from a backup or moved: their ownership,
+probation and drained state are preserved. Pure."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from nodegate.core.access import stopped_by_operator
 def keep_distrust(
     incoming: Collection[Node], replaced: Collection[Node], suspended: Container[str], *, labels: bool
 ) -> Iterator[tuple[Node, str]]:
-    """Yield the records to store instead of `incoming` ones, or in addition to them, each with a description of what it
-    preserves.
+    """Correct the `incoming` nodes, which are about to overwrite the `replaced` ones, so that no third party gains
+    trust. Yield each corrected or additional node to store, with a description of what was preserved.
 
-    A third party's node among the `replaced` ones stays a third party's, and stays drained if an operator has drained
-    it. With `labels`, it also keeps its owner and its probation. The nodes of `suspended` owners are drained.
+    A third party's node stays a third party's, and stays drained if an operator has drained it. With `labels`, it also
+    keeps its owner and its probation. The nodes of `suspended` owners are drained.
     """
     third_parties = [node for node in replaced if node.is_third_party]
     ids = {node.id for node in incoming}
@@ -45,7 +45,8 @@ def keep_distrust(
             what.append("drain")
         if what:
             yield kept, f"the {' and '.join(what)} of the third party {node.id}"
-    # A node of nodegate.toml or of a source has a record only once an operator or an audit has changed it.
+    # Also preserve the drains of nodes from nodegate.toml or service discovery. The registry stores such a node only
+    # once an operator or an audit has changed it, so `incoming` may lack it.
     for known in third_parties:
         if known.id not in ids and known.source is not Source.REGISTRY and stopped_by_operator(known):
             yield replace(known, version=0), f"the drain of the third party {known.id}"

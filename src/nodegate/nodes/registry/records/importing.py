@@ -49,7 +49,8 @@ class ImportStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportStep:
-    """The import of one node: its new state, its `former` state (None if it is new), and the fields that differ."""
+    """The planned import of one node. `node` is its state afterwards, `former` its state before (None if it is new),
+    and `changes` names the fields that differ."""
 
     outcome: ImportStatus
     node: Node
@@ -69,11 +70,12 @@ def import_steps(
     update: bool,
     suspended: Container[str] = (),
 ) -> tuple[ImportStep, ...]:
-    """Plan one step for each of `nodes`, in order. Existing nodes are changed only with `update`.
+    """Plan the import of `nodes`, with one step for each, in order. Existing nodes are changed only with `update`.
 
-    Nodes are matched by id or, if the list has none, by URL. Fields that the list omits keep their values. The nodes of
-    `suspended` owners are drained. Raises BadDocument with the errors of all invalid nodes, keyed by path:
-    `nodes[3].kind`.
+    A node is matched to an existing one by its id, or by its URL if it has no id. Fields that it omits keep their
+    values. The nodes of `suspended` owners are drained.
+
+    Raises BadDocument with the errors of all invalid nodes, each with a path such as `nodes[3].kind`.
     """
     by_id = {node.id: node for node in inventory.nodes}
     by_url = {without_final_slash(node.url): node for node in inventory.nodes}
@@ -107,8 +109,12 @@ def _is_suspended(node: Node, owners: Container[str]) -> bool:
 
 
 def _keeping_trust(known: Node, listed: Node, *, suspended: bool) -> Node:
-    """The `listed` version of a third party's node, with the ownership, owner and suspension of the `known` one
-    preserved. A default in TOML or a null in JSON is not a decision to change those."""
+    """Return the imported (`listed`) version of a third party's node, with the ownership and owner of the existing
+    (`known`) version. If the owner is `suspended`, the import cannot put the node back into service.
+
+    Only an explicitly different ownership turns this off: a TOML default or a JSON null is not a decision to trust the
+    node.
+    """
     if listed.ownership not in {None, Ownership.THIRD_PARTY}:
         return listed
     owner = {name: value for name, value in known.labels.items() if name == OWNER_LABEL}
@@ -119,7 +125,8 @@ def _keeping_trust(known: Node, listed: Node, *, suspended: bool) -> Node:
 def _update_step(known: Node, given: NodeDocument, *, update: bool, suspended: bool) -> ImportStep:
     """Plan the step for an existing node. Raises BadDocument."""
     before = document_of(known)
-    # The entry's only label is the one that parsing has added, so the node keeps its own labels.
+    # If the imported entry's only label is the mark "possibly a third party's", which the list parser has added, add
+    # that mark to the node's existing labels instead of replacing them.
     if given.labels == IN_DOUBT:
         given = given.model_copy(update={"labels": known.labels}).with_trust_labels(IN_DOUBT)
     listed = given.node()
@@ -127,14 +134,15 @@ def _update_step(known: Node, given: NodeDocument, *, update: bool, suspended: b
         listed = _keeping_trust(known, listed, suspended=suspended)
     wanted = document_of(listed)
     if known.key is not None and given.key == known.secret.value:
-        wanted["key"] = known.key  # the same key, given literally
+        wanted["key"] = known.key  # the list spells out the API key that the node already has
     defaults = {name: field.default for name, field in NodeDocument.model_fields.items()}
     changes: dict[str, Any] = {
         name: value
         for name in given.model_fields_set - {"id"}
         if (value := wanted.get(name, defaults[name])) != before.get(name, defaults[name])
     }
-    # A URL names the same node with or without a trailing slash, and earlier releases stored it without.
+    # Ignore a difference in the URL's trailing slash unless the node can be updated. Both forms name the same node, and
+    # earlier releases stored URLs without the slash.
     may_write = update and known.source is Source.REGISTRY
     if not may_write and without_final_slash(listed.url) == without_final_slash(known.url):
         changes.pop("url", None)
@@ -151,7 +159,8 @@ def _update_step(known: Node, given: NodeDocument, *, update: bool, suspended: b
 
 
 def _pool_conflicts(steps: Sequence[ImportStep], inventory: Inventory, settings: Settings) -> list[Fault]:
-    """Errors for nodes that cannot join their pool, either as it is or after the import."""
+    """Errors for imported nodes that cannot join their pool, for example because it holds another kind. Each pool is
+    checked both as it is now and as it will be after the import."""
     incoming = {step.node.id: step.node for step in steps if step.writes}
     before = replace(inventory, nodes=tuple(node for node in inventory.nodes if node.id not in incoming))
     after = replace(before, nodes=(*before.nodes, *incoming.values()))
@@ -167,7 +176,8 @@ def _pool_conflicts(steps: Sequence[ImportStep], inventory: Inventory, settings:
             faults.append(_at(number, Fault(file="list", line=None, key="id", message=message)))
         group = (node.pool, node.kind)
         if group not in checked:  # nodes of the same pool and kind share one result
-            unnamed = replace(node, id="")  # `conflicts` skips a known id, and the node is in `after` already
+            # Blank the id, or `conflicts` would skip the node because the inventory `after` already has it.
+            unnamed = replace(node, id="")
             checked[group] = conflicts(node, before, settings) or conflicts(unnamed, after, settings)
         if (fault := checked[group]) is not None:
             faults.append(_at(number, fault))
@@ -175,7 +185,8 @@ def _pool_conflicts(steps: Sequence[ImportStep], inventory: Inventory, settings:
 
 
 def _with_corrected_labels(listed: Sequence[NodeDocument], inventory: Inventory) -> list[NodeDocument]:
-    """The listed nodes, with their owner labels corrected to the spelling that the gateway's existing nodes use."""
+    """Return the nodes to be imported (`listed`), with their owner labels corrected to the spelling that the nodes in
+    `inventory` use."""
     nodes = [each.node() for each in listed]
     ids = {node.id for node in nodes}
     others = (node for node in inventory.nodes if node.id not in ids)
@@ -211,7 +222,8 @@ def format_of(filename: str) -> Format:
 
 
 def format_nodes(nodes: Iterable[Node], format: Format) -> str:
-    """Format the nodes for `read_list`. JSON and TOML keep all but source and version."""
+    """Format the nodes as a list that can be imported again. JSON and TOML keep every field except `source` and
+    `version`."""
     if format == "plain":
         return "".join(map(_plain_line, nodes))
     documents = [document_of(portable(node)) for node in nodes]

@@ -23,7 +23,8 @@ from nodegate.common.settings.ownership import parse_ownership
 from nodegate.nodes.kinds import adapters, option_faults
 from nodegate.nodes.registry.records.strictjson import strict_json
 
-# Only changes to these fields are validated by the kind, so that a node with an outdated option can still be drained.
+# An update of a node repeats the checks of its kind only if it changes one of these fields. A node with an option that
+# is no longer valid can thus still be drained.
 _KIND_FIELDS = frozenset({"kind", "url", "options"})
 _UNCHANGEABLE = frozenset({"id"})
 
@@ -62,12 +63,13 @@ class NodeDocument(NodeSettings):
         return options
 
     def node(self, **others: Any) -> Node:
-        """Build the node; `others` are fields that the document lacks, such as the version."""
+        """Build a Node from this document. `others` are Node fields that a document does not have, such as
+        `version`."""
         return _node(self, **others)
 
     def with_trust_labels(self, labels: Mapping[str, str]) -> NodeDocument:
-        """A copy with these labels, which mark a third party. If they would exceed `MAX_LABELS`, the copy has the
-        ownership `third-party` instead."""
+        """Return a copy with `labels` added, which mark the node as a third party's. If the node would then have more
+        than `MAX_LABELS` labels, mark it by setting its ownership to `third-party` instead."""
         merged = {**self.labels, **labels}
         if len(merged) > MAX_LABELS:
             return self.model_copy(update={"ownership": Ownership.THIRD_PARTY})
@@ -97,7 +99,8 @@ _NEWER_FIELDS: Mapping[str, object] = {
     "headers": {},
     "key": None,
 }
-"""Fields that are omitted at their defaults, so that an older nodegate can read the record."""
+"""Node fields that older releases do not know, with their defaults. A field that has its default is not stored, so that
+an older release can still read the node."""
 
 
 def _node(given: NodeSettings, **others: Any) -> Node:
@@ -122,8 +125,8 @@ def document_of(node: Node) -> dict[str, Any]:
 
 
 def portable(node: Node) -> Node:
-    """Return the node with its ownership stated explicitly if it is a third party's. The fields that only imply this do
-    not survive every export format and source."""
+    """Prepare a node for export: if a third party runs it, set its `ownership` explicitly. Other fields may imply that
+    ownership, such as the owner label, but not every export format or discovery source preserves them."""
     if node.is_third_party:
         return replace(node, ownership=Ownership.THIRD_PARTY)
     return node
@@ -148,8 +151,12 @@ def new_node(
 
 
 def revise(node: Node, changes: Mapping[str, object]) -> Node:
-    """Apply `changes`, replacing all `options`, keeping source and version. Raises BadDocument, also for a new id.
-    A third party's node becomes trusted only if `changes` state another ownership."""
+    """Return `node` with the fields in `changes` replaced. `options` is replaced as a whole, not merged. The node's
+    source and version stay.
+
+    A third party's node becomes trusted only if `changes` explicitly gives another ownership. Raises BadDocument for
+    invalid values, or for a change of the id.
+    """
     before = document_of(node)
     if "url" in changes:
         before.pop("address", None)  # the pinned address belonged to the old URL
@@ -180,14 +187,15 @@ def revise(node: Node, changes: Mapping[str, object]) -> Node:
 
 
 def kind_faults(node: Node, document: Document, key: KeyPath = ()) -> list[Fault]:
-    """The errors that the node's kind finds; `key` is the node's path in the document."""
+    """Check that the node's kind exists and accepts the node's options, and return the errors. `key` is the node's path
+    in `document`, which gives the errors their location."""
     adapter = adapters().get(node.kind)
     if adapter is None:
         return [document.fault((*key, "kind"), unknown_kind_message(node.kind, adapters()))]
     try:
         messages = option_faults(adapter, node)
     except Malformed:
-        return []  # the kind cannot check the options; the node's probes will report why
+        return []  # the options cannot be checked now; the node's probes will report this error
     faults = []
     for message in messages:
         if option := _option_named_first(message, node.options):
@@ -199,7 +207,8 @@ def kind_faults(node: Node, document: Document, key: KeyPath = ()) -> list[Fault
 
 
 def declared_nodes(settings: Settings, document: Document | None = None) -> tuple[Node, ...]:
-    """`[[nodes]]`, with source FILE. Raises BadDocument for unknown kinds and options, with lines from `document`."""
+    """Build the nodes that the `[[nodes]]` tables of nodegate.toml declare. Raises BadDocument for unknown kinds and
+    options; the errors have line numbers if `document` is given."""
     origin = document or Document(file="nodegate.toml", data={}, lines={})
     nodes = tuple(_node(declared, source=Source.FILE) for declared in settings.nodes)
     faults = [
@@ -211,7 +220,8 @@ def declared_nodes(settings: Settings, document: Document | None = None) -> tupl
 
 
 def _option_named_first(message: str, options: Iterable[str]) -> str:
-    """The option that a kind's error is about: the declared one that it starts with, or else its first word."""
+    """The name of the option that an error `message` is about: the longest of `options` that the message starts with,
+    or else the message's first word. Returns "" if that word cannot be an option's name."""
     declared = [
         name for name in options if name and re.match(rf"{re.escape(name)}(?![A-Za-z0-9_-])", message)
     ]
@@ -239,7 +249,7 @@ class _NodeRecord(NodeDocument):
 def write_record(node: Node) -> str:
     """Serialise as JSON, without the version. Raises BadDocument for what `read_record` would reject."""
     record = {"format": RECORD_FORMAT, **document_of(node), "source": node.source.value}
-    if node.by_owner:  # otherwise omitted, so that an older nodegate can read the record
+    if node.by_owner:  # store it only if true, because older releases reject the field
         record["by_owner"] = True
     validate(_NodeRecord, Document(file=f"node {node.id!r}", data=record, lines={}))
     return json.dumps(record, ensure_ascii=True, allow_nan=False, separators=(",", ":"))

@@ -14,14 +14,17 @@ from nodegate.common.settings import Settings, routes_of
 from nodegate.common.settings.companions import serving_pool
 
 _FILE_NODE_VOTES = 1_000_000
-"""The weight of a node from nodegate.toml in the vote on its pool's default path. Any other node has 1."""
+"""A pool's default path is the one that most of its nodes have. In that count, a node from nodegate.toml counts as this
+many nodes, so that it outvotes all others."""
 
 
 def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str = "node") -> Fault | None:
-    """Why `node` cannot join its pool, None if it can.
+    """Return the reason why `node` cannot join its pool, or None if it can.
 
-    A pool holds one kind, because HAProxy may send a request to any of its nodes. A pool that this node would create
-    must not claim another pool's route. An existing node with the same pool, kind and URL is not checked again."""
+    All nodes of a pool must have one kind, because HAProxy may send a request to any of them. If the node would create
+    a new pool, that pool's default routes must not belong to another pool. A node that already exists with the same
+    pool, kind and URL is not checked again.
+    """
     others = [other for other in inventory.nodes if other.id != node.id]
     known = next((other for other in inventory.nodes if other.id == node.id), None)
     if known is not None and (known.pool, known.kind, known.url) == (node.pool, node.kind, node.url):
@@ -29,7 +32,7 @@ def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str
     node = replace(node, pool=serving_pool(settings, node.pool, node.kind))
     pool = settings.pool(node.pool)
     kinds = Counter(other.kind for other in others if other.pool == node.pool)
-    # In a mixed pool, use the majority's kind: `enforce_pool_kinds` drops the other nodes.
+    # If the pool already mixes kinds, take the most common one: `enforce_pool_kinds` drops nodes of a deviating kind.
     kind = pool.kind or max(kinds, key=kinds.__getitem__, default=None)
     if kind is not None and kind != node.kind:
         return _fault(
@@ -46,7 +49,8 @@ def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str
 
 
 def endpoint_key(node: Node) -> Hashable:
-    """The key under which two ids are the same node. A different API key, or headers, may mean another account."""
+    """A value that is equal for two nodes if they are duplicates: the same endpoint in the same pool. Nodes with
+    different API keys or headers are not duplicates, because they may use different accounts."""
     return (
         node.pool,
         url_host_port(node.url),
@@ -59,7 +63,8 @@ def endpoint_key(node: Node) -> Hashable:
 
 
 def ids_by_endpoint(nodes: Iterable[Node]) -> dict[Hashable, list[str]]:
-    """The ids of `nodes` by `endpoint_key`, except those being removed."""
+    """Group the ids of `nodes` by endpoint, so that duplicates share a list. Nodes that are being removed are left
+    out."""
     names: dict[Hashable, list[str]] = {}
     for node in nodes:
         if node.intent is not Intent.REMOVE:
@@ -68,11 +73,14 @@ def ids_by_endpoint(nodes: Iterable[Node]) -> dict[Hashable, list[str]]:
 
 
 def upstream_paths(nodes: Iterable[Node], before: Mapping[str, str]) -> dict[str, str]:
-    """Each pool's default upstream path, which adds no cost per request: that of nodegate.toml's nodes, or else the
-    most common. The path in `before` is kept while any node has it, because changing it needs a reload."""
+    """Choose each pool's default URL path. Requests to nodes with that path need no extra work in HAProxy.
+
+    A pool keeps its previous default, from `before`, while any node has that path, because a change needs an HAProxy
+    reload. Otherwise it gets the most common path of its nodes from nodegate.toml, or else of all its nodes.
+    """
     counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for node in nodes:
-        if node.key is None:  # a node with a key always has its own path
+        if node.key is None:  # a node with an API key never uses its pool's default path
             weight = _FILE_NODE_VOTES if node.source is Source.FILE else 1
             counts[node.pool][url_path(node.url)] += weight
     chosen = {}
@@ -87,12 +95,18 @@ def upstream_paths(nodes: Iterable[Node], before: Mapping[str, str]) -> dict[str
 def enforce_pool_kinds(
     inventory: Inventory, settings: Settings, before: Mapping[str, str], known: Container[str]
 ) -> tuple[Inventory, dict[str, str]]:
-    """Drop nodes that are not of their pool's kind, each with an error; return the inventory and the kinds by pool.
+    """Drop the nodes whose kind differs from their pool's, adding an error for each. Return the new inventory and each
+    pool's kind. Nodes that are being removed are kept, since they get no requests.
 
-    An externally registered service can name any kind and pool. A pool's kind determines its firewall and how its
-    nodes are compared, so a new node must not change it. In order of precedence, the kind is the one that is in the
-    settings, that nodegate.toml's nodes have, that is `known`, that the pool had `before`, that the registry's own
-    nodes have, or that most nodes have. Nodes being removed are kept, since they do not serve."""
+    Anyone who registers a Consul service can name any kind and pool. Such a node must not change a pool's kind, which
+    determines the pool's firewall and how its nodes are compared. Among competing kinds, the order of preference is:
+    1. the kind in the pool's settings;
+    2. a kind of its nodes from nodegate.toml;
+    3. a kind that this gateway supports (`known`);
+    4. the pool's previous kind, from `before`;
+    5. a kind of its nodes that were added to the registry;
+    6. the kind of most of its nodes.
+    """
     seen: defaultdict[str, dict[str, int]] = defaultdict(dict)
     for (pool, kind), count in Counter(map(attrgetter("pool", "kind"), inventory.nodes)).items():
         seen[pool][kind] = count
@@ -132,7 +146,8 @@ def _fault(file: str, key: str, message: str) -> Fault:
 
 
 def _owned_route(pool: str, present: set[str], settings: Settings) -> tuple[str, str] | None:
-    """A default route of `pool` that another pool already has, with that pool's name."""
+    """If `pool` is new and one of its default routes already belongs to another pool, return that route and the other
+    pool's name; otherwise None. `present` are the pools that have nodes."""
     if pool in present or pool in settings.pools:
         return None
     wanted = routes_of(pool, settings.pool(pool))

@@ -1,7 +1,8 @@
-"""Checkpoints: a counter in the store for each gateway's copy, which the gateway raises after it has seen changes.
+"""Checkpoints, which reveal that the shared store (Consul or Kubernetes) was wiped or rolled back.
 
-If the store has a lower number than the gateway wrote last, it has gone back in time. This does not depend on the
-store's own index, which a restore may move forward.
+A checkpoint is a counter that each gateway keeps in the store, and increments after it has seen changes. If the store
+has a lower number than the gateway last wrote, the store has gone back in time. The store's own change counter cannot
+show that, because restoring a snapshot may increase it.
 """
 
 from __future__ import annotations
@@ -17,11 +18,13 @@ PREFIX = "nodegate/recovery/checkpoints/"
 
 
 class Checkpoint(BaseModel):
-    """The stored value of one gateway's checkpoint.
+    """A counter (`number`) that one gateway keeps in the shared store, to notice if the store is rolled back.
 
-    `gateway` is the writer's name in the cluster, and `at` its time in seconds since the epoch. `joining` is True until
-    the writer has received the cluster's state. `verified_for` has the checkpoint keys of the joining gateways for
-    which the writer has compared the whole store with its copy since they appeared.
+    `gateway` is the writer's name, and `at` the time of writing, in seconds since the epoch. `joining` is True until
+    the writer has received the cluster's state.
+
+    `verified_for` tells joining gateways that the store is complete. It lists their checkpoint keys once the writer has
+    seen them join and then compared the whole store with its local copy.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -34,12 +37,14 @@ class Checkpoint(BaseModel):
 
 
 def parse(value: bytes | str | None) -> Checkpoint:
-    """Parse a checkpoint. A missing or damaged one gets the number 0."""
+    """Parse the JSON of a gateway's checkpoint, its counter in the shared store. A missing or damaged value gives a
+    checkpoint with the number 0."""
     with suppress(ValidationError):
         return Checkpoint.model_validate_json(value or "")
     return Checkpoint()
 
 
 def parse_all(entries: Mapping[str, Entry]) -> dict[str, Checkpoint]:
-    """The checkpoints among these entries, by key."""
+    """Parse the gateways' checkpoints (their counters in the shared store) among `entries`, by key. Other entries are
+    skipped."""
     return {key: parse(entry.value) for key, entry in entries.items() if key.startswith(PREFIX)}

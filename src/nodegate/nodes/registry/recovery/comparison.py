@@ -1,4 +1,5 @@
-"""Compares what is read from the store with the copy, and writes back what the store has lost."""
+"""Compares each read from the shared store (Consul or Kubernetes) with this gateway's local copy of it, and writes back
+what the store has lost."""
 
 from __future__ import annotations
 
@@ -26,9 +27,10 @@ log = logging.getLogger("nodegate.registry")
 
 
 class Comparison:
-    """Checks each read from the store against the copy. A read that lacks no known change costs no further request.
+    """Checks each read from the shared `store` against the gateway's local `copy`, and writes back lost changes. The
+    check needs further requests only if a key is missing or outdated. Methods raise the store's errors.
 
-    `have_new_keys` collects the prefixes below which other writers have created keys. Methods raise the store's errors.
+    The attribute `have_new_keys` collects the key prefixes below which other gateways have created keys.
     """
 
     def __init__(self, store: Store, copy: Copy, report: OpenReport, clock: Clock) -> None:
@@ -37,13 +39,14 @@ class Comparison:
         self._report = report
         self._clock = clock
         self._resolving: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        # The last accepted listing of each prefix, with the copy's `changes` counter at that time.
+        # For each prefix, the last listing that passed the check, and the local copy's change count at that time. The
+        # check is skipped while both stay the same.
         self._accepted: dict[str, tuple[int, Listing]] = {}
         self.have_new_keys: set[str] = set()
 
     async def verified_entry(self, key: str, entry: Entry | None) -> Entry | None:
-        """Return the store's `entry` for `key`. If it lacks a known change, write that back and return the new
-        entry."""
+        """Check `entry`, just read from the shared store for `key`, against the local copy, and return it. If the store
+        has lost a change to the key, write that change back and return the restored entry instead."""
         known = self._copy.get(key)
         copied = {} if known is None else {key: known}
         stored = {} if entry is None else {key: entry}
@@ -52,14 +55,14 @@ class Comparison:
         return (await self._resolve(prefix_of(key))).entries.get(key)
 
     async def verified_listing(self, prefix: str, listing: Listing) -> Listing:
-        """Return the store's `listing` of `prefix`. If it lacks known changes, write those back and return a new
-        listing."""
+        """Check `listing`, just read from the shared store for `prefix`, against the local copy, and return it. If the
+        store has lost changes, write them back and return a new listing instead."""
         changes = self._copy.changes
         if self._accepted.get(prefix) == (changes, listing):
             return listing
         if not await self._accept(self._copy.below(prefix), listing.entries):
             return await self._resolve(prefix)
-        # Only top-level prefixes are remembered, because there are few of them.
+        # Cache the result only for top-level prefixes, such as `nodegate/nodes/`, so that the cache stays small.
         if prefix == prefix_of(prefix):
             self._accepted[prefix] = (changes, listing)
         return listing
@@ -69,8 +72,8 @@ class Comparison:
         await self.verified_listing(prefix, await self._store.read_consistent(prefix))
 
     async def _accept(self, known: Mapping[str, Record], entries: Mapping[str, Entry]) -> bool:
-        """Apply the `entries` to the copy and return True. Return False instead if they may lack one of the `known`
-        changes."""
+        """Update the local copy with `entries` from the shared store, and return True. If one of the `known` keys is
+        missing from `entries` or outdated there, the store may have lost data: change nothing, and return False."""
         for key, record in known.items():
             entry = entries.get(key)
             if entry is None and record.value is not None:
@@ -91,7 +94,8 @@ class Comparison:
         self.remember(entry)
 
     def remember(self, entry: Entry) -> None:
-        """Put an entry that is not outdated into the copy."""
+        """Save an entry from the shared store in the gateway's local copy. The caller must have checked that it is not
+        older than the copy."""
         known = self._copy.get(entry.key)
         container = self._store.container_of(entry.key).id
         if known and (known.value, known.version, known.container) == (entry.value, entry.version, container):
@@ -100,12 +104,15 @@ class Comparison:
         self._copy.set(entry.key, rules.updated(known, entry, stamp, container, self._copy.header.issued + 1))
 
     async def _resolve(self, prefix: str) -> Listing:
-        """Read the keys with `prefix` together with the checkpoint, and write back what is lost."""
+        """Read the keys with `prefix` from the shared store again, to tell lost changes from real deletions. Write back
+        the lost changes, and return a listing that includes them."""
         await self._store.require_own()
         async with self._resolving[prefix_of(prefix)]:
             for _ in range(MAX_ATTEMPTS):
                 known = self._copy.below(prefix)
-                # Another gateway may finish a recovery, or the store may be restored, between any two of these reads.
+                # Read this gateway's checkpoint (the counter that reveals a rollback) both before and after the
+                # listing, and use the lower value. Between any two reads, the store may be rolled back, or another
+                # gateway may finish repairing it.
                 before, _ = await self.read_checkpoint()
                 listing = await self._store.read_consistent(prefix)
                 missing = {
@@ -129,8 +136,12 @@ class Comparison:
         missing: Mapping[str, Container],
         progress: Progress,
     ) -> list[Repair]:
-        """Return the lost changes, and apply the others to the copy. `known` is the copy from before the read, and
-        `missing` has the containers of its keys that are not among the `entries`."""
+        """Compare `entries` from the shared store with the local copy. Return the changes that the store has lost, and
+        apply its newer values and deletions to the copy.
+
+        `known` is the copy as it was before the read. `missing` maps each known key that `entries` lacks to the part of
+        the store that should hold it. `progress` shows whether the store was rolled back.
+        """
         repairs = []
         for key, entry in entries.items():
             record = known.get(key)
@@ -146,8 +157,9 @@ class Comparison:
             if rules.is_lost(record, container, progress):
                 repairs.append(Repair(key=key, value=record.value, stamp=record.stamp, found=None))
             elif self._copy.get(key) is record:
-                # Record a deletion only if a checkpoint was written after the key appeared. Otherwise the key may have
-                # been lost after all, so it is just forgotten, and its writer can restore it.
+                # The key is surely deleted only if the store has a checkpoint (this gateway's counter) from after the
+                # key's creation. Otherwise it may have been lost, so forget it without a tombstone, which lets the
+                # gateway that wrote it restore it.
                 if progress.stored >= record.checkpoint:
                     self._copy.set(key, rules.tombstone(record, self._clock.now()))
                 else:
@@ -155,7 +167,8 @@ class Comparison:
         return repairs
 
     async def read_checkpoint(self) -> tuple[Progress, int]:
-        """Read this gateway's checkpoint. Return its written and stored numbers, and its key's version."""
+        """Read this gateway's checkpoint, the counter in the shared store that reveals a rollback. Return its last
+        written and its stored value, and the version of its key."""
         written = self._copy.header.written
         key = self._copy.checkpoint_key
         entry = (await self._store.read_consistent(key)).entries.get(key)

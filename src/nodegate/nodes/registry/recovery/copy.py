@@ -23,12 +23,14 @@ from nodegate.nodes.registry.recovery.store import prefix_of
 log = logging.getLogger("nodegate.registry")
 
 FILE = "shared-registry.db"
-"""The copy's file name. The file holds secrets, so its name contains `registry.db`, which support bundles leave out."""
+"""The file with the gateway's local copy of the shared keys. It holds secrets, so its name must contain `registry.db`:
+support bundles leave such files out."""
 RETENTION = Seconds(30 * 86_400.0)
-"""Seconds for which tombstones are kept. A copy that has not been used for that long is discarded."""
+"""Seconds for which the local copy of the shared keys remembers deletions. A copy that has not been used for that long
+is discarded."""
 MAX_TOMBSTONES = 10_000
-"""The most tombstones per prefix. The limit is per prefix so that those of expired bans cannot displace those of
-removed nodes."""
+"""The most deleted keys that are remembered per key prefix. The limit is per prefix so that many expired bans cannot
+push out the memory of removed nodes."""
 
 _TABLES = """
     CREATE TABLE header (one INTEGER PRIMARY KEY CHECK (one = 1), document TEXT NOT NULL);
@@ -42,17 +44,18 @@ _TABLES = """
         deleted_at REAL
     );
 """
-# The application id spells "nodc".
+# The format of the SQLite file with the local copy of the shared keys; its application id is "nodc" in ASCII.
 _SPEC = DatabaseSpec(name="copy of the registry", application=0x6E6F6463, schema=1, tables=_TABLES)
 _DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
 
 class Header(BaseModel):
-    """The metadata of a copy of the store at `location`.
+    """The metadata of a gateway's local copy of the shared store that `location` names.
 
-    `id` names this copy's checkpoint key. `issued` is the number of the last checkpoint that was sent, and `written`
-    that of the last one that the store acknowledged, at `written_at`. `peers` has the other copies' checkpoints by key,
-    as read just before the last full comparison.
+    Each copy has a *checkpoint*: a counter in the store, under a key named after `id`, that reveals a rollback.
+    `issued` is the last value that was sent to the store. `written` is the last value that the store acknowledged, at
+    the time `written_at`. `peers` has the other gateways' checkpoints by key, as read just before the whole store was
+    last compared with this copy.
     """
 
     location: str
@@ -64,9 +67,12 @@ class Header(BaseModel):
 
 
 class Copy:
-    """A copy of the records of the store at `location`. It is kept only in memory if `file` is None, or while the file
-    cannot be written; `fault` then has the error. `latest_stamp` is the highest stamp seen, and `changes` counts the
-    changes."""
+    """A gateway's local copy of the keys in the shared store that `location` names, saved in `file` (None: in memory
+    only).
+
+    While the file cannot be written, the copy continues in memory, and `fault` has the error. `latest_stamp` is the
+    latest time of change among all keys seen, in microseconds. `changes` counts the changes to the copy.
+    """
 
     def __init__(self, file: Path | None, location: str) -> None:
         self._file = file
@@ -120,13 +126,15 @@ class Copy:
         self.changes += 1
 
     def clear(self) -> None:
-        """Forget all records, and continue as a new copy with a new id."""
+        """Empty this local copy of the shared keys, and give it a new id, as if the gateway had never read the
+        store."""
         for key in self.below(""):
             self.set(key, None)
         self.header = Header(location=self.header.location)
 
     def prune(self, now: Instant) -> None:
-        """Forget the oldest tombstones."""
+        """Forget deleted keys once they are older than `RETENTION`, or beyond the newest `MAX_TOMBSTONES` of their
+        prefix."""
         for records in self._records.values():
             deleted = [(each.deleted_at, key) for key, each in records.items() if each.deleted_at is not None]
             for count, (deleted_at, key) in enumerate(sorted(deleted, reverse=True)):
@@ -134,7 +142,8 @@ class Copy:
                     self.set(key, None)
 
     async def load(self, now: Instant) -> None:
-        """Read the file. One that cannot be used is logged, and the copy starts empty."""
+        """Load the local copy of the shared keys from its file. The copy starts empty if the file is unreadable, is too
+        old, or belongs to another store."""
         if self._file is None or self._database is None or not self._file.exists():
             return
         try:
@@ -181,7 +190,8 @@ class Copy:
 
 
 async def values_of(file: Path, prefixes: tuple[str, ...]) -> dict[str, bytes]:
-    """The values below `prefixes` in the copy `file`, whichever store it is of. Raises Unavailable."""
+    """Read the keys below `prefixes` from `file`, a gateway's saved copy of the shared keys. It does not matter which
+    store the copy was made from. Raises Unavailable."""
     database = SqliteStore(SqliteFile(file, _SPEC), "registry copy")
     try:
         _, records = await database.transact(_read, write=False)

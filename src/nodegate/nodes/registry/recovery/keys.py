@@ -41,19 +41,25 @@ from nodegate.nodes.registry.recovery.store import (
 log = logging.getLogger("nodegate.registry")
 
 POLL_INTERVAL = 1.0
-"""Seconds between reads of the checkpoints. A gateway updates its own within this time after a change."""
+"""Seconds between reads of the gateways' checkpoints, the counters in the shared store that reveal a rollback. A
+gateway increments its own counter within this time after it has seen a change."""
 MIN_SYNC_INTERVAL = 10.0
-"""Seconds between two reads of all keys while other gateways make changes."""
+"""Minimum seconds between two comparisons of the whole shared store with the local copy. They are this frequent only
+while other gateways make changes."""
 MAX_SYNC_INTERVAL = 60.0
 RENEW_INTERVAL = 86_400.0
-"""Seconds after which a checkpoint is written even without a change, so that it is not deleted as abandoned."""
+"""Seconds after which a gateway rewrites its checkpoint (its counter in the shared store) even without a change, so
+that other gateways do not delete it as abandoned."""
 
 
 class RecoveringKeys:
-    """`ports.KeyValues` on `store`, with a copy in `file` (None: in memory only). Lost changes are reported in the
-    store and written back; a read fails if that is impossible. `follow` must run to keep the checkpoint current.
+    """A key-value store (`ports.KeyValues`) that protects the shared `store` against data loss, using a local copy in
+    `file` (None: in memory only).
 
-    `gateway` and the result of `is_joining` are published in the checkpoint.
+    A read that finds changes missing raises an alert and writes them back, or fails if it cannot.
+
+    Keep `follow` running: it updates this gateway's checkpoint, a counter in the store that reveals a rollback. The
+    checkpoint also tells other gateways this one's name (`gateway`) and whether it `is_joining` the cluster.
     """
 
     def __init__(self, store: Store, clock: Clock, file: Path | None) -> None:
@@ -82,19 +88,19 @@ class RecoveringKeys:
         return self._copy.checkpoint_key
 
     def seed(self, records: Mapping[str, Record]) -> None:
-        """Start from these records if there is no copy yet, as after an upgrade from a release that kept none."""
+        """Provide initial `records` for the local copy of the shared keys. They are used only if no copy exists yet, as
+        after an upgrade from a release that kept none."""
         self._seed = records
 
     async def forget(self) -> None:
-        """Discard the copy, because the store is another cluster's."""
+        """Discard the local copy of the shared keys, so that nothing is written back from it. Use this when the gateway
+        is switched to another cluster's store."""
         await self._load()
         self._copy.clear()
         await self._copy.save()
 
     async def close(self) -> None:
         await self._copy.close()
-
-    # Reads and writes
 
     async def get(self, key: str) -> Entry | None:
         """Read a key; None if it does not exist."""
@@ -111,8 +117,8 @@ class RecoveringKeys:
         return await self.verified(prefix, await self._store.below(prefix, index=index, wait=wait))
 
     async def verified(self, prefix: str, listing: Listing) -> Listing:
-        """Return the store's `listing` of `prefix`. If it lacks known changes, write those back and return a new
-        listing."""
+        """Check `listing`, just read from the shared store for `prefix`, against the local copy, and return it. If the
+        store has lost changes, write them back and return a new listing instead."""
         await self._load()
         if not is_copied(prefix):
             return listing
@@ -123,12 +129,12 @@ class RecoveringKeys:
         return (await self.put_all([(key, value, version)]))[0]
 
     async def put_all(self, writes: Sequence[Write]) -> tuple[int, ...]:
-        """Write the keys as `Store.write` does, and return their versions. The changes are saved to the copy's file
-        before this returns."""
+        """Write the keys by compare-and-set, and return their new versions. Whether that is atomic depends on the
+        underlying store. The changes are also saved to the local copy's file before this returns."""
         await self._load()
         if any(is_copied(key) and not self._copy.exists(key) for key, _, _ in writes):
-            # A checkpoint comes first, so that the restore of an earlier snapshot cannot be mistaken for a deletion of
-            # the new keys.
+            # Increment this gateway's checkpoint (its counter in the store) before creating keys. If an earlier
+            # snapshot is restored later, the lower counter shows that the new keys were lost, not deleted.
             await self.write_checkpoint()
         entries = await self._store.write(writes, self._next_stamp())
         copied = [entry for entry in entries if is_copied(entry.key)]
@@ -150,14 +156,14 @@ class RecoveringKeys:
         await self.write_checkpoint()
         await self._store.delete(key, version=version)
         current = self._copy.get(key)
-        # Store no tombstone if the key has been created again meanwhile.
+        # Mark the key as deleted in the local copy, unless it has been created again meanwhile.
         if known is not None and (current is None or current.stamp == known.stamp):
             self._copy.set(key, rules.tombstone(known, self._clock.now()))
             await self._copy.save()
 
     def _next_stamp(self) -> int:
-        """The stamp for the next change, from a hybrid logical clock: it is later than all that this gateway has seen,
-        even if its clock is behind."""
+        """The timestamp for the next write, in microseconds. It is later than every timestamp that this gateway has
+        seen, even if its clock is behind (a hybrid logical clock)."""
         return max(int(self._clock.now() * 1e6), self._copy.latest_stamp + 1)
 
     async def _load(self) -> None:
@@ -177,7 +183,8 @@ class RecoveringKeys:
             self._loaded = True
 
     async def sync(self) -> None:
-        """Compare all keys with the copy."""
+        """Compare the whole shared store with the local copy: write back what the store has lost, and take over its
+        newer changes."""
         await self._load()
         self._synced_at = asyncio.get_running_loop().time()
         peers = (await self._store.read_consistent(checkpoints.PREFIX)).entries
@@ -189,26 +196,24 @@ class RecoveringKeys:
         self._copy.prune(retention_time(self._clock))
         await self._copy.save()
 
-    # Checkpoints
-
     async def read_checkpoints(self) -> dict[str, Checkpoint]:
-        """All gateways' checkpoints, by key."""
+        """Read all gateways' checkpoints (the counters that reveal a rollback) from the shared store, by key."""
         await self._load()
         return checkpoints.parse_all((await self._store.read_consistent(checkpoints.PREFIX)).entries)
 
     async def write_checkpoint(self) -> None:
-        """Write a checkpoint, which certifies that the store has every change that this gateway has seen. If the store
-        has gone back in time, recover it first."""
+        """Increment this gateway's checkpoint: a counter in the shared store, which certifies that the store has every
+        change that this gateway has seen. If the store has been rolled back, first write the lost changes back."""
         await self._load()
         wanted = self._copy.header.issued + 1
         for prefix in sorted(self._comparison.have_new_keys):
-            # Verify new keys first. If they have been lost since they were seen, the checkpoint would make that look
-            # like a deletion.
+            # Check that newly seen keys are still in the store before incrementing the counter. If they were lost
+            # meanwhile, the higher counter would make that loss look like a deletion.
             await self._comparison.read_and_verify(prefix)
             self._comparison.have_new_keys.discard(prefix)
         for _ in range(MAX_ATTEMPTS):
             if self._copy.header.written >= wanted:
-                return  # a concurrent call has done it
+                return  # a concurrent call has already written the checkpoint
             progress, version = await self._comparison.read_checkpoint()
             with suppress(Conflict):
                 if progress.went_back:
@@ -219,7 +224,8 @@ class RecoveringKeys:
         raise Unavailable("this gateway's checkpoint in the registry keeps changing")
 
     async def _advance(self, stored: int, version: int) -> None:
-        """Replace the checkpoint that has the number `stored` and this `version`. Raises Conflict."""
+        """Write the next number to this gateway's checkpoint, its counter in the shared store. `stored` is the
+        counter's current value there, and `version` the version of its key. Raises Conflict if the key has changed."""
         header = self._copy.header
         changes = self._copy.changes
         number = max(header.issued, stored) + 1
@@ -242,7 +248,9 @@ class RecoveringKeys:
         return (await put_own(self._store, self.checkpoint_key, value, version)).version
 
     async def _recover(self) -> None:
-        """Write back everything, then the checkpoints. Raises Conflict if the caller must start again."""
+        """Repair the shared store after a rollback: write back all lost keys, and then the gateways' checkpoints (the
+        counters that reveal a rollback). Raises Conflict if a concurrent change means that the caller must start
+        again."""
         await self._store.require_own()
         async with self._recovering:
             progress, version = await self._comparison.read_checkpoint()
@@ -252,16 +260,17 @@ class RecoveringKeys:
             peers = self._copy.header.peers
             self._verified_for = frozenset()
             await self.report.add(())
-            # Keep the checkpoint's low number until the recovery is complete. Rewriting it gives a new version, which
-            # reveals a second loss during the recovery.
+            # Rewrite the checkpoint with its rolled-back number, which stays until the recovery is complete. The write
+            # gives the key a new version, so a second loss during the recovery makes the final compare-and-set fail.
             version = await self._put_checkpoint(progress.stored, version)
             await self.sync()
             await self._advance(progress.stored, version)
             await self._restore_checkpoints(peers)
 
     async def _restore_checkpoints(self, peers: Mapping[str, str]) -> None:
-        """Write back the other gateways' checkpoints, now that the store again has all changes that they certify.
-        Otherwise a gateway that is currently stopped would mistake later deletions for a loss."""
+        """After a recovery, write back the other gateways' checkpoints (their counters in the store), given in `peers`
+        by key. Otherwise a gateway that is now stopped would later find its counter too low, and mistake real deletions
+        for a data loss."""
         entries = (await self._store.read_consistent(checkpoints.PREFIX)).entries
         for key, value in peers.items():
             entry = entries.get(key)
@@ -277,7 +286,8 @@ class RecoveringKeys:
         }
 
     async def follow(self) -> None:
-        """Run `maintain` until cancelled."""
+        """Check the shared store for data loss every `POLL_INTERVAL` seconds, until cancelled. Errors are shown in
+        `faults`."""
         while True:
             try:
                 await self.maintain()
@@ -288,7 +298,9 @@ class RecoveringKeys:
             await asyncio.sleep(POLL_INTERVAL)
 
     async def maintain(self) -> None:
-        """Keep the copy, the checkpoint and `report` current, and respond to joining gateways."""
+        """Do one round of upkeep: read any data loss report, update this gateway's checkpoint (its counter in the
+        store), and delete the checkpoints of long-absent gateways. Compare the whole store with the local copy if that
+        is due, or if a new gateway is joining."""
         await self._load()
         header = self._copy.header
         written = header.written
@@ -312,7 +324,7 @@ class RecoveringKeys:
         for key, peer in found.items():
             if (
                 peer.at < retention_time(self._clock) - RETENTION - RENEW_INTERVAL
-            ):  # that gateway would discard its copy as too old by now
+            ):  # delete the checkpoint of a gateway that has been away so long that it would discard its local copy
                 with suppress(NotFound, Conflict):
                     await self._store.delete(key, version=entries[key].version)
 
@@ -325,7 +337,8 @@ class RecoveringKeys:
         return age >= MAX_SYNC_INTERVAL
 
     async def read_report(self) -> Report | None:
-        """Finish any recovery, and return the open report."""
+        """Write back anything that the shared store has lost. Then return the report of the data loss that awaits an
+        operator's decision, or None if there is none."""
         await self.write_checkpoint()
         await self.sync()
         self.report.update(await self._store.get(report.KEY))

@@ -1,4 +1,5 @@
-"""A reported loss as operators see it, and their decisions about it."""
+"""Describes a data loss in the shared store to operators, and carries out their decision to keep or drop the recovered
+data."""
 
 from __future__ import annotations
 
@@ -15,8 +16,8 @@ from nodegate.nodes.registry.recovery.store import NODES_PREFIX, ROOT, prefix_of
 
 
 def describe_loss(keys: RecoveringKeys, store: str) -> Loss | None:
-    """Describe the open report of a data loss for operators; None if there is none. `store` is the store's name in the
-    message."""
+    """Build the operators' alert about a data loss in the shared store; None unless a loss awaits their decision.
+    `store` is the name to use in the message, such as "Kubernetes"."""
     if keys.report.current is None:
         return None
     counts = Counter(prefix_of(key).removeprefix(ROOT).rstrip("/") for key in keys.report.current.keys)
@@ -33,7 +34,8 @@ def describe_loss(keys: RecoveringKeys, store: str) -> Loss | None:
 
 
 async def keep_lost_nodes(keys: RecoveringKeys) -> tuple[str, ...]:
-    """Close the report, and return the ids of the nodes that the store had lacked."""
+    """End the alert about a data loss, keeping everything that was written back. Return the ids of the nodes that the
+    shared store had lost."""
     await keys.read_report()
     nodes = _lost_nodes(keys.report.older_values())
     await keys.report.close()
@@ -41,7 +43,8 @@ async def keep_lost_nodes(keys: RecoveringKeys) -> tuple[str, ...]:
 
 
 async def drop_lost_nodes(keys: RecoveringKeys) -> tuple[str, ...]:
-    """Delete the nodes that the store had lacked, close the report, and return their ids. Access rules stay."""
+    """End the alert about a data loss, and delete the lost nodes that were written back; return their ids. Other
+    recovered keys, such as access rules, are kept."""
     await keys.read_report()
     nodes = _lost_nodes(keys.report.older_values())
     await revert(keys, {NODES_PREFIX + node: None for node in nodes})
@@ -50,7 +53,8 @@ async def drop_lost_nodes(keys: RecoveringKeys) -> tuple[str, ...]:
 
 
 async def revert(keys: RecoveringKeys, values: Mapping[str, bytes | None]) -> None:
-    """Replace written-back keys with these values (None: delete), except those that somebody changes meanwhile."""
+    """Undo the recovery of some keys after a data loss, by setting them to `values` (None: delete the key). A key that
+    somebody has changed since it was written back is left alone."""
     for key, value in values.items():
         entry = await keys.get(key)
         if not keys.report.is_as_written_back(key):

@@ -15,8 +15,11 @@ from nodegate.nodes.registry.recovery.store import MAX_ATTEMPTS, Repair, Store, 
 
 
 class OpenReport:
-    """The open report of a data loss, as stored for all gateways. `current` is the report as last read, or None;
-    `changed` is set when it changes. Methods raise the store's errors."""
+    """Reads and writes the report of a data loss that awaits an operator's decision. It is kept in the shared `store`,
+    so that all gateways see it. Methods raise the store's errors.
+
+    `current` is the report as last read, or None. The event `changed` is set when the report changes.
+    """
 
     def __init__(self, store: Store, copy: Copy, clock: Clock) -> None:
         self._store = store
@@ -27,7 +30,8 @@ class OpenReport:
         self.changed = asyncio.Event()
 
     def older_values(self) -> dict[str, bytes | None]:
-        """What the store had before the write-back, for the reported keys that have not been changed since."""
+        """For each key that was written back after the data loss, the value that the store had before that (None: the
+        key was missing). Keys that have been changed since are left out."""
         if not self.current:
             return {}
         return {key: each.older for key, each in self.current.keys.items() if self.is_as_written_back(key)}
@@ -41,14 +45,14 @@ class OpenReport:
         return known.stamp <= lost.stamp and known.value != lost.older
 
     async def close(self) -> None:
-        """End the alert on all gateways."""
+        """Delete the report from the shared store, which ends the data loss alert on all gateways."""
         with suppress(NotFound):
             await self._store.delete(report.KEY)
         self.update(None)
 
     async def add(self, repairs: Sequence[Repair]) -> None:
-        """Open the report if necessary, and add the repairs. Call this before writing them back, so that no write-back
-        happens without an alert."""
+        """Add lost changes (`repairs`) to the data loss report, creating it if necessary. Call this before writing the
+        changes back, so that nothing is written back without an alert."""
         stamped = [(repair, self._found_stamp(repair)) for repair in repairs]
         for _ in range(MAX_ATTEMPTS):
             entry = await self._store.get(report.KEY)
@@ -63,13 +67,15 @@ class OpenReport:
         raise Unavailable("the report of the registry's data loss keeps changing")
 
     def _found_stamp(self, repair: Repair) -> int:
-        """The stamp of the stored entry that the repair replaces; 0 if there is none."""
+        """The timestamp of the outdated entry that the store has instead of the lost change `repair`; 0 if it has no
+        entry, or one without a timestamp."""
         if repair.found is None:
             return 0
         return self._store.stamp_of(repair.found) or 0
 
     def update(self, entry: Entry | None) -> None:
-        """Update `current` from the report's `entry` in the store; None means that there is no report."""
+        """Set `current` from `entry`, the data loss report as just read from the shared store. None means that there is
+        no report."""
         if entry != self._entry:
             self._entry = entry
             self.current = None if entry is None else report.decode(entry.value)

@@ -1,5 +1,5 @@
-"""The record of a data loss. It is in the store, so that every gateway raises the alert until an operator decides.
-Pure."""
+"""The report of a data loss in the shared store (Consul or Kubernetes). The report is itself a key in that store, so
+that every gateway raises an alert until an operator decides what to keep. Pure."""
 
 from __future__ import annotations
 
@@ -21,30 +21,33 @@ class _Model(BaseModel):
 
 
 class LostKey(_Model):
-    """One key that was written back: the `older` value that the store had (None if it lacked the key), and the `stamp`
-    of the restored change."""
+    """One key that was written back after a data loss. `older` is the value that the store had instead, or None if it
+    lacked the key. `stamp` is the time of the restored change, in microseconds."""
 
     older: bytes | None
     stamp: int
 
 
 class Report(_Model):
-    """The report of a data loss. `at` is when it was detected, in seconds since the epoch. `keys` is empty if no change
-    that a gateway knows of was lost, or if the report was too large or damaged; `complete` is False in the latter
-    cases."""
+    """The report of a data loss, which was detected `at` this time in seconds since the epoch.
+
+    `keys` lists the keys that were written back; it may be empty if no gateway knew of a lost change. If the report was
+    too large or damaged, `keys` is empty and `complete` is False.
+    """
 
     at: float
     keys: dict[str, LostKey] = {}
     complete: bool = True
 
     def including(self, repairs: Iterable[tuple[Repair, int]]) -> Report:
-        """Add these repairs, each with the stamp of what it replaces."""
+        """Return this report with lost changes added. Each comes with the timestamp of the outdated entry that the
+        store had instead."""
         keys = dict(self.keys)
         for repair, found_stamp in repairs:
             known = keys.get(repair.key)
             if known is not None and found_stamp <= known.stamp:
-                # This repair replaces an earlier write-back by a gateway with an older copy, so the original `older`
-                # value stays.
+                # The store's value is itself a write-back, by a gateway whose copy was less recent. Keep the `older`
+                # value that is already in the report: it is what the store had right after the loss.
                 keys[repair.key] = LostKey(older=known.older, stamp=max(known.stamp, repair.stamp))
             else:
                 older = None if repair.found is None else repair.found.value

@@ -19,11 +19,12 @@ NOT_COPIED = (
     "nodegate/usage/",
     "nodegate/validators/",
 )
-"""The prefixes that are left out of the copy: recovery's own keys, and keys that change often and that gateways keep
-republishing from their own state."""
+"""Key prefixes that gateways leave out of their local copy, and so never write back: the keys for recovery itself, and
+keys that change often and that gateways republish anyway."""
 NODES_PREFIX = "nodegate/nodes/"
 STORE_MARKER = f"{NODES_PREFIX}.store"
-"""The key that identifies Consul's data set. It must not be written back, because its absence reveals a loss."""
+"""The key whose value identifies the data in Consul. Recovery must never write it back, because its absence is what
+reveals a data loss."""
 
 MAX_ATTEMPTS = 10
 """The most attempts at an operation that conflicts with concurrent writers."""
@@ -34,8 +35,9 @@ Write = tuple[str, bytes, int | None]
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """A part of the store that can be lost by itself, such as a Kubernetes object. `id` changes when it is replaced,
-    and is empty while it is missing. `stamp` is that of its latest change, if the store has one."""
+    """A part of the shared store that can be lost separately, such as one Kubernetes object. `id` changes when the part
+    is replaced, and is empty while the part is missing. `stamp` is the time of its latest change in microseconds, if
+    the store records that."""
 
     id: str
     stamp: int | None = None
@@ -43,7 +45,9 @@ class Container:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Repair:
-    """A lost change: `value` (None: a deletion) with its original `stamp`. `found` is what the store has instead."""
+    """A change that the shared store has lost, and that is to be written back. `value` is the key's right value, or
+    None if the key was deleted. `stamp` is the time of the original change. `found` is the entry that the store has
+    instead."""
 
     key: str
     value: bytes | None
@@ -59,21 +63,23 @@ class Store(Protocol):
 
     @property
     def location(self) -> str:
-        """The name of the store's data set. A copy that was made of another location is not used."""
+        """A name for this store, such as `kubernetes/NAMESPACE/NAME`. A gateway ignores a saved copy of the keys that
+        was made under another name."""
 
     async def get(self, key: str) -> Entry | None:
-        """As `KeyValues.get`."""
+        """Read a key; None if it does not exist."""
 
     async def below(
         self, prefix: str, *, index: int | None = None, wait: Seconds = MAX_BLOCKING_WAIT
     ) -> Listing:
-        """As `KeyValues.below`."""
+        """List the keys with `prefix`; with an `index`, first wait up to `wait` seconds for a change."""
 
     async def delete(self, key: str, *, version: int | None = None) -> None:
-        """As `KeyValues.delete`."""
+        """Delete the key if it has this `version` (None: any). Raises NotFound or Conflict."""
 
     async def require_own(self) -> None:
-        """Raises Refused if the store has another cluster's data, to which nothing must be written back."""
+        """Raise Refused if the store has another cluster's data, so that this gateway's keys are never written into
+        it."""
 
     async def read_consistent(self, prefix: str) -> Listing:
         """List the keys with `prefix`, with every change that was acknowledged before this call."""
@@ -82,20 +88,24 @@ class Store(Protocol):
         """The prefixes in use, such as `nodegate/nodes/`. Keys with an `excluded` prefix need not be read."""
 
     async def write(self, writes: Sequence[Write], stamp: int) -> Sequence[Entry]:
-        """Write by compare-and-set, with `stamp` unless the store assigns stamps itself. Raises Conflict."""
+        """Write the keys by compare-and-set, and return their new entries; raises Conflict. `stamp` is the time of
+        change to store with them, in microseconds. A store that assigns such times itself ignores it."""
 
     async def write_back(self, repairs: Sequence[Repair]) -> None:
-        """Apply the repairs with their stamps, except to keys that have changed since they were read."""
+        """Write lost changes back with their original timestamps. Skip any key that has changed since the loss was
+        detected."""
 
     def stamp_of(self, entry: Entry) -> int | None:
-        """The entry's stamp; None if it was written without one: by hand, or by nodegate 0.4.0 or older."""
+        """The time at which the entry was written, in microseconds. None if no time was stored, because the entry was
+        written by hand or by nodegate 0.4.0 or older."""
 
     def container_of(self, key: str) -> Container:
-        """The key's container, as last read."""
+        """The state, as last read, of the part of the store that holds `key`, such as one Kubernetes object."""
 
 
 async def put_own(store: Store, key: str, value: bytes, version: int) -> Entry:
-    """Write one of recovery's own keys, whose stamp does not matter. Raises Conflict."""
+    """Write one of the keys that recovery uses for its own bookkeeping, if it has this `version`; otherwise raise
+    Conflict. Such keys need no timestamp."""
     return (await store.write([(key, value, version)], 0))[0]
 
 

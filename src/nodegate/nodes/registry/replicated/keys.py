@@ -38,14 +38,16 @@ from nodegate.nodes.registry.records.node import read_records, write_record
 T = TypeVar("T")
 
 POLL_INTERVAL = 1.0
-"""Seconds between polls of an apparently unchanged file, so that damage is noticed."""
+"""Seconds between reads of the replica's SQLite file while waiting for a change. The file is read even if it seems
+unchanged, so that damage is noticed."""
 MAX_CHANGE_BYTES = 4 * 2**20
 """Bytes of values after which a batch of changes ends, so that it fits into a response."""
 TOMBSTONE_TTL = Seconds(30 * 86_400.0)
 VERSIONS_PER_MS = 1000
-"""A version is epoch milliseconds times this, plus the file's `part`, so that gateways generate distinct versions."""
+"""A key's version is the time in milliseconds since the epoch, times this factor, plus a random number below it that is
+fixed per replica (the column `part`). That number keeps different gateways' versions distinct."""
 
-# `value` is NULL for a tombstone; `number` is this replica's sequence number, in order of arrival.
+# In the table `keys`, `value` is NULL for a deleted key. `number` orders the changes by their arrival at this replica.
 _TABLES = """
     CREATE TABLE state (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -68,15 +70,19 @@ _LATER_TABLES = (
     "CREATE TABLE IF NOT EXISTS outdated (version INTEGER NOT NULL, noticed INTEGER NOT NULL)",
 )
 OUTDATED_FOR = Seconds(7 * 86_400.0)
-"""Seconds after which an outdated replica counts as current again, if it has not met a newer one."""
-# The application id spells "nodk".
+"""A replica that was offline for so long that it may have missed deletions is marked as outdated. The mark expires
+after this many seconds if no newer replica has been contacted by then."""
+# The format of the replica's SQLite file; its application id is "nodk" in ASCII.
 _FORM = DatabaseSpec(name="registry", application=0x6E6F646B, schema=1, tables=_TABLES, has_reserve=True)
 
 
 @dataclass(frozen=True, slots=True)
 class KeyChange:
-    """The latest change of a key; a `value` of None is a deletion. `seen` is its version vector: each gateway's latest
-    version of the key that the writer knew of, including this one. It is empty if unknown."""
+    """The latest change of a key; a `value` of None is a deletion.
+
+    `seen` is a version vector, or empty if unknown. For each gateway, it has that gateway's latest version of the key
+    that was known to the writer of this change. It includes this change's own `version`.
+    """
 
     key: str
     value: bytes | None
@@ -86,7 +92,8 @@ class KeyChange:
 
 @dataclass(frozen=True, slots=True)
 class LostChange:
-    """The value that a concurrent change has overwritten, and the one that replaced it; None is a deletion."""
+    """The outcome of two gateways changing a key concurrently: the value `lost` was overwritten by the value `kept`.
+    None stands for a deletion."""
 
     key: str
     lost: bytes | None
@@ -94,8 +101,12 @@ class LostChange:
 
 
 class ReplicatedKeys(SqliteStore):
-    """`ports.KeyValues` in the file at `path`, which is created on first use. `on_write` gets the keys of each local
-    write, and `on_lost` each overwritten concurrent change."""
+    """This gateway's replica of the shared key-value store (`ports.KeyValues`), in the SQLite file at `path`, which is
+    created on first use.
+
+    The callback `on_write` is called with the keys of each local write. `on_lost` is called when another gateway's
+    change overwrites a value that its writer had not seen.
+    """
 
     def __init__(self, path: Path, clock: Clock) -> None:
         self.path = path.absolute()
@@ -109,8 +120,8 @@ class ReplicatedKeys(SqliteStore):
         return await self.transact(lambda db: _get(db, key), write=False)
 
     async def check(self) -> None:
-        """Raise Unavailable if the file is damaged, and otherwise restore its reserve of disk space. A missing file is
-        not created."""
+        """Raise Unavailable if the replica's file is damaged. Otherwise, renew the disk space that is reserved for
+        writing on a full disk. Does nothing if the file does not exist yet."""
         if self.path.exists():
             await self.get("")
 
@@ -125,7 +136,7 @@ class ReplicatedKeys(SqliteStore):
         return await self.transact(lambda db: _listing(db, prefix), write=False)
 
     async def changed(self, prefix: str, after: int) -> int:
-        """Wait until the index of the keys below `prefix` differs from `after`, then return it."""
+        """Wait until the change counter of the keys below `prefix` differs from `after`, and return it."""
         return await self.next_index(lambda db: _index(db, prefix), after, POLL_INTERVAL)
 
     async def put(self, key: str, value: bytes, *, version: int | None = None) -> int:
@@ -163,10 +174,9 @@ class ReplicatedKeys(SqliteStore):
 
         return await self.transact(with_tables)
 
-    # Replication
-
     async def changes(self, after: int, limit: int) -> tuple[tuple[KeyChange, ...], int]:
-        """Up to `limit` changes after sequence number `after` (latest per key, oldest first), and the last number."""
+        """Return up to `limit` changes that reached this replica after its sequence number `after`, oldest first. Only
+        the latest change of each key is included. Also return the sequence number to pass as `after` next time."""
 
         def work(db: sqlite3.Connection) -> tuple[tuple[KeyChange, ...], int]:
             found = db.execute(
@@ -214,8 +224,8 @@ class ReplicatedKeys(SqliteStore):
         return applied
 
     async def outdated(self) -> int:
-        """Check whether this replica has been offline for longer than tombstones last, and so may have missed
-        deletions. Return the newest version that it had at that point, or 0 if it is current.
+        """Check whether this replica was offline for longer than deletions are remembered, and so may have missed some.
+        If so, return the newest version that it had when it went offline; otherwise 0.
 
         Call this at startup, before any write.
         """
@@ -232,8 +242,12 @@ class ReplicatedKeys(SqliteStore):
         return await self._write(work)
 
     async def discard(self, *, keep: Collection[str], outdated: int) -> list[str]:
-        """Delete this replica's outdated keys that a newer replica lacks, and return them. `keep` has the newer
-        replica's keys. `outdated` is its result of the method `outdated`, which this replica adopts."""
+        """Catch up on deletions that this replica missed during a long time offline: delete its keys from before that
+        time that are not in `keep`, the keys of a newer replica. Return the deleted keys.
+
+        `outdated` is the version up to which the newer replica may itself have missed deletions, or 0. It now applies
+        to this replica too.
+        """
         now = self._clock.now()
 
         def work(db: sqlite3.Connection) -> list[str]:
@@ -294,7 +308,8 @@ def _put(db: sqlite3.Connection, key: str, value: bytes | None, expected: int | 
 
 
 def _seen(db: sqlite3.Connection, key: str, version: int) -> tuple[int, ...]:
-    """The version vector of the key at `version`; empty if a release without vectors has written it."""
+    """The stored version vector of `key`: which gateways' versions its writer knew of. Empty if the vector does not
+    belong to `version`, because an older release that keeps no vectors wrote that version."""
     row = db.execute("SELECT seen FROM vectors WHERE key = ?", (key,)).fetchone()
     if row is None:
         return ()
@@ -305,7 +320,8 @@ def _seen(db: sqlite3.Connection, key: str, version: int) -> tuple[int, ...]:
 
 
 def _is_concurrent(change: KeyChange, version: int) -> bool:
-    """True if the writer of `change` is known not to have seen `version`."""
+    """True if `change` was written without knowledge of the key's `version`, according to the change's version vector.
+    False if it has no vector."""
     part = version % VERSIONS_PER_MS
     return bool(change.seen) and all(each % VERSIONS_PER_MS != part or each < version for each in change.seen)
 
@@ -315,7 +331,8 @@ def _store(db: sqlite3.Connection, change: KeyChange) -> None:
     value = change.value
     version = change.version
     db.execute("INSERT OR REPLACE INTO vectors VALUES (?, ?)", (key, json.dumps(change.seen)))
-    # The index is never below a version, because watchers compare their version with it.
+    # Increment the replica's change counter, and raise it to at least this version, because callers that wait for
+    # changes compare a key's version with the counter.
     db.execute("UPDATE state SET latest = max(latest + 1, ?)", (version,))
     db.execute(
         "INSERT OR REPLACE INTO keys VALUES (?, ?, ?, (SELECT latest FROM state))", (key, value, version)
@@ -326,7 +343,8 @@ NODES_PREFIX = "nodegate/nodes/"
 
 
 class ReplicatedRegistry(Registry):
-    """`ports.Registry` in `keys`, below `nodegate/nodes/`."""
+    """A node registry that is replicated among the gateways. It stores each node below `nodegate/nodes/` in `keys`,
+    this gateway's replica."""
 
     def __init__(self, keys: ReplicatedKeys, clock: Clock) -> None:
         self.keys = keys
@@ -346,21 +364,23 @@ class ReplicatedRegistry(Registry):
         return Inventory(nodes=nodes, index=listing.index, read_at=read_at, faults=faults)
 
     async def changed(self, after: int) -> int:
-        """Wait until the index differs from `after`."""
+        """Wait until the nodes' change counter differs from `after`, and return it."""
         return await self.keys.changed(NODES_PREFIX, after)
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """Create or replace by compare-and-set on their versions, in one transaction."""
+        """Create or replace `nodes` in one transaction, and return them with their new versions. Raises Conflict if any
+        node's version is not the stored one."""
         entries = [(f"{NODES_PREFIX}{node.id}", write_record(node).encode(), node.version) for node in nodes]
         versions = await self.keys.put_all(entries)
         return tuple(replace(node, version=version) for node, version in zip(nodes, versions, strict=True))
 
     async def delete(self, node_id: str, version: int) -> None:
-        """Delete by compare-and-set on `version`."""
+        """Delete the node if it has this `version`. Raises NotFound or Conflict."""
         await self.keys.delete(f"{NODES_PREFIX}{node_id}", version=version)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Accept this replica as the cluster's state, by calling `on_confirm`. No nodes are dropped."""
+        """Handle an operator's confirmation that this gateway's replica is the cluster's true state, by calling the
+        callback `on_confirm`. No nodes are dropped, so the result is empty."""
         self.on_confirm()
         return ()
 

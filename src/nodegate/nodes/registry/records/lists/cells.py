@@ -26,7 +26,8 @@ _COUNTS = frozenset(
     }
 )
 _OTHER_NUMBERS = frozenset({"weight", "tier", "port", "max_conns", "max_connections"})
-"""Other numeric fields. A cell that is not clearly a whole number is left unchanged, for the field's own validation."""
+"""Numeric columns that are parsed leniently: a cell that is not clearly a whole number is left unchanged, and is
+checked later with the rest of the node."""
 
 _PRICE = re.compile(r"([^\d\s.,-]*)\s*(\d(?:[\d\s.,'\u2019]*\d)?)\s*([^\d\s.,/]*)")
 _GROUPED = r"(?:\d{{1,18}}|[1-9]\d{{0,2}}(?:[{}\s'\u2019_]\d{{3}}){{1,5}})"
@@ -38,7 +39,8 @@ _NOTATIONS = {
 
 
 def parse_cells(entry: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
-    """Return the entry with its booleans and numbers parsed, and an error message for each invalid one, by name."""
+    """Parse the booleans and numbers in `entry`, one row of a node list. Return the row with the parsed values, and
+    error messages by column name."""
     cells = dict(entry)
     errors = {}
     has_currency = any(normalise_name(name) == "currency" and value for name, value in entry.items())
@@ -76,7 +78,8 @@ def _boolean(text: str, *, marks: bool) -> bool:
 
 
 def _readings(text: str) -> dict[str, Decimal]:
-    """The values that `text` can mean, by decimal separator."""
+    """The numbers that `text` can mean, keyed by the decimal separator that is assumed ("." or ","). For example,
+    "1,500" is 1500 with "." and 1.5 with ","."""
     readings = {}
     for point, syntax in _NOTATIONS.items():
         if match := syntax.fullmatch(text):
@@ -93,8 +96,8 @@ def _count(text: str) -> int:
     readings = {point: int(value) for point, value in _readings(text).items() if value == int(value)}
     if not readings:
         raise ValueError(f"write a whole number, not {without_login(text)[:80]!r}")
-    # "100.000" may mean a hundred or a hundred thousand. "100,000" is unambiguous, because nobody writes a hundred that
-    # way.
+    # Reject "100.000", which may mean a hundred or a hundred thousand. Accept "100,000" as a hundred thousand, because
+    # nobody writes a hundred that way.
     if len(set(readings.values())) > 1 and "." in text:
         raise _ambiguous(text, readings)
     return max(readings.values())

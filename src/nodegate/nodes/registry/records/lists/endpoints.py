@@ -1,7 +1,9 @@
-"""Turns an upstream's URLs, headers and login into a node's fields, with `{key}` in place of its secret. Pure.
+"""Converts the URLs, headers and login of an upstream in another gateway's configuration to a node's fields. The
+upstream's secret becomes the node's API key, and is replaced by the placeholder `{key}`. Pure.
 
-A variable that holds only the key becomes the reference `env:NAME`, which the gateway resolves. All others are expanded
-here. An upstream is rejected if a secret from a variable would remain in a field that node listings show.
+An environment variable that holds only the API key is not expanded: it becomes the reference `env:NAME`, which the
+gateway resolves later. All other variables are expanded here. An upstream is rejected if a secret from a variable would
+remain in a field that node listings show.
 """
 
 from __future__ import annotations
@@ -47,8 +49,8 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """An endpoint with its variables resolved. Its secret is either the literal `key`, or in the environment variable
-    `reference`."""
+    """An upstream's URL and headers, with environment variables expanded and `{key}` in place of its secret. Either
+    `key` is the secret itself, or `reference` names the environment variable that holds it."""
 
     url: str = field(repr=False)
     headers: Mapping[str, str] = field(repr=False)
@@ -62,8 +64,11 @@ class Access:
 
 
 def resolve(endpoint: Endpoint, variables: Variables) -> Access:
-    """Expand an endpoint's variables, and separate its secret. Raises UnusableUpstream. Errors that involve no variable
-    are left for the node's validation."""
+    """Expand the environment variables in an upstream's URL, headers and login, and replace its secret with `{key}`.
+
+    Raises UnusableUpstream if the upstream cannot become a node. Values that come from no variable are not fully
+    checked here, but later with the rest of the node.
+    """
     _check_scheme(variables.expanded(endpoint.url))
     reference = _reference(endpoint, variables)
     names = variables.names_in(endpoint.url, *endpoint.headers.values(), *endpoint.login)
@@ -87,7 +92,8 @@ def resolve(endpoint: Endpoint, variables: Variables) -> Access:
 
 
 def websocket_url(text: str, access: Access, variables: Variables) -> str:
-    """The WebSocket URL of a resolved endpoint. Raises UnusableUpstream."""
+    """Expand the environment variables in `text`, an upstream's WebSocket URL, and replace the API key from `access`
+    with `{key}`. Raises UnusableUpstream if the result is invalid or would show a secret."""
     expanded = [name for name in variables.names_in(text) if name != access.reference]
     variables.require(expanded)
     url = _masked(variables.expanded(text, access.reference), access, variables)
@@ -105,16 +111,17 @@ def websocket_url(text: str, access: Access, variables: Variables) -> str:
 
 
 def _check_scheme(url: str) -> None:
-    """Reject a shorthand such as `alchemy://KEY`. This precedes the check for unset variables, because setting those
-    would not help."""
+    """Raise UnusableUpstream for a provider shorthand such as `alchemy://KEY`. Call this before reporting unset
+    environment variables, because setting them would not make such a URL usable."""
     scheme, found, _ = url.lower().partition("://")
     if found and re.fullmatch(r"[a-z+]{2,20}", scheme) and scheme not in {"http", "https"}:
         raise UnusableUpstream(f"{scheme}:// needs to be replaced with the node's http or https URL")
 
 
 def _reference(endpoint: Endpoint, variables: Variables) -> str:
-    """The variable that holds only the key; "" if there is none."""
-    # The user name is no key, although Infura repeats it in the path.
+    """The name of the environment variable that holds the endpoint's API key and nothing else; "" if there is none.
+    Raises UnusableUpstream if the endpoint has more than one secret."""
+    # A variable with the login's user name is not an API key, even though Infura's URLs repeat it in the path.
     account = variables.names_in(*endpoint.login[:1])
     possible = [name for name in _single_words(endpoint.url, variables) if name not in account]
     possible += variables.names_in(*endpoint.headers.values())
@@ -128,13 +135,15 @@ def _reference(endpoint: Endpoint, variables: Variables) -> str:
         return secrets.pop()
     if len(set(possible)) != 1 or endpoint.login or credentials:
         return ""
-    # A single candidate is taken as the key whatever its name, unless the URL has a key elsewhere.
+    # Only one variable could be the API key. Accept it whatever its name, unless another part of the URL looks like a
+    # key.
     key = extract_key({"url": variables.expanded(endpoint.url)}).get("key")
     return possible[0] if key is None or variables.value_of(possible[0]) in key else ""
 
 
 def _single_words(url: str, variables: Variables) -> Iterator[str]:
-    """The variables that `{key}` can stand for: those within one segment of the path, or one parameter."""
+    """Yield the environment variables in `url` that could hold an API key: those after the host whose value is within
+    one path segment or query parameter, or whose name suggests a secret."""
     for name, position in variables.found_in(url):
         before = variables.expanded(url[:position])
         separators = "&" if "?" in before else "/?"
@@ -144,7 +153,8 @@ def _single_words(url: str, variables: Variables) -> Iterator[str]:
 
 
 def _with_key(access: Access) -> Access:
-    """Move the first credential in the headers, or else in the URL, to the key."""
+    """Return `access` with its first credential moved to the field `key`, and replaced by `{key}`. Headers are searched
+    before the URL."""
     for name, value in access.headers.items():
         if is_secret_header(name, value):
             key = value.split()[-1]
@@ -156,8 +166,11 @@ def _with_key(access: Access) -> Access:
 
 
 def _without_secrets(access: Access, expanded: list[str], variables: Variables) -> Access:
-    """Replace any secret from the `expanded` variables with `{key}`, and validate the result. This is done here because
-    the node's own validation would quote the secret in its errors."""
+    """Replace with `{key}` any secret that the `expanded` environment variables have put into `access`, and validate
+    the result. Raises UnusableUpstream.
+
+    Validation cannot be left to the node's model, because its error messages would quote the secret.
+    """
     access = replace(access, url=_masked(access.url, access, variables))
     try:
         checked_node_url(access.url)
@@ -178,7 +191,7 @@ def _without_secrets(access: Access, expanded: list[str], variables: Variables) 
 
 
 def _masked(url: str, access: Access, variables: Variables) -> str:
-    """The URL with `{key}` wherever it repeats the key."""
+    """Return `url` with the placeholder `{key}` wherever its path or query contains the API key of `access`."""
     key = access.key or variables.value_of(access.reference)
     host = _PAST_HOST.match(url)
     if not (host and key):
@@ -186,14 +199,16 @@ def _masked(url: str, access: Access, variables: Variables) -> str:
     rest = url[host.end() :]
     if len(key) >= MIN_KEY_CHARS:
         rest = rest.replace(key, KEY)
-    elif KEY in access.url:  # a short key also occurs by chance, so it must be a whole segment or value
+    elif KEY in access.url:
+        # A short API key may also occur by chance, so replace it only as a whole path segment or query value.
         rest = re.sub(rf"(?<![^/=]){re.escape(key)}(?![^/?&])", KEY, rest)
     return host[0] + rest
 
 
 def _possible_keys(url: str, expanded: list[str], variables: Variables) -> list[str]:
-    """The long path segments and query values that came from variables, and so may be keys. They need not look random:
-    a URL is usually kept in a variable because it is secret."""
+    """The parts of `url` that may be API keys: long path segments and query values that came from the `expanded`
+    environment variables. They count even if they do not look random, because a URL is usually kept in a variable for
+    being secret."""
     parts = urlsplit(url)
     words = [*parts.path.split("/"), *(each.partition("=")[2] for each in parts.query.split("&"))]
     return [
@@ -205,7 +220,8 @@ def _possible_keys(url: str, expanded: list[str], variables: Variables) -> list[
 
 
 def _check_hidden(access: Access, expanded: list[str], variables: Variables) -> None:
-    """Raises UnusableUpstream if the valid URL of `access` still has a secret of the `expanded` variables."""
+    """Raise UnusableUpstream if `access.url` still shows a secret that came from one of the `expanded` environment
+    variables. The URL must be valid."""
     parts = urlsplit(access.url)
     account = access.key.partition(":")[0] if ":" in access.key else ""
     second_key = split_key(parts, lambda word: looks_secret(word) or bool(_random_runs(word)))[1]

@@ -25,7 +25,7 @@ BACKUP_TIER = 2
 """The tier for servers marked as a backup or fallback."""
 
 NOT_HTTP = "they are not complete http or https URLs"
-"""The default reason why a part of a list is `Unusable`."""
+"""The default reason that is shown for list entries that cannot become nodes."""
 
 _APIS = ("uri", "node", "node_url", "endpoint", "api", "api_url", "rpc", "rpc_url", "service")
 _ALIASES: Mapping[str, Sequence[str]] = {
@@ -35,7 +35,8 @@ _ALIASES: Mapping[str, Sequence[str]] = {
     "pool": ("group", "backend"),
     "maxconn": ("max_conns", "max_connections"),
 }
-"""Aliases of each field. Some mean other things in other lists, so they apply only if the value fits."""
+"""The names that other tools' node lists use for each of nodegate's fields. Such a name may also mean something else,
+so it counts only if its value suits the field."""
 
 _WEBSOCKETS = (WEBSOCKET_URL, "ws_url", "websocket", "ws", "wss")
 _HOSTS = ("host", "hostname", "address", "ip", "ip_address", "domain", "fqdn", "server")
@@ -45,7 +46,8 @@ _HOST_PORT = re.compile(r"(?:\[[0-9A-Fa-f:]+\]|[A-Za-z0-9_.-]+):([0-9]{1,5})(?:/
 def fields_of(
     entry: Mapping[str, object] | str, kinds: Container[str] = (), default_kind: str | None = None
 ) -> tuple[dict[str, object], tuple[str, ...]]:
-    """Map an entry to NodeDocument's fields, without validation; also return the names that have no field."""
+    """Translate one entry of a node list to the fields of `NodeDocument`, without validating them. Also return the
+    entry's field names that have no equivalent. `kinds` are the known kinds of node."""
     if isinstance(entry, str):
         return {"url": url_of(entry.strip())}, ()
     labels = {normalise_name(name): str(name) for name in entry}
@@ -76,18 +78,19 @@ def fields_of(
 
 
 def _from_status_row(given: dict[str, object]) -> None:
-    """Adapt a row of `nodes list --json`. Its `address` is only the one that was seen last, so `pinned_address` is used
-    instead."""
+    """Adapt `given`, a row of `nodegate nodes list --json`, for import, in place. The row's `address` is only the IP
+    address that was seen last, so it is replaced by the configured `pinned_address`."""
     given["address"] = given.pop("pinned_address", "")
     if given.get("effective_ownership") == Ownership.THIRD_PARTY:
         given["ownership"] = given.pop("effective_ownership")
 
 
 def trust_labels(unread: Mapping[str, object], fields: Mapping[str, object]) -> tuple[str, Mapping[str, str]]:
-    """Look for a sign of a third party among an entry's `unread` values, which map to no field. Return that value's
-    name, and the labels that mark the node as a third party's.
+    """Check whether an entry of a node list hints that a third party runs the node. `unread` are the entry's values
+    that match no node field, and `fields` are those that do.
 
-    Both are empty if there is no such sign, or if the node's `fields` (from `fields_of`) settle its ownership.
+    Returns the name of the value with the hint, and the labels that mark the node as a third party's. Both are empty if
+    there is no hint, or if `fields` already settle the ownership.
     """
     labels = fields.get("labels")
     has_owner = isinstance(labels, Mapping) and not says_no(labels.get(OWNER_LABEL, ""))
@@ -103,8 +106,8 @@ def trust_labels(unread: Mapping[str, object], fields: Mapping[str, object]) -> 
 
 
 def _owner_in(name: str, text: str) -> str:
-    """The owner in a column such as `volunteer`, or in a pair `volunteer=NAME` among other words; "" if there is
-    none."""
+    """Extract a node's owner from one cell of a node list; "" if it names none. Either the column's `name` resembles
+    `volunteer`, or the cell's `text` contains `volunteer=NAME`."""
     if pair := re.search(rf"\b{OWNER_LABEL}\s*=([^,;]+)", text, re.IGNORECASE):
         name, text = OWNER_LABEL, pair[1]
     is_owners_column = resembles(normalise_name(name).removeprefix("labels_"), OWNER_LABEL)
@@ -114,8 +117,8 @@ def _owner_in(name: str, text: str) -> str:
 
 
 def repeated_trust_name(names: Iterable[object]) -> str | None:
-    """The first of `names` that repeats the field for the ownership, the owner or the labels; None if none does. Its
-    value would hide the earlier one."""
+    """Find a column that appears twice among `names` and that decides a node's trust: the ownership, the owner label or
+    the labels. Return its name, or None. Such a duplicate is an error, because its value would hide the first one."""
     seen = set()
     for name in names:
         if (field := normalise_name(name)) in seen:
@@ -126,7 +129,8 @@ def repeated_trust_name(names: Iterable[object]) -> str | None:
 
 
 def split_by_url(entry: Mapping[str, object] | str) -> tuple[list[Mapping[str, object] | str], list[str]]:
-    """Split a chain's entry into one per URL; also return the values that are not complete HTTP URLs."""
+    """Split a list entry that has several URLs, as in a public list of chains, into one entry per URL. Also return the
+    values that were skipped because they are not complete HTTP URLs."""
     if isinstance(entry, str):
         return [entry], []
     urls = ("url", *_ALIASES["url"])
@@ -136,7 +140,8 @@ def split_by_url(entry: Mapping[str, object] | str) -> tuple[list[Mapping[str, o
     )
     if name is None:
         return [entry], []
-    # Such an entry's name is that of the chain, so it must not become the id of all its nodes.
+    # An entry with several URLs is named after its chain. Rename that field, so that it does not become the id of every
+    # node.
     common = {
         f"{other} of the chain" if normalise_name(other) in names else other: value
         for other, value in entry.items()
@@ -178,7 +183,8 @@ def _value(name: str, value: object) -> object:
 
 
 def _labels(given: dict[str, object]) -> dict[str, str]:
-    """Remove the labels from `given` and return them: a mapping, a cell of `NAME=VALUE` pairs, or a column each."""
+    """Remove a node's labels from the list entry `given`, and return them. They may be written as a mapping, as one
+    cell of `NAME=VALUE` pairs, or as one column per label."""
     found = given.get("labels")
     if isinstance(found, str):
         with suppress(ValueError):  # other lists have plain tags under `labels`
@@ -200,7 +206,8 @@ def _websocket_option(given: dict[str, object]) -> dict[str, object]:
 
 
 def _fields_for(given: Mapping[str, object]) -> Iterable[str]:
-    """The fields to look for. `key` is an API key only if the URL or headers have a placeholder for it."""
+    """The node fields to look for in the list entry `given`. The field `key` is included only if the URL or the headers
+    have the placeholder `{key}`; otherwise a column of that name is not an API key."""
     has_key = any(KEY in str(given.get(name)) for name in ("url", "headers"))
     return (field for field in NodeDocument.model_fields if field != "labels" and (field != "key" or has_key))
 
@@ -226,20 +233,22 @@ def _fits(field: str, name: str, value: object, kinds: Container[str]) -> bool:
 
 
 def _by_host(given: dict[str, object]) -> dict[str, object]:
-    """Build the URL from separate host and port fields, which are removed from `given`."""
+    """Remove the separate host and port fields from the list entry `given`, and return them joined as the field `url`.
+    Returns no field if there is no host."""
     name = next((name for name in _HOSTS if name in given), None)
     if name is None:
         return {}
     host = str(given.pop(name))
     if "port" not in given:
         return {"url": host}
-    # Spreadsheets export a column with gaps as floats.
+    # Drop a trailing ".0": spreadsheets export a numeric column with empty cells as floats.
     port = str(given.pop("port")).removesuffix(".0")
     return {"url": f"{bracketed(host)}:{port}"}
 
 
 _AMBIGUOUS_FIELDS = {"methods", "price", "currency"}
-"""Provider fields whose names mean other things in other lists; they apply only if the value is valid."""
+"""Provider settings whose names may mean something else in other tools' node lists. Such a column is used only if its
+value is valid for the setting."""
 
 
 def _provider(given: dict[str, object]) -> dict[str, object]:
@@ -266,8 +275,8 @@ def _is_true(value: object) -> bool:
 
 
 class Entry(NamedTuple):
-    """One node of a list: fields under the list's own names, or just a URL. `line` counts from 1. `file` is
-    given if the list may span several."""
+    """One entry of a node list, before validation. `value` is a URL, or a mapping with the field names that the list
+    uses. `line` counts from 1. `file` is set if the list may span several files."""
 
     value: Mapping[str, object] | str
     line: int
@@ -275,19 +284,21 @@ class Entry(NamedTuple):
 
 
 class Unusable(NamedTuple):
-    """A part of a list that cannot become a node. `reason` completes the phrase "ignored, because". Neither field may
-    contain a secret."""
+    """A part of a node list that cannot become a node. It is reported as "ignored, because REASON: NAME", so neither
+    `name` nor `reason` may contain a secret."""
 
     name: str
     reason: str = NOT_HTTP
 
 
 class Listing(NamedTuple):
-    """A parsed list, before validation.
+    """A parsed node list, before validation.
 
-    `entries` are in their original order. `ignored` names what else the input contains, and `unusable` what cannot
-    become a node. `kind` is the default that the format implies. `shared` are the top-level values beside the list,
-    which apply to all entries.
+    - `entries` are the nodes, in their original order.
+    - `ignored` names the fields and settings that nodegate has no use for.
+    - `unusable` are the parts that cannot become nodes.
+    - `kind` is the default kind of node that the list's format implies.
+    - `shared` are the top-level values outside the list of nodes, which apply to all entries.
     """
 
     entries: Sequence[Entry]

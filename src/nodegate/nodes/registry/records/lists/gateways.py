@@ -29,8 +29,11 @@ _NO_RPC = "they have no EVM JSON-RPC over HTTP"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
-    """An upstream at `path` in its file. `fields` has a node's further fields, and `rest` the keys that have no
-    equivalent. `refusal` says why it cannot become a node, if that is known without its endpoint."""
+    """An upstream in another gateway's configuration file, found at the key path `path`.
+
+    `fields` has its settings that map to node fields, apart from the URL and credentials in `endpoint`. `rest` has the
+    settings without an equivalent. `refusal` is the reason why it cannot become a node, if that is already known.
+    """
 
     path: KeyPath
     endpoint: Endpoint
@@ -43,7 +46,8 @@ class Upstream:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewayFile:
-    """Another gateway's file. `kind` is the default for its nodes, and `syntax` that of its variables."""
+    """The parsed configuration file of another gateway, such as eRPC. `kind` is the default kind for its nodes.
+    `syntax` is the pattern that matches environment variables in it."""
 
     name: str
     line_of: Callable[[KeyPath], int | None]
@@ -70,8 +74,8 @@ def gateway_file(
 
 
 def _is_settings(data: Mapping[str, Any], name: str) -> bool:
-    """Whether a file without upstreams holds a gateway's own settings. Its `host` and `port` would otherwise be taken
-    for a node's."""
+    """True if `data`, from a file `name` without upstreams, seems to be another gateway's general settings. Without
+    this test, that gateway's own `host` and `port` would be imported as a node."""
     if data.keys() & {"kind", "id", "name"} or any(
         isinstance(value, str) and "://" in value for value in data.values()
     ):
@@ -135,7 +139,8 @@ def _erpc(data: Mapping[str, Any]) -> Iterator[Upstream]:
             rpc = _table(rest.pop("jsonRpc", None))
             architecture = rest.pop("type", None)
             tags = _list(rest, "tags")
-            if tags == [_ERPC_FALLBACK_TAG]:  # it is imported, so it must not be reported as ignored
+            # Remove the tag so that it is not reported as ignored: it is imported, as the backup tier.
+            if tags == [_ERPC_FALLBACK_TAG]:
                 del rest["tags"]
             yield Upstream(
                 path=(*project_path, *path),
@@ -242,4 +247,5 @@ _READERS: tuple[tuple[str, Pattern[str], Callable[[Mapping[str, Any]], Iterator[
     ("evm", TEMPLATE, _nodecore),
     ("beacon", TEMPLATE, _dugtrio),
 )
-"""Each gateway's reader, with the default kind of its nodes and the syntax of its variables."""
+"""One entry per supported gateway: the default kind of its nodes, the pattern of its environment variables, and the
+function that finds the upstreams in its configuration."""

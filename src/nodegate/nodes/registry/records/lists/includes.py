@@ -20,7 +20,7 @@ _NOT_FOUND = "these included files do not exist here; import them one by one"
 
 
 class Files(Protocol):
-    """Access to a main file's includes."""
+    """Reads the files that a dshackle configuration includes. `main` is the path of its top-level file."""
 
     @property
     def main(self) -> PurePath: ...
@@ -35,8 +35,8 @@ class Files(Protocol):
 def with_includes(
     main: GatewayFile, disk: Files | None, variables: Variables
 ) -> tuple[list[GatewayFile], list[Unusable]]:
-    """`main` and each file that it includes, once, and the includes that cannot be followed. Without `disk`, none
-    is followed. Raises BadDocument."""
+    """Follow the includes of the configuration file `main`, recursively. Return `main` and each included file once, and
+    the includes that cannot be followed. If `disk` is None, no include is followed. Raises BadDocument."""
     if disk is None:
         return [main], [Unusable(name, _NOT_FOLLOWED) for name in main.includes]
     files = [main]
@@ -62,9 +62,12 @@ def with_includes(
 
 
 def _places(name: PurePath, main_folder: PurePath, own_folder: PurePath) -> Iterator[PurePath]:
-    """The paths at which to look for an included file. dshackle resolves a relative name in the folder of its main
-    file. An absolute name is often a path inside a container into which that folder is mounted, so its suffixes are
-    tried too."""
+    """Yield the paths at which to look for the included file `name`.
+
+    A relative name is tried in `main_folder`, as dshackle does, and then in `own_folder`, that of the including file.
+    An absolute name is often a path inside a container that mounts `main_folder`, so its trailing parts are also tried
+    below that folder.
+    """
     yield main_folder / name
     if not name.is_absolute():
         yield own_folder / name

@@ -42,8 +42,8 @@ MAX_ALIAS_VALUES = 1_000_000
 """Limits what YAML aliases may add: a few lines of them can expand beyond the available memory."""
 
 
-# eRPC expands variables before it parses its file, so they can occur where YAML allows no braces: `{chainId: ${ID}}`.
-# Two private-use characters replace those braces during parsing.
+# eRPC expands environment variables before it parses its file, so the file may not be valid YAML: `{chainId: ${ID}}`.
+# To parse it anyway, the braces of each `${NAME}` are temporarily replaced by two private-use Unicode characters.
 _BRACED_VARIABLE = re.compile(r"\$\{(\w+)\}")
 _HIDDEN_BRACES = "$\ue000\\1\ue001"
 _HIDDEN_VARIABLE = re.compile("\\$\ue000(\\w+)\ue001")
@@ -146,7 +146,8 @@ def _count_values(node: yaml.Node, known: dict[int, int]) -> int:
 
 
 def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) -> Listing:
-    """Extract the list from `data`. `lines` returns the items' line numbers for a key (None: a top-level list)."""
+    """Extract the node list from parsed JSON or YAML `data`. The callback `lines` returns the line numbers of the
+    list's items; it gets the key that holds the list, or None if the document itself is the list."""
     name: str | None = None
     ignored: tuple[str, ...] = ()
     shared: list[tuple[str, str]] = []
@@ -236,8 +237,8 @@ def read_table(text: str, file: str) -> Listing:
 
 
 def _named_cells(names: list[str], cells: list[str]) -> dict[str, str]:
-    """Map a row's cells to their column names. A column without a name is dropped, unless its cell seems to mark a
-    third party."""
+    """Map a CSV row's cells to their column names. A cell in a column without a name is dropped, unless its text
+    suggests that a third party runs the node."""
     return {
         name or f"column {number}": cell
         for number, (name, cell) in enumerate(zip(names, cells, strict=False), start=1)
@@ -254,7 +255,8 @@ def _header(lines: list[str]) -> tuple[str, int | None]:
     for number, line in enumerate(lines[:20], start=1):
         for delimiter in DELIMITERS:
             cells = [cell.strip('" ') for cell in line.split(delimiter)]
-            # The line is the header if one of its cells names an address column, which a dummy value reveals.
+            # The line is the header if it names a column for the node's address. To test that, fill every column with a
+            # dummy address, and see whether such a row yields a URL.
             if "url" in fields_of(dict.fromkeys(cells, "192.0.2.1:1"))[0]:
                 return delimiter, number
     return ",", None
@@ -285,12 +287,14 @@ def has_servers(text: str) -> bool:
 
 
 def read_servers(text: str, file: str) -> Listing:
-    """Parse all `server` lines; parameters without a node field go into `ignored`. Raises BadDocument."""
+    """Parse the `server` lines of an HAProxy or nginx configuration as nodes. Parameters that match no node field are
+    named in the result's `ignored`. Raises BadDocument."""
     listing = _nginx(text) if _NGINX.search(text) else _haproxy(text, file)
     servers = [(fields, line) for fields, line, _ in listing.entries if not isinstance(fields, str)]
     if not any("weight" in fields for fields, _ in servers):
         return listing
-    # The default weight is 1 in both programs, but 100 here, which would invert the ratios.
+    # Some servers have a weight, so give the others the weight 1, the default in HAProxy and nginx. With nodegate's
+    # default of 100 they would outweigh the weighted ones.
     return listing._replace(entries=[Entry({"weight": 1, **fields}, line) for fields, line in servers])
 
 
@@ -365,7 +369,8 @@ def _server(address: str, words: Iterable[str]) -> tuple[dict[str, object], list
 
 
 def _bracketed(address: str) -> str:
-    """Normalise an HAProxy address, in which the port follows the last colon even without brackets."""
+    """Convert an HAProxy server address to `HOST:PORT`, with brackets around an IPv6 host. HAProxy needs no brackets:
+    it takes whatever follows the last colon as the port."""
     host, colon, port = re.sub(r"^(?:ipv[46]|tcp[46]?)@", "", address).rpartition(":")
     if not colon:
         return address

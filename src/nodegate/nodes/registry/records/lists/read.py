@@ -116,14 +116,18 @@ READERS: Mapping[Form, Callable[[str, str], Listing | GatewayFile]] = {
     "servers": read_servers,
     "plain": _read_plain,
 }
-"""All formats but TOML, which is nodegate's own and is parsed like nodegate.toml."""
+"""The parser for each format of node list. TOML is absent because it is nodegate's own format, and is parsed like
+nodegate.toml."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeList:
-    """The nodes of a list. `document` has their line numbers; `ignored` names input that no node field can hold, and
-    `left_out` what cannot become a node. `notes` are warnings about loaded nodes, such as that one may be a third
-    party's."""
+    """The validated nodes of a node list.
+
+    `document` has their line numbers. `ignored` names the list's fields that nodegate has no use for. `left_out` are
+    the entries that cannot become nodes. `notes` are warnings about loaded nodes, for example that a third party may
+    run one.
+    """
 
     nodes: tuple[NodeDocument, ...]
     document: Document
@@ -133,11 +137,11 @@ class NodeList:
 
     @property
     def unusable(self) -> tuple[str, ...]:
-        """The names of what is left out."""
+        """The names of the list's entries that cannot become nodes."""
         return tuple(each.name for each in self.left_out)
 
     def reasons(self) -> list[str]:
-        """A sentence for each reason why something is left out."""
+        """Messages about the list's entries that cannot become nodes: one per reason, naming the affected entries."""
         names: dict[str, list[str]] = {}
         for name, reason in self.left_out:
             names.setdefault(reason, []).append(name)
@@ -156,8 +160,8 @@ class _SpreadDocument(Document):
 
 
 class _Doubt(NamedTuple):
-    """A sign that an entry may be a third party's node. `number` is the entry's index, `key` the suspicious field, and
-    `labels` make the node untrusted."""
+    """A hint that a third party may run one node of a list. `number` is the node's position in the list, and `key` the
+    field with the hint. `labels` are to be added to the node, to mark it as untrusted."""
 
     number: int
     key: str
@@ -187,12 +191,15 @@ def read_list(
     environ: Mapping[str, str] | None = None,
     disk: Files | None = None,
 ) -> NodeList:
-    """Parse the nodes in `text`, in order. `file` is used in messages and to detect the format; `kind` and `pool` are
-    defaults. Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, duplicate ids, and
-    entries of which none can be used.
+    """Parse and validate the node list in `text`. `file` is its name, for messages and for detecting the format. `kind`
+    and `pool` are defaults for its nodes.
 
-    For another gateway's file, variables are expanded from `environ`, and includes are read from `disk`. Give these
-    only for a file that the operator has named in a command, because its author could otherwise obtain local secrets.
+    Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, and duplicate ids. It is also
+    an error if the list has entries, but none is usable.
+
+    In another gateway's configuration, variables are expanded from `environ`, and includes are read from `disk`. Pass
+    those two only for a file that the operator has named in a command, because they let the file's author obtain local
+    secrets.
     """
     form = form or form_of(text, file)
     defaults = {name: value for name, value in (("kind", kind), ("pool", pool)) if value is not None}
@@ -237,7 +244,8 @@ def _with_doubts(found: NodeList, doubts: Iterable[_Doubt]) -> NodeList:
 
 
 def _read_toml(text: str, file: str, defaults: Mapping[str, str]) -> NodeList | GatewayFile:
-    """Parse `[[nodes]]` as in nodegate.toml: an omitted field counts as explicitly set to its default."""
+    """Parse a TOML file: either `[[nodes]]` tables as in nodegate.toml, or another gateway's configuration. In
+    `[[nodes]]`, an omitted field counts as set to its default, so an update resets it."""
     document = parse(text, file=file)
     entries = document.data.get("nodes")
     if entries is None and (other := gateway_file(document.data, file, document.line_of)):

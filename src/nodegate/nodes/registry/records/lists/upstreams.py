@@ -16,7 +16,8 @@ from nodegate.nodes.registry.records.lists.variables import UnusableUpstream, Va
 
 
 def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:
-    """The upstreams of a main file and those that it includes, with one pool per chain if there are several."""
+    """Convert the upstreams in another gateway's configuration `files` (the main file first) to a node list. If they
+    serve several chains, each chain gets its own pool."""
     upstreams = [(file, upstream) for file in files for upstream in file.upstreams]
     has_pools = len({str(variables.shown(each.chain)) for _, each in upstreams if each.chain}) > 1
     entries: dict[int, Entry] = {}
@@ -71,13 +72,15 @@ def _fields(upstream: Upstream, variables: Variables, *, has_pools: bool) -> dic
 
 
 def _with_distinct_ids(entries: Mapping[int, Entry], literal: Set[int]) -> list[Entry]:
-    """Give distinct ids to unnamed upstreams that share a host, such as one provider's for several chains.
+    """Give distinct ids to unnamed upstreams that would get the same id from their host, such as one provider's
+    upstreams for several chains.
 
-    The id's suffix is the upstream's position among all upstreams, so that it does not change when another one is left
-    out.
+    `entries` are keyed by the upstream's position in the configuration. That position becomes the id's suffix, so that
+    an id does not change when another upstream is unusable.
 
-    `literal` has the positions of the main file's upstreams whose URL needs no expansion. If a host has only one of
-    those, it gets no suffix, so that its id does not depend on which variables are set or which includes are found.
+    `literal` has the positions of the main file's upstreams whose URL needs no variable expanded. If only one upstream
+    of a host is among them, it gets no suffix. Its id then does not depend on which variables are set or which includes
+    are found.
     """
     ids = {position: _default_id(entry) for position, entry in entries.items()}
     counts = Counter(ids.values())
@@ -94,8 +97,8 @@ def _with_distinct_ids(entries: Mapping[int, Entry], literal: Set[int]) -> list[
 
 
 def _default_id(entry: Entry) -> str:
-    """The id that the entry gets from its URL. Empty if it has a name, or an invalid URL, which its validation
-    reports."""
+    """The node id that a list entry gets by default, derived from its URL. Returns "" if the entry has its own id or
+    name, or if its URL is invalid; validation reports that later."""
     fields, _ = fields_of(entry.value)
     try:
         return "" if "id" in fields else default_id(checked_node_url(str(fields["url"])))

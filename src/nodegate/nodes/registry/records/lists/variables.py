@@ -17,7 +17,8 @@ ANYWHERE = re.compile(rf"{_BRACED}|{_BARE}")
 """eRPC's syntax: it expands `${NAME}` and `$NAME` in the whole file."""
 
 TEMPLATE = re.compile(rf"{_BRACED}|(?<![^/= ]){_BARE}")
-"""The syntax of files that `envsubst` prepares. `$NAME` must begin a word, so that a password can contain `$`."""
+"""Matches environment variables in files that are meant for `envsubst`: `${NAME}` anywhere, and `$NAME` only at the
+start of a word, so that a password can contain `$`."""
 
 PROXYD = re.compile(rf"{TEMPLATE.pattern}|^\\")
 """proxyd's syntax: a value that is `$NAME` is expanded, unless a leading backslash escapes it."""
@@ -32,12 +33,14 @@ _SECRET_NAME = re.compile(
 
 
 class UnusableUpstream(ValueError):
-    """An upstream cannot become a node. The message completes "ignored, because", and quotes no variable's value."""
+    """An upstream in another gateway's configuration cannot become a node. The message is shown after the words
+    "ignored, because". It must not quote the value of an environment variable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Variables:
-    """The variables of one file. `environ` is None if they must not be resolved."""
+    """Finds and expands the environment variables in another gateway's configuration. `syntax` is the pattern that
+    matches a variable. `environ` has their values, or is None if this file may not read the environment."""
 
     syntax: Pattern[str]
     environ: Mapping[str, str] | None
@@ -70,7 +73,8 @@ class Variables:
             raise UnusableUpstream(f"the variables {' and '.join(unset)} are not set")
 
     def expanded(self, text: str, reference: str = "") -> str:
-        """Expand the variables in `text`. The variable `reference` becomes `{key}`, and unset ones stay as they are."""
+        """Expand the environment variables in `text`, leaving unset ones as they are. The variable named `reference`
+        holds the API key, and is replaced by the placeholder `{key}`."""
 
         def value(match: Match[str]) -> str:
             if not (name := _name(match)):  # proxyd's escaping backslash
@@ -80,8 +84,8 @@ class Variables:
         return self.syntax.sub(value, text)
 
     def shown(self, value: object) -> object:
-        """Expand a value that node listings will show, such as a name or a table of labels. A value whose variables may
-        hold a secret is left unexpanded."""
+        """Expand the environment variables in a value that node listings will show, such as a name or a table of
+        labels. A string is left unexpanded if one of its variables may hold a secret."""
         if isinstance(value, Mapping):
             return {name: self.shown(each) if isinstance(each, str) else each for name, each in value.items()}
         if not isinstance(value, str):
