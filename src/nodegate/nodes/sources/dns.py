@@ -23,17 +23,18 @@ addresses at a time. Probes detect a dead node much earlier."""
 QUERY_TIMEOUT = 4.0
 """Seconds for one query, across all name servers."""
 CONNECT_TIMEOUT = 1.0
-"""Seconds for trying one of a target's addresses."""
+"""Seconds to wait for a test connection to one IP address of a host that an SRV record names."""
 MAX_CONCURRENT_TARGETS = 64
 _MAX_TIER = 9
 _DEFAULT_WEIGHT = 100
 
 NodesByKey = Mapping[str, Mapping[str, object]]
-"""Nodes by a unique key."""
+"""The nodes that one DNS lookup has found, each as a mapping of node fields, keyed by IP address or node id."""
 
 
 class DnsSource:
-    """The addresses of a name, from the system resolver. `tls`: the nodes use HTTPS, with certificates for the name."""
+    """Discovers one node per IP address of a DNS name, using the system resolver. With the option `tls`, the nodes are
+    reached by HTTPS, and their certificates must match that name."""
 
     options: tuple[str, ...] = ("tls",)
 
@@ -85,8 +86,11 @@ class DnsSource:
 
 
 class SrvSource(DnsSource):
-    """The SRV records of a name; the best priority is tier 1. `server` is the name server, as HOST:PORT (default: the
-    system's). `tls`: the nodes use HTTPS, with certificates for the names in the records."""
+    """Discovers one node per SRV record of a DNS name. The records with the lowest priority number become tier 1.
+
+    The option `server` is the name server, as HOST:PORT (default: the system's). With the option `tls`, the nodes are
+    reached by HTTPS, and their certificates must match the host names in the records.
+    """
 
     options = ("tls", "server")
 
@@ -111,7 +115,8 @@ class SrvSource(DnsSource):
             records = list(await resolver.resolve(self._host, "SRV", search=True, tcp=True))
         except (DNSException, OSError) as error:
             raise Unavailable(f"the name {self._host} has no SRV records: {_reason(error)}") from error
-        records = [one for one in records if str(one.target) != "."]  # RFC 2782: the service is not available
+        # Skip the target ".", which means that the service is not available (RFC 2782).
+        records = [one for one in records if str(one.target) != "."]
         tiers = {priority: tier for tier, priority in enumerate(sorted({one.priority for one in records}), 1)}
         # Weights are relative within a priority, and 0 means "rarely", not "never".
         heaviest = {one.priority: one.weight for one in sorted(records, key=lambda one: one.weight)}
@@ -156,7 +161,8 @@ class SrvSource(DnsSource):
 
 
 async def _choose_address(addresses: Sequence[str], port: int, current: str | None) -> str:
-    """One of a target's addresses that accepts connections, preferably the `current` one. IPv6 is tried before IPv4."""
+    """Choose one of a host's IP `addresses` that accepts connections on `port`. The `current` one is tried first, then
+    IPv6 before IPv4. If none accepts, return the first in that order."""
     ordered = sorted(addresses, key=lambda address: (address != current, ":" not in address, address))
     if len(ordered) == 1:
         return ordered[0]

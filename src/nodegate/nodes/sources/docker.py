@@ -31,7 +31,8 @@ RECONNECT_DELAY = 1.0
 """Seconds before reconnecting to the event stream."""
 REQUEST_TIMEOUT = 5.0
 STOP_TIMEOUT = 600.0
-"""Seconds after a stop signal until a container that is still running no longer counts as stopping."""
+"""Seconds for which a container's node is drained after a stop signal. If the container still runs by then, its node
+serves again."""
 _EVENTS = ("start", "kill", "die", "pause", "unpause", "destroy")
 _STOP_SIGNALS = frozenset({"2", "3", "9", "15"})
 """Signals that stop a container."""
@@ -152,7 +153,8 @@ class DockerSource:
         return True
 
     async def _own_container(self, client: aiohttp.ClientSession) -> OwnContainer | None:
-        """nodegate's own container; None if it runs outside this engine, where all containers are reachable."""
+        """The Docker container that nodegate itself runs in. None if it does not run in a container of this Docker
+        engine; all containers then count as reachable."""
         name = socket.gethostname()
         if not re.fullmatch(r"[0-9a-f]{12}", name):
             return None
@@ -182,8 +184,11 @@ def _filters(wanted: Mapping[str, object]) -> dict[str, str]:
 
 
 def address_of(container: Mapping[str, Any], wanted: str, own: OwnContainer | None) -> str:
-    """A container's address in the network `wanted` (Compose prefixes the project name), or else in a network shared
-    with nodegate's `own` container. Raises ValueError with the reason if there is none."""
+    """The IP address at which nodegate can reach `container`. Raises ValueError with the reason if there is none.
+
+    `wanted` names the Docker network to use, with or without Compose's project prefix. If it is empty, the network must
+    be one that nodegate's `own` container is in too, unless nodegate runs outside Docker.
+    """
     mode = (container.get("HostConfig") or {}).get("NetworkMode") or ""
     if own is not None and mode.startswith(f"container:{own.id}"):
         return "127.0.0.1"

@@ -19,7 +19,8 @@ from nodegate.nodes.registry.records.node import document_of
 log = logging.getLogger("nodegate.sources")
 
 POLL_INTERVAL = 0.5
-"""Seconds between polls. The file is read only once two polls agree, since it may be half written."""
+"""Seconds between checks of the node list's file for changes. A changed file is read only once it has stayed the same
+for this long, since it may be half written."""
 
 
 class FileSource:
@@ -71,7 +72,8 @@ class FileSource:
         return tuple(document_of(node.node()) for node in found.nodes)
 
     def _check_losses(self, found: NodeList) -> None:
-        """Raise Unavailable if nodes seem to be gone only because their entries can no longer be used."""
+        """Raise Unavailable if the newly read list, `found`, lacks nodes and also has more unusable entries than the
+        previous one. The nodes were then probably not removed on purpose, so the previous list should stay active."""
         last = self._last
         if last is not None and _unusable_upstreams(found) > _unusable_upstreams(last):
             lost = {node.node_id for node in last.nodes} - {node.node_id for node in found.nodes}
@@ -81,6 +83,6 @@ class FileSource:
 
 
 def _unusable_upstreams(found: NodeList) -> int:
-    """The number of entries that cannot become nodes. URLs of other protocols do not count, because they come and go in
-    generated lists."""
+    """The number of entries in a node list that cannot become nodes. Entries that are merely not HTTP URLs do not
+    count, because such entries come and go in generated lists."""
     return sum(each.reason != NOT_HTTP for each in found.left_out)

@@ -1,4 +1,5 @@
-"""Merges the nodes of all sources with the registry's. nodegate.toml is the first source, and never changes."""
+"""Merges the nodes from service discovery and from nodegate.toml with those in the registry. The nodes of nodegate.toml
+take precedence, and are fixed at startup."""
 
 from __future__ import annotations
 
@@ -14,7 +15,8 @@ from nodegate.nodes.registry.records.pools import endpoint_key, ids_by_endpoint
 from nodegate.nodes.sources.watch import SourceList, SourceWatch, truncate_errors
 
 _OVERLAYS = frozenset({Source.FILE, Source.DISCOVERED})
-"""Registry records with these sources are overlays: they hold an operator's intent, and DISCOVERED also the weight."""
+"""A registry record with one of these values in `source` defines no node. It only stores an operator's overrides for a
+node from nodegate.toml or service discovery: FILE overrides the intent, and DISCOVERED also the weight."""
 _MAY_DIFFER: Mapping[Source, frozenset[str]] = {
     Source.FILE: frozenset({"intent", "version", "source"}),
     Source.DISCOVERED: frozenset({"intent", "version", "source", "weight"}),
@@ -32,7 +34,8 @@ NOT_REMOVABLE: Mapping[Source, str] = {
 
 
 def merge_lists(lists: Sequence[SourceList]) -> tuple[dict[str, Node], tuple[str, ...]]:
-    """Merge the lists into nodes by id, and errors. For a duplicate node the first list wins, with an error. Pure."""
+    """Merge the node lists of several discovery sources. Return the nodes by id, and error messages. If two lists have
+    the same node, the earlier list wins, and the duplicate is reported as an error. Pure."""
     nodes: dict[str, Node] = {}
     owners: dict[str, str] = {}
     endpoints: dict[Hashable, str] = {}
@@ -57,11 +60,13 @@ def merge_lists(lists: Sequence[SourceList]) -> tuple[dict[str, Node], tuple[str
 
 
 class SourcedRegistry(Registry):
-    """`ports.Registry` that adds the nodes of `declared` (from nodegate.toml) and `sources` to those of `inner`.
+    """Wraps the registry `inner`, and adds the nodes that are `declared` in nodegate.toml or found by the discovery
+    `sources`.
 
-    Only its source can define such a node. An operator's changes are stored in `inner` as an overlay: a record with the
-    source FILE or DISCOVERED. An overlay whose node is no longer listed is hidden but kept, so that a drained node does
-    not serve again just because its line in the file was commented out for an hour."""
+    An added node cannot be redefined through the registry. An operator's overrides for it, such as a drain, are stored
+    in `inner` as an *overlay* record. An overlay is hidden but kept when its node disappears. A drained node thus stays
+    drained even if its line in a file is commented out for an hour.
+    """
 
     def __init__(
         self, inner: Recoverable, declared: Sequence[Node] = (), sources: Sequence[SourceWatch] = ()
@@ -73,7 +78,8 @@ class SourcedRegistry(Registry):
         self._merged, self._faults = merge_lists([self._declared])
         self.last_read: Inventory | None = None  # the inner registry's last inventory
         self._changes = 0
-        self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter of the old one wakes
+        # On a change, set and then replaced by a new Event, so all waiters wake.
+        self._changed = asyncio.Event()
         for source in sources:
             source.changed = self._merge
 
@@ -96,7 +102,8 @@ class SourcedRegistry(Registry):
         self._changed = asyncio.Event()
 
     async def read(self) -> Inventory:
-        """Read all nodes. A source's node shadows a registry node with the same id, with an error."""
+        """Read all nodes. If the registry and nodegate.toml or a discovery source have the same id, the registry's node
+        is ignored, and an error is reported."""
         self.last_read = await self._inner.read()
         return self.merge_into(self.last_read)
 
@@ -154,8 +161,9 @@ class SourcedRegistry(Registry):
                 task.cancel()
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
-        """Store the nodes. For a source's node, raises Refused if it is no longer listed, or if anything changes but
-        its intent (serve or drain) or a discovered node's weight."""
+        """Store the nodes. For a node from nodegate.toml or service discovery, only the intent (serve or drain) may
+        change, and for a discovered node also the weight. Raises Refused for other changes, or if such a node no longer
+        exists."""
         records = {node.id: node for node in (await self._inner.read()).nodes}
         stored = await self._inner.put_all([self._storable(node, records.get(node.id)) for node in nodes])
         listed = self._merged
@@ -168,7 +176,8 @@ class SourcedRegistry(Registry):
         await self._inner.delete(node_id, version)
 
     async def confirm(self) -> tuple[str, ...]:
-        """Drop the nodes that the registry has lost or that emptied sources no longer list; return their ids."""
+        """Accept all suspected losses of nodes, and return the ids of the nodes that are dropped. These are the nodes
+        that the registry has lost, and those that a discovery source no longer lists but that were kept in use."""
         gone = tuple(node_id for source in self._sources for node_id in source.confirm())
         return (*gone, *await self._inner.confirm())
 
@@ -177,7 +186,8 @@ class SourcedRegistry(Registry):
         return await self._inner.restore()
 
     def _loss(self, inner: Loss | None) -> Loss | None:
-        """The inner registry's loss, plus that of sources which have become empty."""
+        """Combine `inner`, the wrapped registry's alert about lost nodes, with an alert for each discovery source that
+        has stopped listing any node. None if there is no alert."""
         for listed in (source.listed for source in self._sources if source.listed.emptied):
             ids = tuple(sorted(node.id for node in listed.nodes))
             text = (
@@ -188,7 +198,8 @@ class SourcedRegistry(Registry):
         return inner
 
     def _storable(self, node: Node, record: Node | None) -> Node:
-        """The record to write for `node`, given the existing `record`."""
+        """The record to write to the wrapped registry for `node`, given the `record` that is stored now. For a node
+        from nodegate.toml or service discovery, it is an overlay that overrides only the intent and the weight."""
         listed = self._merged.get(node.id)
         is_overlay = record is not None and record.source in _OVERLAYS
         if listed is None:
@@ -206,7 +217,12 @@ class SourcedRegistry(Registry):
 
 
 def _make_overlay(node: Node, listed: Node) -> Node:
-    """The overlay for an operator's changes to a source's node. Values equal to the source's are not overrides."""
+    """Build the registry record that stores an operator's overrides for a node from nodegate.toml or service discovery.
+    `node` is the wanted state, and `listed` the node as its source defines it.
+
+    A value that equals the source's is not stored as an override. Raises Refused if a field differs that cannot be
+    overridden.
+    """
     differing = [
         field.name
         for field in fields(Node)

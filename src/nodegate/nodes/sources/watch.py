@@ -26,38 +26,46 @@ from nodegate.nodes.registry.saver import Saver
 log = logging.getLogger("nodegate.sources")
 
 LIST_TIMEOUT = 90.0
-"""Seconds without a list after which a source is restarted; it must yield one every minute."""
+"""A discovery source is restarted if it yields no list of nodes for this many seconds. Sources must yield one at least
+every minute, even without a change."""
 FIRST_LIST_TIMEOUT = 5.0
 """Seconds that startup waits for a source. Until it responds, the previous run's list is active."""
 MIN_RETRY_DELAY = 0.5
 MAX_RETRY_DELAY = 15.0
-"""Bounds of the backoff after a source fails, in seconds."""
+"""The delay before a failed discovery source is retried doubles from `MIN_RETRY_DELAY` up to this many seconds."""
 SAVE_INTERVAL = 60.0
-"""Seconds between saves of an unchanged list, so that the next start knows its age."""
+"""Seconds between saves of a discovery source's node list while it is unchanged. Saving it again records that it is
+still current, so that the next start knows its age."""
 DETECT_INTERVAL = 1.0
 """Seconds between probes of nodes whose kind is unknown."""
 LAST_NODE_GRACE_SECONDS = 600.0
-"""Seconds that a pool's last nodes stay, draining, after they are delisted. A replacement is usually starting, and
-meanwhile clients should get the error that the pool has no node, instead of the error that it does not exist."""
+"""Seconds for which a pool's last nodes are kept, drained, after a discovery source stops listing them. A replacement
+is usually starting. Until it is ready, clients should be told that the pool has no node, not that the pool does not
+exist."""
 MAX_ERRORS_SHOWN = 3
-"""The most unusable nodes per source whose errors are shown in full."""
+"""The most errors about unusable nodes that are shown per discovery source. Further ones are only counted."""
 
 StatusOf = Callable[[Node], Status]
-"""Returns the health status of a node at its URL; DOWN if it must not serve."""
+"""A function that returns a node's health status, as probed at its present URL. It returns DOWN for a node that must
+not get requests."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceList:
-    """The state of one source.
+    """The nodes of one discovery source, and the source's state.
 
-    `nodes` is its last good list, last confirmed at `read_at` (None: never). `faults` describe unusable nodes, and
-    `error` why the source cannot be read now. `emptied` is True if it lists no node, and no operator has confirmed
-    that.
+    - `nodes` is the last good list, which the source last confirmed at `read_at` (None: never).
+    - `faults` are error messages about unusable nodes. `error` says why the source cannot be read now.
+    - `emptied` is True if the source lists no node, and no operator has confirmed that yet.
+    - `kindless` has the URLs of nodes whose kind is not detected yet, by pool.
+    - `parsed` caches each validated node with the fields that it was built from.
 
-    `kindless` has the URLs of nodes of unknown kind, by pool. `ended` has the delisted nodes that stay, draining, as
-    the last of their pools, and `gone` the nodes whose address was recently released; both map ids to the time of
-    delisting. `outgoing` are the ids of delisted nodes that serve until a listed one is healthy. `parsed` caches each
-    node with its input.
+    Three fields track nodes that the source no longer lists:
+    - `outgoing` has the ids of those that keep serving until a listed node is healthy.
+    - `ended` has those that are kept, drained, because they were the last of their pool.
+    - `gone` has those whose IP address was recently released, and may now belong to something else.
+
+    `ended` and `gone` map each id to the time at which the node disappeared.
     """
 
     name: str
@@ -87,9 +95,14 @@ def update_list(
     reuses_addresses: bool = False,
     status_of: StatusOf = lambda node: Status.DOWN,
 ) -> SourceList:
-    """The state after the source has listed `found`. `kinds` are default kinds by pool; otherwise a pool keeps the kind
-    of its previous nodes. A node whose entry has become invalid keeps its previous state. If the source
-    `reuses_addresses`, a delisted node is drained at once; otherwise see `_outgoing`. Pure."""
+    """Return a discovery source's new state after it has listed the nodes `found`. Pure.
+
+    A node without a kind gets its pool's kind from `kinds`, or else the kind of the pool's previous nodes. A node whose
+    entry has become invalid keeps its previous definition.
+
+    A node that is no longer listed may keep serving until a listed node of its pool is healthy. If the source
+    `reuses_addresses`, as Docker and Kubernetes do, it is drained at once instead.
+    """
     known = {node.id: node for node in before.nodes}
     kinds = {**{node.pool: node.kind for node in before.nodes}, **(kinds or {})}
     defaults = _defaults(settings)
@@ -109,7 +122,8 @@ def update_list(
                 kindless.setdefault(str(fields["pool"]), []).append(str(fields["url"]))
                 raise BadDocument.at(file, "its kind has not been detected yet; set `kind` to skip detection")
             entry = before.parsed.get(name)
-            if entry is None or entry[0] != fields:  # validating thousands of nodes takes a second
+            # Validate only new and changed nodes, because validating thousands takes a second.
+            if entry is None or entry[0] != fields:
                 node = new_node(fields, file=file, model=TextNodeDocument)
                 entry = fields, replace(node, source=Source.DISCOVERED)
         except BadDocument as error:
@@ -160,7 +174,7 @@ def update_list(
 
 
 def _defaults(settings: SourceSettings) -> dict[str, str]:
-    """The fields that a source gives to the nodes that do not name them."""
+    """The default pool and kind for nodes that a discovery source lists without them."""
     defaults = {"pool": settings.pool}
     if settings.kind is not None:
         defaults["kind"] = settings.kind
@@ -168,16 +182,16 @@ def _defaults(settings: SourceSettings) -> dict[str, str]:
 
 
 def _overrides(settings: SourceSettings) -> dict[str, str]:
-    """The fields that a source imposes on all its nodes, so that a third party's list cannot declare its nodes the
-    operator's own."""
+    """The node fields that a discovery source's settings force on all its nodes: the ownership, if it is set. This
+    stops a list that a third party maintains from declaring its nodes trusted."""
     if settings.ownership is None:
         return {}
     return {"ownership": settings.ownership.value}
 
 
 def _outgoing(delisted: Sequence[Node], listed: Sequence[Node], status_of: StatusOf) -> list[Node]:
-    """The delisted nodes that keep serving because no listed node of their pool is healthy yet, as after a half-written
-    file."""
+    """Select the nodes that keep serving although their discovery source no longer lists them (`delisted`). They do so
+    while none of their pool's `listed` nodes is healthy yet, as after reading a half-written file."""
     candidates = [node for node in delisted if node.intent is Intent.SERVE]
     if not candidates:
         return []
@@ -197,7 +211,9 @@ def truncate_errors(faults: Sequence[str], name: str) -> tuple[str, ...]:
 
 
 class SourceWatch:
-    """Follows one source, and saves `listed` in `directory`. `changed` is called when more than its age changes."""
+    """Follows one discovery source. The attribute `listed` has its current nodes, which are also saved in `directory`
+    for the next start. The callback `changed` is called when `listed` changes, except if only its time of reading
+    does."""
 
     def __init__(
         self,
@@ -207,14 +223,16 @@ class SourceWatch:
         directory: Path,
         kinds: Mapping[str, str] | None = None,
     ) -> None:
-        """`kinds` are the pools' kinds from the settings."""
+        """`kinds` maps pool names to the kinds that nodegate.toml sets for them. They apply to discovered nodes that
+        have no kind."""
         self.listed = SourceList(name=without_secrets(settings.url))
         self.changed: Callable[[], None] = lambda: None
         self.status_of: StatusOf = lambda node: Status.DOWN
         self._settings = settings
         self._source = source
         self._clock = clock
-        # Lists may contain API keys; support bundles skip files with this name.
+        # The saved node list may contain API keys, so its file name must contain `inventory.json`: support bundles skip
+        # such files.
         name = sha256(settings.model_dump_json().encode()).hexdigest()[:16]
         self._file = directory / f"{name}-inventory.json"
         self._saved_at = clock.now()
@@ -223,7 +241,8 @@ class SourceWatch:
         self._kinds = dict(kinds or {})
 
     async def start(self) -> None:
-        """Load the previous run's list, and wait briefly for the first new one."""
+        """Load the node list that the previous run has saved, then wait a few seconds at most for the source's first
+        list."""
         await asyncio.to_thread(self._load)
         await self._follow(first=True)
         await self._detect_kinds()
@@ -270,7 +289,8 @@ class SourceWatch:
             delay = min(MAX_RETRY_DELAY, delay * 2)
 
     def confirm(self) -> tuple[str, ...]:
-        """Accept the source's list, even if it has no healthy node; return the ids of the nodes that are dropped."""
+        """Stop using the nodes that the source no longer lists, but that were kept because its list is empty or has no
+        healthy node. Return their ids."""
         listed = self.listed
         gone = tuple(node.id for node in listed.nodes if listed.emptied or node.id in listed.outgoing)
         if gone:
@@ -280,7 +300,7 @@ class SourceWatch:
         return gone
 
     async def _follow(self, *, first: bool = False) -> None:
-        """Apply the source's lists until it fails, or only the first one."""
+        """Apply each node list that the source yields, until the source fails. With `first`, return after one list."""
         timeout = FIRST_LIST_TIMEOUT if first else LIST_TIMEOUT
         try:
             async with aclosing(self._source.lists()) as lists:
@@ -331,8 +351,6 @@ class SourceWatch:
             self._saver.schedule()
         self.listed = listed
         self.changed()
-
-    # Persistence
 
     def _save(self) -> None:
         listed = self.listed

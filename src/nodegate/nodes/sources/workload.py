@@ -71,8 +71,8 @@ def own_labels(labels: Mapping[str, str]) -> dict[str, str]:
 
 
 def node_labels_of(labels: Mapping[str, str]) -> dict[str, str]:
-    """A workload's nodegate labels, without their prefix. If they state no ownership but another label suggests a third
-    party, a label is added that makes the node untrusted."""
+    """Extract the `nodegate.*` labels of a container or Kubernetes Service, without that prefix. If they state no
+    ownership, but another label suggests that a third party runs the node, add a label that marks it as untrusted."""
     own = own_labels(labels)
     if not states_ownership(own) and marks_third_party(labels.items()):
         own |= {FIELD_PREFIX + name: value for name, value in IN_DOUBT.items()}
@@ -88,7 +88,8 @@ def node_at(
     port: str,
     kind: str | None,
 ) -> dict[str, object]:
-    """The node `name` at `address`. `port` and `kind` are defaults that `labels` override."""
+    """Build the fields of the node for the container or pod `name` at the IP `address`. `port` and `kind` are defaults
+    that `labels` override. If the labels or ports are unusable, the result has only `id` and an error in `fault`."""
     labels = dict(labels)
     node_labels = pop_labels(labels)
     try:
@@ -120,7 +121,9 @@ def make_node_id(name: str, port: int | None = None) -> str:
 
 
 def choose_port(ports: Collection[Port], wanted: str, kind: str | None) -> int:
-    """Choose the client port: the `wanted` one, or else by name or the kind's default port. Raises ValueError."""
+    """Choose the port on which a container or pod serves clients. `wanted` is the configured port name or number. If it
+    is empty, choose a port with a well-known name, or else the default port of `kind`, or else the only port. Raises
+    ValueError if there is no clear choice."""
     named = {port.name: port.number for port in ports if port.name}
     engine = {port.number for port in ports if port.name in ENGINE_PORT_NAMES}
     if wanted in ENGINE_PORT_NAMES or (wanted.isdecimal() and int(wanted) in engine):

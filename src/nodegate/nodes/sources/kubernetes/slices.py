@@ -30,9 +30,14 @@ def _ports(document: Mapping[str, Any]) -> set[Port]:
 def nodes_of(
     slices: Iterable[Mapping[str, Any]], *, port: str, kind: str | None
 ) -> list[Mapping[str, object]]:
-    """The pods of all `slices`. Readiness is ignored, because nodegate probes the pods itself. If Services disagree
-    about a pod, the first by name wins, except that it cannot make a third party trusted. IPv4 is preferred. Raises
-    KeyError, IndexError, TypeError or AttributeError for an invalid EndpointSlice."""
+    """Convert Kubernetes EndpointSlices to nodes, one per pod. A pod's IPv4 address is preferred. Its readiness is
+    ignored, because nodegate probes it anyway.
+
+    If several Services select a pod and their labels disagree, the first Service by name wins. However, a label that
+    marks the pod as a third party's always wins.
+
+    Raises KeyError, IndexError, TypeError or AttributeError for an invalid EndpointSlice.
+    """
     pods: dict[str, _Pod] = {}
     for one in sorted(slices, key=lambda one: (one.get("addressType") == "IPv6", one["metadata"]["name"])):
         metadata = one["metadata"]
@@ -51,7 +56,7 @@ def nodes_of(
             if folded(labels.get("ownership", "own")) not in {"own", "provider"}:
                 pod.labels["ownership"] = labels["ownership"]
     nodes: dict[object, Mapping[str, object]] = {}
-    # A StatefulSet's pod has the same name as its predecessor, which may still be terminating.
+    # Sort terminating pods first, so that a StatefulSet's new pod overwrites its predecessor of the same name.
     for pod in sorted(pods.values(), key=lambda pod: (pod.name, not pod.terminating)):
         node = node_at(pod.name, pod.address, pod.ports, pod.labels, port=port, kind=kind)
         if pod.terminating:

@@ -17,9 +17,11 @@ from nodegate.nodes.sources.kubernetes.slices import nodes_of
 from nodegate.nodes.sources.workload import LABEL_PREFIX, checked_port
 
 WATCH_SECONDS = 40
-"""Seconds per watch. Everything is then relisted, which limits how long a hung watch goes unnoticed."""
+"""Seconds after which a Kubernetes watch is ended and all EndpointSlices are listed again. This limits how long a hung
+watch goes unnoticed."""
 MIN_RELIST_INTERVAL = 2.0
-"""Minimum seconds between lists, in case watches end at once or no Role allows them."""
+"""Minimum seconds between two listings of the EndpointSlices. This prevents a busy loop if watches end at once, for
+example because no Role allows them."""
 
 Slices = dict[str, Mapping[str, Any]]
 """EndpointSlices by name."""
