@@ -10,7 +10,7 @@ from nodegate.common.model import Instant
 CRITICAL = "critical"
 
 CatalogKey = tuple[str, str]
-"""The Consul node, and the id of an instance or check on it."""
+"""Identifies a service instance or a check: the name of its Consul node, and its id on that node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,9 +29,12 @@ class Check:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Instance:
-    """One instance of a service. `id` is unique on one Consul node (`node`) only. `address` is the service's
-    own, or the Consul node's where it has none. Weights are Consul's (0 to 65535, 1 unless set).
-    `node_checks` are those of its Consul node (`serfHealth`, maintenance)."""
+    """One instance of a Consul service.
+
+    `node` names the Consul node that it is registered on, and `id` is unique only there. `address` falls back to the
+    Consul node's address. `weights_passing` is its weight in Consul (0 to 65535, by default 1). `node_checks` are the
+    checks of the Consul node itself, such as `serfHealth` and maintenance.
+    """
 
     service: str
     id: str
@@ -48,7 +51,8 @@ class Instance:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Catalog:
-    """All instances, sorted by service, Consul node and id. `index` is that of the latest change."""
+    """All service instances in Consul, sorted by service, Consul node and id. `index` is Consul's change counter at the
+    latest change."""
 
     instances: tuple[Instance, ...]
     index: int

@@ -12,23 +12,28 @@ from nodegate.core.views.models import MembershipRow
 from nodegate.nodes.pool_page import PoolPage
 
 HANDOVER_GRACE = 60.0
-"""Seconds for which the old secret works by default, while the new one reaches all of the pool's gateways."""
+"""The default number of seconds for which a rotated API key's old secret stays valid, so that the new secret can reach
+all gateways of the community pool."""
 ATTEMPTS = 3
 RETRY_DELAY = 1.0
 PAGE_TIMEOUT = 10.0
 
 
 class Readiness(NamedTuple):
-    """Whether a community pool can accept a new secret. A pool that has ended the node's registration needs none, and
-    so has no `obstacle` to a rotation."""
+    """Whether a community pool that this gateway has joined can accept the new secret of a rotated API key.
+
+    If the pool has ended this gateway's registration, it needs no secret: `takes_secret` is False, but `obstacle` is
+    empty.
+    """
 
     takes_secret: bool = False
     obstacle: str = ""
-    """Why a rotation would take the node out of the pool, for the operator."""
+    """A message for the operator on why rotating the API key would take the node out of the community pool; empty if it
+    would not."""
 
 
 def ask_pool(membership: MembershipRow) -> Readiness:
-    """Find out whether the pool can take a new secret."""
+    """Ask the community pool that this gateway has joined whether it can accept a new secret for its API key."""
     try:
         member = PoolPage(membership.page, PAGE_TIMEOUT).member(membership.key)
     except NodegateError as error:
@@ -44,7 +49,8 @@ def ask_pool(membership: MembershipRow) -> Readiness:
 
 
 def hand_over(membership: MembershipRow, secret: str, grace: float) -> str:
-    """Send the pool the secret. Returns a message for the operator if the pool has not taken it, or ""."""
+    """Send a rotated API key's new `secret` to the community pool. Returns "" on success, or else a message for the
+    operator. `grace`, the seconds for which the old secret stays valid, is only quoted in that message."""
     page = PoolPage(membership.page, PAGE_TIMEOUT)
     for attempt in range(ATTEMPTS):
         time.sleep(attempt * RETRY_DELAY)

@@ -137,7 +137,7 @@ def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> s
         tls.verify_mode = ssl.CERT_NONE
     if "client-certificate-data" in user:
         parts = (base64.b64decode(user[part]) for part in ("client-certificate-data", "client-key-data"))
-        # `ssl` loads keys only from files. The file is in memory, because the disk may be full.
+        # `ssl` loads keys only from files. Give it a file in memory, so that this also works on a full disk.
         with memory_file(b"\n".join(parts)) as file:
             tls.load_cert_chain(f"/proc/self/fd/{file}")
     elif "client-certificate" in user:
@@ -150,18 +150,19 @@ REQUEST_TIMEOUT = 5.0
 RETRY_DELAYS = (0.5,) * 10
 """Minimum pauses before the retries of a request that got status 429, in seconds. `Retry-After` extends them."""
 RENEWAL_INTERVAL = 1.0
-"""Minimum seconds between two reads of the credentials."""
+"""Minimum seconds between two reloads of the Kubernetes credentials after failed requests."""
 SERIAL_PERIOD = 120.0
-"""Seconds after a status 429 during which one request is sent at a time. The API server limits concurrency, and raises
-`Retry-After` with the number of rejections, so a client's parallel requests would only delay each other."""
+"""Seconds after a status 429 during which the client sends only one request at a time. The API server limits
+concurrency, and increases `Retry-After` the more requests it rejects, so parallel requests would only delay each
+other."""
 
 
 class Api:
-    """A client for the Kubernetes API at the URL `server`; see `connect`. `timeout` replaces REQUEST_TIMEOUT.
+    """A client for the Kubernetes API; create it with `connect`. `timeout` is in seconds, by default REQUEST_TIMEOUT.
 
     A request that gets status 429 is retried after `Retry-After`, and raises Throttled if that takes too long. After
-    status 401 or a failed connection, `renew` reloads the connection settings, because tokens, certificates and
-    addresses can change.
+    status 401 or a failed connection, the callback `renew` reloads the connection settings, because tokens,
+    certificates and addresses can change.
     """
 
     def __init__(
@@ -193,14 +194,20 @@ class Api:
         *,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
-        """Send a request and return the response's JSON. Raises Unavailable, or with the API's message Refused for a
-        missing permission, NotFound, and Conflict for a concurrent change."""
+        """Send a request to the Kubernetes API, with `document` as its JSON body, and return the response's JSON.
+
+        Raises Refused for a missing permission, NotFound for a missing object, Conflict for a concurrent change, and
+        otherwise Unavailable. The errors quote the API's message.
+        """
         async with self._open(method, path, document, params, headers) as response:
             return await _json(response)
 
     async def create(self, path: str, api_version: str, kind: str, labels: Mapping[str, str]) -> Any:
-        """Return the object at `path`, after creating an empty one if there is none. This is a server-side apply, which
-        unlike a POST can be granted for single names. Raises Unavailable and Refused."""
+        """Return the Kubernetes object at `path`, after creating an empty one if there is none. Raises Unavailable or
+        Refused.
+
+        This uses server-side apply rather than POST, because a Role can then limit creation to specific object names.
+        """
         metadata = {"name": path.rpartition("/")[2], "labels": labels}
         try:
             return await self.request(
@@ -222,7 +229,8 @@ class Api:
     async def events(
         self, path: str, params: Mapping[str, str], seconds: int, *, headers: Mapping[str, str] | None = None
     ) -> AsyncGenerator[list[bytes], None]:
-        """Watch for up to `seconds`, yielding the lines in batches as they arrive. Raises like `request`."""
+        """Watch the Kubernetes objects at `path` for up to `seconds`. Yield batches of events as they arrive, each
+        event as one line of JSON. Raises the same errors as `request`."""
         params = {**params, "watch": "1", "timeoutSeconds": str(seconds)}
         partial_line = b""
         async with self._open("GET", path, None, params, headers, seconds) as response:
@@ -234,7 +242,8 @@ class Api:
     async def watch(
         self, path: str, params: Mapping[str, str], seconds: int
     ) -> AsyncGenerator[list[bytes], None]:
-        """Like `events`, but an error only ends the watch."""
+        """Watch the Kubernetes objects at `path` for up to `seconds`, yielding batches of JSON event lines. Unlike
+        `events`, this stops silently on an error."""
         with suppress(NodegateError):
             async with aclosing(self.events(path, params, seconds)) as events:
                 async for lines in events:
@@ -264,7 +273,7 @@ class Api:
                 turn = self._serial
                 if (
                     seconds
-                ):  # a watch has a long read timeout, but must not hold up other requests for that long
+                ):  # only watches set `seconds`; limit how long one may block other requests while it starts
                     max_wait = 2 * self._timeout
             async with turn:
                 async with asyncio.timeout(max_wait):
@@ -301,7 +310,7 @@ class Api:
         if self._renew is None or now < self._next_renewal:
             return
         self._next_renewal = now + RENEWAL_INTERVAL
-        with suppress(Unavailable):  # the file may be half written
+        with suppress(Unavailable):  # keep the old credentials if their file is only half written
             self._access = await asyncio.to_thread(self._renew)
 
 
@@ -333,7 +342,8 @@ def _error(response: aiohttp.ClientResponse, body: Any) -> NodegateError:
 async def connect(
     kubeconfig: str = "", context: str = "", *, request_timeout: float | None = None
 ) -> AsyncIterator[Api]:
-    """Connect to the API that `find_access` finds. Raises Unavailable."""
+    """Yield a Kubernetes API client with the credentials of `kubeconfig`, or else of $KUBECONFIG, the pod's service
+    account or ~/.kube/config. Raises Unavailable."""
     find = partial(find_access, kubeconfig, context, os.environ)
     access = await asyncio.to_thread(find)
     async with aiohttp.ClientSession(trust_env=False) as client:

@@ -43,8 +43,8 @@ class PoolPage:
         return self._call(Member, "GET", f"members/{key}")
 
     def refresh(self, key: str, form: Mapping[str, str] | None = None) -> Member:
-        """Have the pool read the key's current state from this gateway. `form` may have the key's new `secret`, or the
-        `proof` that ends the registration."""
+        """Ask the community pool to re-read from this gateway the state of the API key whose id is `key`. `form` may
+        have the field `secret`, with the key's new secret, or the field `proof`, which ends the registration."""
         return self._call(Member, "POST", f"members/{key}/refresh", form)
 
     def _call(self, model: type[M], verb: str, path: str, form: Mapping[str, str] | None = None) -> M:
