@@ -300,7 +300,7 @@ class Consul(Section):
     existing one, set `join` and the local files `gossip_key` and `ca`.
 
     `binary` is a local Consul executable to upload to the path `program`. Without it, the Debian package `package` is
-    installed, unless that is empty. `modern` selects the configuration syntax of Consul 1.15 and newer."""
+    installed, unless that is empty. `modern` selects the configuration syntax of Consul 1.12 and newer."""
 
     servers: tuple[str, ...] = ()
     join: tuple[str, ...] | None = None
