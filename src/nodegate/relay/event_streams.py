@@ -1,8 +1,8 @@
 """Proxies server-sent events. When a node's stream ends, the client's stream continues with another node's events.
 
 Each client gets its own stream from the node that HAProxy would choose for that client's other requests. So a third
-party's events reach only that node's clients. If the node is drained, the stream moves to another node without losing
-an event (`nodegate.relay.subscriptions.handover`)."""
+party's events reach only that node's clients. If the node is drained, the stream moves to another node
+(`nodegate.relay.subscriptions.handover`). That loses no event, unless the two nodes never send the same one."""
 
 from __future__ import annotations
 

@@ -120,8 +120,9 @@ _ROWS = TypeAdapter(tuple[UsageRow, ...])
 
 
 class Period(NamedTuple):
-    """A report's period, as (first day, last day) spans. `months` has at most one span of whole months, and `days` has
-    the spans that remain."""
+    """The date range of a usage report, split so that whole months can be read from the monthly totals.
+
+    Each span is (first day, last day). `months` has at most one span, and `days` has the days around it."""
 
     months: list[tuple[date, date]]
     days: list[tuple[date, date]]

@@ -63,8 +63,6 @@ class _ActivePolicy:
 
 class Policies(active.Policies):
     """Owns the policies of all pools: one for each kind, and one for each document that nodegate.toml names.
-    `directory` is STATE/policies, which holds the operator's per-kind documents. `stored_map` is the guard's map file,
-    from which a daemon learns its predecessor's versions of the policies.
 
     The argument `directory` holds the operator's policy documents, one per kind. `stored_map` is the guard's map file,
     which shows the policy versions from before this daemon started."""

@@ -74,7 +74,7 @@ def _migrate(db: sqlite3.Connection) -> sqlite3.Connection:
 
 
 class EventFile(SqliteFile):
-    """The database at `path`. All methods raise Unavailable."""
+    """The SQLite file with events and alerts. Methods raise Unavailable if it cannot be read or written."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(path, _FORM)

@@ -33,7 +33,6 @@ FILE = "portal.db"
 
 _COLUMNS = tuple(field.name for field in fields(Registration) if field.name != "grant")
 MAIL_BATCH_SIZE = 20
-"""Mails tried per batch."""
 ENDED_RETENTION = Seconds(180 * 86_400.0)
 """How long ended registrations are kept, so that an operator can look up their outcome."""
 MAX_CLOCK_SKEW = Seconds(60.0)

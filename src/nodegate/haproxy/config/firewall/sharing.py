@@ -56,7 +56,6 @@ class PeerGateway:
     address: str
     """The peer's `IP:PORT`."""
     tls: bool = True
-    """Whether the peer uses TLS. If not, it accepts only plain connections."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

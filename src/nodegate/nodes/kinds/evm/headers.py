@@ -16,7 +16,8 @@ from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.jsonrpc import Call, batch, parse_batch
 
 HAS_HEADERS: Final = "known_headers"
-"""Learned option: whether the node serves `eth_getHeaderByNumber` correctly. Never part of a node's record."""
+"""The option in which probes remember whether a node serves `eth_getHeaderByNumber` correctly. Operators cannot set
+it."""
 
 MIN_TRANSACTIONS: Final = 16
 """The number of transactions from which reading headers pays off. A block with fewer is hardly larger than its
