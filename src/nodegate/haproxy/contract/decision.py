@@ -36,8 +36,8 @@ NO_ID = "*"
 
 
 SECOND_TRIP = 9_999_999_999
-"""A concurrency limit that means "unlimited", for a request that the relay sends back after HAProxy has already counted
-it. It equals `unlimited` in the guard's `decision.zig`."""
+"""The concurrency limit that means "unlimited". A request gets it when the relay sends it back to HAProxy, which has
+already counted it. The value equals `unlimited` in the guard's `decision.zig`."""
 
 
 class Outcome(StrEnum):
@@ -423,7 +423,7 @@ class Decision(Struct, frozen=True, kw_only=True):
     def admitted(self, *, rates_counted: bool, cached: bool = False) -> Self:
         """Return a copy with which HAProxy forwards the request to a node, instead of handing it to the relay again.
 
-        - `rates_counted`: the original has already counted against the method's rate limits, so the copy does not.
+        - `rates_counted`: the request has already counted against its method's rate limits, and must not count again.
         - `cached`: the request may use the head cache, which it otherwise bypasses."""
         allowed = self.allowed
         if allowed and not cached and allowed.cached_for is not CachedFor.NOTHING:

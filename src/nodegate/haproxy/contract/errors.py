@@ -50,7 +50,8 @@ LARGE_BODY_ERRORS = {
 """Errors for a large request body that the relay could not read. By rule: HTTP status, JSON-RPC code and message."""
 
 OPEN_REQUESTS_RULE, OPEN_REQUESTS_REASON = "open-requests", "too many open requests from this address"
-"""The refusal, with status 429, of an address that holds too much. It comes before the request's pool is known."""
+"""The rule's name and the message for refusing, with status 429, an address that has too many open requests. This
+refusal comes before the request's pool is known."""
 
 REGISTRATION_ERRORS = {
     "registration-invalid": (400, INVALID_REQUEST, "the validator registrations are malformed: {}"),

@@ -26,7 +26,7 @@ CONNECTION = "x-nodegate-connection"
 """The id of the WebSocket connection that the call came through; empty for plain HTTP."""
 
 CHARGED = "x-nodegate-charged"
-"""Carries the guard's token for calls that have reserved an API key's quota, and are billed once served
+"""The guard's token for calls that have reserved part of an API key's quota. The calls are billed once served
 (`guard/keys/usage.zig`).
 
 - In a request that passes through the relay, it marks the calls as already reserved, so that the key is not charged
@@ -51,10 +51,12 @@ DECLINED = "x-nodegate-declined"
 """Response header with the original HTTP status of a call that a volunteer's gateway has declined."""
 
 LINK = "x-nodegate-link"
-"""For the second trip: the name of the lane's `host_header.Link`, and the request's timeout in ms."""
+"""To the internal frontend that rewrites requests for nodes: how to connect to the node. The value has the name of the
+lane's connection settings (`host_header.Link`), and the request's timeout in ms."""
 
 UNREACHED = "x-nodegate-unreached"
-"""Marks the response to a request that was not sent, because the second trip could not connect to the node."""
+"""Marks the response to a request that was never sent, because HAProxy's internal rewriting frontend could not connect
+to the node."""
 
 RULE = "x-nodegate-rule"
 """The rule behind one of the gateway's own error responses. This header also goes to clients."""
@@ -184,8 +186,9 @@ HOME_KEY = "x-nodegate-home-key"
 gateway is assigned to the client."""
 
 JUDGES_HOMES = "x-nodegate-judges-homes"
-"""Marks a health check from a gateway that uses heartbeats to detect peers whose daemon is dead or cut off from the
-cluster. Release 0.6.0 does not, and omits this header, so such a peer must fail its health check instead."""
+"""Marks a health check from a gateway that uses heartbeats to detect whether a peer's daemon is dead or cut off from
+the cluster. Release 0.6.0 has no such detection, and omits this header. A gateway whose daemon is dead or cut off must
+therefore fail the health checks that lack it."""
 
 EVENT_STREAM = "x-nodegate-event-stream"
 """To the relay: the request opens an event stream, which the relay must continue from another node if its node
@@ -202,7 +205,8 @@ HISTORY_RETRY = "x-nodegate-history-retry"
 """From the relay: send this call to the least-pruned nodes, because another node lacked the data."""
 
 RESUMED = "x-nodegate-resumed"
-"""From the relay: this call repeats a gRPC lookup, or continues a stream that has lost its node, and so costs its client nothing."""
+"""From the relay: this call repeats a gRPC lookup, or continues a stream that has lost its node, and so costs its
+client nothing."""
 
 PRUNED = "x-nodegate-pruned"
 """Response header of a gRPC call whose node lacks old data that another node has. Its value says how far back the

@@ -6,7 +6,8 @@ from collections.abc import Collection, Mapping
 from enum import StrEnum
 
 ENABLED_VARIABLE = "NODEGATE_INTERNALS"
-"""The environment variable in which an HAProxy worker lists those that are turned on."""
+"""The environment variable in which an HAProxy worker lists the private interfaces (`Internal`) that it has turned
+on."""
 
 
 class Internal(StrEnum):
@@ -24,10 +25,10 @@ class Internal(StrEnum):
 
 
 ESSENTIAL = frozenset({Internal.LUA_API, Internal.BUFFERS})
-"""A build that lacks one of these is never used."""
+"""The interfaces without which a build of HAProxy is never used."""
 
 IMPORTANT = frozenset({Internal.SLOTS})
-"""A build that lacks one of these is used only if there is no other, or if the operator names it."""
+"""The interfaces without which a build of HAProxy is used only if there is no other, or if the operator names it."""
 
 COSTS: Mapping[Internal, str] = {
     Internal.LUA_API: "the guard cannot be loaded",
@@ -40,9 +41,10 @@ COSTS: Mapping[Internal, str] = {
     Internal.DESCRIPTORS: "idle HTTP/2 connections, and those of banned addresses, stay open until they time out",
     Internal.NORMALIZE_URI: "service routes do not work",
 }
-"""What is lost without each."""
+"""For each of HAProxy's private interfaces, the consequence if a build lacks it."""
 
 
 def costs_of(lacking: Collection[Internal]) -> list[str]:
-    """Describe each missing interface, in words that follow an HAProxy's name."""
+    """Describe each missing interface and its consequence, as a phrase like "lacks `slots`, so ...". The caller puts
+    HAProxy's name in front."""
     return [f"lacks `{each}`, so {COSTS[each]}" for each in Internal if each in lacking]

@@ -36,7 +36,8 @@ EVIDENCE_TIMEOUT = 30
 """Seconds that a node may take to respond to one of the persistent cache's own requests."""
 
 CALLS_PER_SAMPLE = 28
-"""One call in this many is audited. A node that falsifies 200 responses goes unnoticed with a probability of 0.07%."""
+"""One in this many calls is sampled for an audit of third parties' responses. A node that falsifies 200 responses goes
+unnoticed with a probability of 0.07%."""
 
 MAX_SAMPLE_BYTES = 16 * 2**20
 """Maximum size of a request and its response that an audit can read."""

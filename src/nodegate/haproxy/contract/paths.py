@@ -20,7 +20,8 @@ HUNG_SERVERS = "silent"
 """The map of servers whose nodes hang (`retries.hedging`). It is empty when HAProxy starts."""
 
 LOST_PREFERENCES = "unpreferred"
-"""The map of trusted nodes that have lost the preference (`retries.preference`). It is empty when HAProxy starts."""
+"""The name of the map of trusted nodes that have recently failed `prefer_trusted` calls, and so get fewer or none of
+them (`retries.preference`). It is empty when HAProxy starts."""
 
 GUARD = "guard"
 """The name of the map with the compiled policies that the guard loads."""
@@ -118,7 +119,8 @@ class Paths:
     forwarded_socket = _File("forwarded.sock")
     """HTTP on a UNIX socket, behind the peers port: requests that other gateways forward."""
     internals = _File("internals")
-    """The internals of HAProxy that the guard may use at the next start or reload (`config.internals`)."""
+    """The list of HAProxy's private interfaces that the guard may use after the next start or reload
+    (`config.internals`)."""
     api_keys = _File("api-keys")
     """The stored API keys, for the guard (`haproxy.runtime.key_files`)."""
     quotas = _File("quotas")

@@ -40,8 +40,8 @@ class Cause(StrEnum):
     UNDECIDED = auto()
     """Before an attempt: no node is known to suit the request."""
     OWN_NODE = auto()
-    """Before an attempt: HAProxy does not know which node load balancing gives the client, in a pool with third
-    parties."""
+    """Before an attempt, in a pool with third parties: HAProxy needs to know which node load balancing would choose for
+    the client."""
     FAULT = auto()
     """The node has returned an error that another node may not return. `Referral.fault` has the error's class."""
     LOOKUP = auto()
@@ -55,7 +55,8 @@ class Cause(StrEnum):
     TRANSACTION = auto()
     """The node has returned an error for a resent transaction, perhaps because it already has the transaction."""
     UNREACHED = auto()
-    """The second trip could not connect to the node, and HAProxy has no copy of the request."""
+    """HAProxy's internal rewriting frontend could not connect to the node, and HAProxy has no copy of the request to
+    retry with."""
 
 
 class Action(StrEnum):
@@ -78,7 +79,8 @@ class Action(StrEnum):
     CONFIRM = auto()
     """Replace the node's error with a success, because the node has the resent transaction."""
     EXHAUSTED = auto()
-    """Do not send this retry to any node, and notify the relay, from which it came, that no node or attempt is left."""
+    """Give up on a retry that the relay has sent, because no node or attempt is left. HAProxy notifies the relay
+    instead of sending the request to a node."""
 
 
 class RecordText(Struct, frozen=True, kw_only=True):
@@ -129,7 +131,8 @@ class Flag(StrEnum):
     """The server is up in the request's lane."""
     TRUSTED = "t"
     LOST_PREFERENCE = "l"
-    """The trusted server has lost the preference for the request's class of calls, and its trial has not begun."""
+    """The server is trusted, but gets no `prefer_trusted` calls of the request's class, because it has failed such
+    calls. Its recovery is not being tested yet."""
     HAS_BLOCK = "k"
     BALANCED = "b"
     """Load balancing may choose the server in the request's lane."""
@@ -318,7 +321,7 @@ class Instruction(Struct, frozen=True, kw_only=True):
     """The message of the error that the client gets, unless a further attempt follows."""
     server_id: int = 0
     is_blameless: bool = False
-    """The retry does not count as an error of the node."""
+    """True if the retry must not count as an error of the node whose response is discarded."""
     advice: str = ""
     """Hints for the relay's next attempt at the request, in the format of `contract.attempts`."""
     status: int = 0

@@ -33,7 +33,7 @@ class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     live: bool = False
     state_index: bool = False
     blobs_segment: int | None = None
-    """The number of the path segment that names the block whose blobs are read."""
+    """The index, from 0, of the URL path segment that names the block in a request for blobs."""
     since: tuple[Argument, ...] = ()
     transaction_lookup: str = ""
     transaction_height: str = ""

@@ -60,27 +60,31 @@ class Var(StrEnum):
     SESS_BAN_END = "sess.ban_end"
     """The end of the address's last ban, in seconds since 1970."""
     SESS_REFUSED = "sess.refused"
-    """Set if the client's address may not have this connection."""
+    """Set if HAProxy refuses this connection because of its source address."""
 
     # Limits on open requests (`firewall.open_requests`), and waiting for bodies (`firewall.uploads`).
     RECEIVED = "txn.received"
     """Bytes of the body that have arrived together with the headers."""
     BUFFERED = "txn.buffered"
-    """Bytes in HAProxy's buffer, if the request may be an upload that streams to its node (`relay.unbuffered`)."""
+    """Bytes of the request that are in HAProxy's buffer. It is set only if the request may exceed the buffer, and could
+    be handed to the relay for that reason (`relay.unbuffered`)."""
     REFUSED_BODY = "txn.refused_body"
     """Bytes of a refused upload's body that have arrived."""
     UPLOAD = "txn.upload"
     """Set if the rest of the body may still be on its way."""
     HOLDER = "txn.holder"
-    """The client's IPv4 address or IPv6 /64, if the request counts for its open requests."""
+    """The client's IPv4 address or IPv6 /64. It is set only if the request counts towards that address's limit on open
+    requests."""
     HELD = "txn.held"
-    """The number of the holder's open requests."""
+    """The number of open requests from the client's IPv4 address or IPv6 /64."""
     UPLOAD_ENTRY = "txn.upload_entry"
     """The stick table key by which the daemon finds an upload (`protocol.uploads`)."""
     POSTPONED = "txn.postponed"
-    """Set if the body is awaited only after the client has been identified, because it may be banned or denied."""
+    """Set if the client's address may be banned or denied. HAProxy then waits for the request's body only after the
+    guard has identified the client from the headers."""
     UNWELCOME = "txn.unwelcome"
-    """Set if the request is refused whatever its body says."""
+    """Set if the guard has refused the client from the headers alone, so that HAProxy need not wait for the whole
+    body."""
 
     # Validation and rate limits (`firewall.rules`).
     DECISION = "txn.decision"
@@ -131,12 +135,14 @@ class Var(StrEnum):
     """A copy of the client's sticky session key, for a call that prefers trusted nodes. Steering a retry overwrites the
     original, and this copy lets the call fall back to the client's sticky node (`retries.preference`)."""
     DIVERTED = "txn.diverted"
-    """Set if the request prefers trusted nodes, or follows such a transaction to its node. It is `movable` if the
-    request may leave a node that keeps it waiting, `streamed` if only its size prevents that, and otherwise `once`."""
+    """Set if the request is *diverted* to a trusted node: it prefers trusted nodes, or follows a transaction that did
+    to the same node. The value says whether it may move to another node if it waits too long: `movable` if so,
+    `streamed` if only its size prevents that, and otherwise `once`."""
     WATCHED = "txn.watched"
-    """For a diverted request: the current attempt's server, its start, and the ms after which it is overdue."""
+    """The current attempt of a request that prefers trusted nodes: its server, its start time, and the milliseconds
+    after which it is overdue."""
     ABANDONED = "txn.abandoned"
-    """The retry reason with which a diverted request leaves the trusted node that has kept it waiting."""
+    """The retry reason, if a request that prefers trusted nodes has given up waiting for such a node."""
 
     # Requests that return from the relay (`relay.handover`).
     PEER = "txn.peer"
@@ -230,7 +236,7 @@ class Var(StrEnum):
     """The id of the node from which the relay has fetched a response to replace the first node's, for the access
     log."""
     UNAVAILABLE = "txn.unavailable"
-    """The error response if no node suits the request."""
+    """The body of the error response that the client gets if no node suits the request."""
 
     HISTORIC = "txn.historic"
     """Set if the request reads data that some nodes may have pruned (`retries.history`)."""
@@ -333,8 +339,8 @@ class Var(StrEnum):
     items are recent. A "not found" is retried at that lane's nodes (see `retries/pruned.py`)."""
 
     LONGER_INDEXES = "txn.longer_indexes"
-    """Set for a lookup if nodes with fewer blocks find older transactions than the least-pruned ones. The relay then
-    reviews a "not found"."""
+    """Set for a lookup if a node outside the least-pruned lane has a longer transaction index, although it keeps fewer
+    blocks. The relay then reviews a "not found"."""
 
     # Monotonic reads (`monotonic`).
     FLOOR = "txn.floor"
@@ -399,7 +405,7 @@ class Var(StrEnum):
 
     # Access control of service routes (`service_routes.access`).
     ACCESS = "txn.access"
-    """The type of the route's address list: allow, deny or closed."""
+    """The route's type of access rule: `allow` or `deny` for a list of addresses, or `closed` to deny everyone."""
     NETWORK = "txn.network"
     """The network in the route's access list that contains the address being checked."""
     AUTH = "txn.auth"
@@ -419,13 +425,15 @@ class Var(StrEnum):
     UPSTREAM = "txn.upstream"
     """How to rewrite requests for the chosen node (`rewriting.Upstream`)."""
     LINK = "txn.link"
-    """The name of the way in which the request's lane connects to nodes (`host_header.Link`)."""
+    """The name of the lane's connection settings (`host_header.Link`), which the rewriting frontend must also use to
+    connect to the node."""
     LINK_TIMEOUT = "txn.link_timeout"
-    """The milliseconds after which the second trip gives up on a silent node."""
+    """Milliseconds after which the rewriting frontend gives up on a node that does not respond."""
     NODE_BACKEND = "txn.node_backend"
-    """The second trip's backend for the request's node, without the suffix of a link."""
+    """The backend to which the rewriting frontend sends the request, without the suffix for the lane's connection
+    settings (`LINK`)."""
     UNREACHED = "txn.unreached"
-    """Set in a lane if the second trip could not connect to the node of the request's last attempt."""
+    """Set in a lane's backend if, in the last attempt, the rewriting frontend could not connect to the node."""
     TLS_NAME = "txn.tls_name"
     """The SNI name, unless the node has only an IP address."""
     KEY_FORMS = "txn.key_forms"
@@ -441,7 +449,7 @@ class Var(StrEnum):
     COUNTED = "txn.counted"
     """The number of calls in the request."""
     REFUSAL = "txn.refusal"
-    """Why the request is not sent to the node."""
+    """The name of the rule, such as `provider-rests`, that keeps the request from being sent to the provider's node."""
     CALLED = "txn.called"
     """The request's methods, each with its number of calls, for counting a provider's usage."""
 

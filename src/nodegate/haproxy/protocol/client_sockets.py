@@ -97,8 +97,8 @@ def to_close(
 ) -> Iterator[ClientSocket]:
     """Choose the idle connections to close: first those of addresses with many, and among them the longest idle.
 
-    - `excess`: how many connections the whole gateway has too many.
-    - `excess_by_address`: how many connections each client address has too many.
+    - `excess`: the number of connections by which the whole gateway is over its limit.
+    - `excess_by_address`: the number of connections by which each client address is over its limit.
     - `balancers`: the networks of load balancers that use the PROXY protocol. The client behind a balancer's connection
       is not known here, so any of these connections may be closed while some client address has too many."""
     remaining = Counter(excess_by_address)

@@ -88,7 +88,8 @@ class Info:
     """The number of access log lines that HAProxy has dropped, because the pipe was full or in use."""
     connections: int = 0
     max_connections: int = 0
-    """The connections that clients may have. That is less than `gateway.maxconn` if the limit on open files is low."""
+    """The number of connections that all clients together may have. It is less than `gateway.maxconn` if the limit on
+    open files is low."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -394,8 +395,8 @@ def count_requests(stat: str) -> int:
 
 
 def without_second_trips(info: Info, stat: str) -> Info:
-    """Subtract the connections of second trips through HAProxy from the number of connections and its limit. `stat` is
-    the reply to `show stat`. Raises Malformed."""
+    """Return `info` with only the clients' connections and their limit. This leaves out the connections that HAProxy
+    makes to its own rewriting frontend. `stat` is the reply to `show stat`. Raises Malformed."""
     trips = frontend_counts(stat, "scur").get(rewriting.FRONTEND, 0)
     limit = frontend_counts(stat, "slim").get(CLIENTS, info.max_connections)
     return replace(info, connections=max(0, info.connections - trips), max_connections=limit)

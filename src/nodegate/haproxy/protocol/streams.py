@@ -178,9 +178,9 @@ class UnfinishedStreams:
         self._number = -1
         self._has_backend = False
         self.found: dict[int, str] = {}
-        """By the request's number, the stream's name for runtime commands."""
+        """The names of the unfinished streams, as runtime commands need them, by request number."""
         self.descriptors: dict[int, int] = {}
-        """By the request's number, the descriptor of its client's connection, if that uses HTTP/1."""
+        """The file descriptors of the clients' HTTP/1 connections, by request number."""
         self._is_http1_client = False
 
     def read(self, lines: bytes) -> None:
@@ -197,7 +197,8 @@ class UnfinishedStreams:
                     self.descriptors[self._number] = int(match["descriptor"])
                 self._is_http1_client = False
             elif self._number in self._wanted and match["response"] == b"MSG_RPBEFORE":
-                # A body that exceeds HAProxy's buffer is awaited while it is forwarded to the relay or a node.
+                # A body that exceeds HAProxy's buffer may still be arriving while HAProxy forwards it to the relay or a
+                # node.
                 is_forwarding = match["request"] == b"MSG_DATA"
                 if is_forwarding or not self._has_backend:
                     self.found[self._number] = self._stream

@@ -18,18 +18,19 @@ SLOW_SECONDS = 10.0
 """The age in seconds from which an upload counts as slow."""
 
 SLOW_SHARE = 1 / 4
-"""The share of a capacity that slow uploads may keep until the gateway is nearly full."""
+"""The fraction of the gateway's connections or requests that slow uploads may occupy, unless the gateway is nearly
+full."""
 
 _ENTRY = re.compile(r"([0-9a-f.:]+)\|(\d+)\|([01])\|(\d+)\|(\d+)\|(\d*)")
 
 
 class Exclusion(Enum):
-    """Which of an address's requests the gateway refuses."""
+    """The extent of an address's ban or denial: which of its requests the gateway refuses."""
 
     ALL = auto()
-    """An operator has banned the address, or every policy denies it."""
+    """All requests are refused, because an operator has banned the address, or every policy denies it."""
     WITHOUT_KEY = auto()
-    """The address is banned automatically or by a node, which spares valid API keys."""
+    """Only requests without a valid API key are refused, because the ban was automatic or requested by a node."""
 
 
 class Upload(NamedTuple):
@@ -39,7 +40,8 @@ class Upload(NamedTuple):
     number: int
     """HAProxy's number for the request."""
     is_checked: bool
-    """Whether HAProxy already knew of a ban or denial when the upload began, and so has handled that itself."""
+    """Whether HAProxy has itself checked the client for a ban or denial before waiting for the body. It does so if it
+    already knew of one when the upload began."""
     may_have_key: bool
 
     @property
@@ -64,13 +66,16 @@ def parse_entry(key: str) -> Upload:
 
 
 def excess(used: int, slow: int, *, capacity: int, limit: int) -> int:
-    """Return how many of the `slow` uploads must end, if clients use `used` of `capacity` connections or requests.
+    """Return how many slow uploads must be ended to make room for other clients.
 
-    - `limit`: the total at which even addresses with a moderate share are refused.
+    - `used`: the number of connections, or of requests, that clients have open.
+    - `slow`: the number of slow uploads.
+    - `capacity`: the most connections or requests that the gateway can hold.
+    - `limit`: the value of `used` at which the gateway refuses even addresses with moderate use.
     """
     beyond_full = used - int(capacity * FULL_SHARE)
-    # Well before the gateway is full, other clients lose keep-alive and headroom for bursts. End slow uploads for that
-    # reason only if they are a large part of the cause.
+    # Other clients lose keep-alive and headroom for bursts well before the gateway is full. At that stage, slow uploads
+    # are ended only if they take a large share of the capacity.
     beyond_kept = min(used - kept_of(limit), slow - int(capacity * SLOW_SHARE))
     return max(0, beyond_full, beyond_kept)
 

@@ -201,8 +201,8 @@ def set_cache_state(pool: str, *numbers: int) -> str:
 
 
 def set_cache_epoch(pool: str, number: int, first_height: int, until: float, *, allows_changing: bool) -> str:
-    """The command that sends the head cache a pool's current epoch. `Epoch` in `guard/cache/epochs.zig` explains the
-    arguments."""
+    """The command that tells the head cache the current epoch of a pool's chain, for results that are cached until the
+    epoch ends. `Epoch` in `guard/cache/epochs.zig` explains the arguments."""
     return f"nodegate epoch {command_word(pool)} {number} {first_height} {int(1000 * until)} {int(allows_changing)}"
 
 

@@ -32,10 +32,12 @@ log = logging.getLogger("nodegate.dataplane")
 
 
 class Binaries:
-    """Chooses the HAProxy binary for each start and reload, and tracks which internals the running worker lacks.
+    """Chooses the HAProxy binary for each start and reload, and tracks which of HAProxy's private interfaces
+    (`Internal`) the running worker lacks.
 
     - `setting`: the operator's choice, `gateway.haproxy`.
-    - `fixed`: a binary to use without inspecting any. Without one, raises Unsafe if no usable one is found.
+    - `fixed`: a binary that is always used, without inspection. If it is None, the constructor searches for a usable
+      binary, and raises Unsafe if there is none.
     """
 
     def __init__(
@@ -56,13 +58,13 @@ class Binaries:
         self._reloaded_for: Binary | None = None
         self._master_file: Fingerprint | None = None
         self.is_bundled = False
-        """Whether the running worker is the bundled build. Its library path shows that: systemd's sandbox hides its
-        executable in /proc."""
+        """Whether the running worker is the HAProxy build bundled from PyPI. This is inferred from its library path,
+        because systemd's sandbox hides its executable in /proc."""
         self.next_version = self.chosen.version
-        """The version that will read the next configuration."""
+        """The version of the HAProxy that will read the next configuration."""
 
     def has(self, internal: Internal) -> bool:
-        """Whether the daemon may rely on this internal of the running worker."""
+        """Whether the daemon may rely on this private interface in the running HAProxy worker."""
         return internal not in self._lacking
 
     def notes(self) -> list[str]:
@@ -78,7 +80,8 @@ class Binaries:
         return [*notes, *filter(None, [self.obstacle])]
 
     async def observe(self, worker: Info) -> None:
-        """Take note of a new worker, and of a new file at its master's path. Raises Unavailable."""
+        """Update the record of the running worker if `worker` is new, and inspect the binary at its master's path if
+        that file has changed. Raises Unavailable."""
         if self._worker is None or worker.pid != self._worker.pid:
             await self._ask(worker)
         # Inspect a replaced binary before a reload is planned, because the configuration depends on its version.
@@ -88,7 +91,8 @@ class Binaries:
                 await self.for_reload()
 
     async def _ask(self, worker: Info) -> None:
-        """Ask a new worker for its master's path, and for the internals that it has turned on."""
+        """Ask a new worker for the path of its master's binary, and for the private interfaces that it has turned
+        on."""
         names = (PROGRAM_VARIABLE, "LD_LIBRARY_PATH", ENABLED_VARIABLE)
         replies = await self._runtime.send([wire.show_variable(name) for name in names])
         program, libraries, enabled = map(wire.variable_value, replies)
@@ -113,7 +117,8 @@ class Binaries:
         return self.chosen
 
     async def for_reload(self) -> Binary:
-        """Return the binary that the master would execute. Raises Refused with a remedy if it is unfit."""
+        """Return the binary that HAProxy's master would execute at a reload. Raises Refused, with a remedy, if that
+        binary must not replace the running one."""
         if self._is_fixed or self._worker is None:
             return self.chosen
         worker = self._worker
@@ -133,8 +138,9 @@ class Binaries:
         return binary
 
     async def needs_reload(self) -> bool:
-        """Inspect the master's file if it has changed, and return whether a reload would give the running version
-        internals that it has not turned on. That happens after a trial was cut short, or after somebody else's reload."""
+        """Whether a reload would keep HAProxy's version, and turn on private interfaces that the running worker lacks.
+        That happens if the binary's test was inconclusive at first, or if another program has reloaded HAProxy. The
+        master's binary is inspected again if it has changed."""
         with suppress(Refused):
             binary = await self.for_reload()
             is_running = self._worker is not None and binary.version == self._worker.version
@@ -148,7 +154,7 @@ class Binaries:
         binary = self._last_inspected
         if binary.path != path or not binary.is_current():
             binary = self._last_inspected = await asyncio.to_thread(inspect_binary, path, self._state)
-        # A build with a drawback is good enough if the operator has named it, or if it serves already.
+        # A last-resort build is accepted if the operator has named it, or if its version is already running.
         if binary.drawback and path != self._setting and binary.version != running_version:
             raise Unsafe(binary.drawback)
         # Reloading into an untested binary would turn off the internals that the running worker uses.
@@ -157,7 +163,8 @@ class Binaries:
         return binary
 
     def _guess_master_path(self, libraries: str) -> Path:
-        """Return the likely path of a master that an earlier release has started, from its LD_LIBRARY_PATH."""
+        """Guess the path of the master's binary from its LD_LIBRARY_PATH (`libraries`). This is needed for a master
+        that an earlier release has started, which does not report its path."""
         folder = libraries.partition(os.pathsep)[0]
         if is_bundled(folder):
             return Path(folder).with_name("haproxy")

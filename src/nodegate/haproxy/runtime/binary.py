@@ -34,7 +34,8 @@ NO_HOST_HEADER_VERSION = (3, 3)
 """The first HAProxy version that refuses to send a server's name as the Host header."""
 
 NO_HTTP2_RETRY_VERSION = (3, 2)
-"""The first HAProxy version that takes a refused HTTP/2 connection for an invalid response, and so does not retry it."""
+"""The first HAProxy version that takes a refused HTTP/2 connection for an invalid response, and so does not retry
+it."""
 
 SYSTEM_PATH = ("/usr/local/sbin", "/usr/sbin")
 """Directories that are searched for HAProxy after PATH, which includes them only for root."""
@@ -85,17 +86,17 @@ class Binary:
     jit: bool = False
     """Whether the binary compiles regular expressions to machine code."""
     lacking: frozenset[Internal] = frozenset()
-    """The internals that have failed their trial."""
+    """The private interfaces that failed when this binary was tested."""
     untried: str | None = None
-    """The reason why the trial of the binary's internals could not be run; None if it was."""
+    """The reason why the binary's private interfaces could not be tested; None if they were."""
     file: Fingerprint | None = None
-    """The state of the file when it was inspected."""
+    """The fingerprint of the binary's file at its inspection, by which a replacement is detected."""
     passed_over: tuple[str, ...] = ()
     """For each other HAProxy binary that was inspected, the reason why it was not chosen."""
 
     @property
     def internals(self) -> frozenset[Internal]:
-        """The internals that may be turned on."""
+        """The private interfaces that nodegate may use with this binary."""
         return frozenset() if self.untried else frozenset(Internal) - self.lacking
 
     @property
@@ -107,7 +108,8 @@ class Binary:
         return costs_of(self.lacking)
 
     def is_current(self) -> bool:
-        """Whether the inspection is still valid: the file is unchanged, and its trial was completed."""
+        """Whether the inspection is still valid: the file is unchanged, and the test of its private interfaces was
+        completed."""
         return self.untried is None and self.file == fingerprint_of(self.path)
 
     @property
@@ -260,8 +262,8 @@ def is_preferred(version: str) -> bool:
 
 
 def needs_second_trip(version: str, *, http2: bool) -> bool:
-    """Whether this version of HAProxy needs the second trip even for nodes without rewriting. `http2` says whether they
-    speak HTTP/2."""
+    """Whether this HAProxy version must pass requests through its internal rewriting frontend (a *second trip*) even
+    for nodes that need no rewriting. `http2` says whether the nodes speak HTTP/2."""
     return _parse_version(version) >= (NO_HTTP2_RETRY_VERSION if http2 else NO_HOST_HEADER_VERSION)
 
 

@@ -59,8 +59,9 @@ class Cache:
         trust: Mapping[str, Cacheable],
         servers: Mapping[int, Server],
     ) -> None:
-        """Send the guard each pool's head, epoch and chain id, and the nodes whose responses must not be cached, so that
-        it can invalidate entries of the head cache. Nothing is sent if they are unchanged. Raises Refused or Unavailable.
+        """Send the guard each pool's head, epoch and chain id, and the nodes whose responses must not be cached, so
+        that it can invalidate entries of the head cache. Nothing is sent if they are unchanged. Raises Refused or
+        Unavailable.
 
         - `process`: the current worker's pid. A new worker gets the whole state again.
         - `pools`: the current state of each pool's chain.

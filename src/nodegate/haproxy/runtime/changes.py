@@ -253,8 +253,8 @@ class ServerChanges:
 
     async def _send_with_fallback(self, orders: Sequence[ChangeCommands]) -> list[tuple[ChangeCommands, str]]:
         """Send the changes, and return the refused ones with their errors. If HAProxy refuses a new server's TCP
-        acknowledgement timeout, the server is added without that option. HAProxy accepts it in `add server` only if the
-        guard has patched it to."""
+        acknowledgement timeout, the server is added without that option. `add server` accepts the option only if the
+        guard has patched HAProxy to allow it."""
         refused = await self._send(orders)
         again = [item for item, message in refused if f"'{ACK_TIMEOUT_KEYWORD}'" in message]
         if not again:

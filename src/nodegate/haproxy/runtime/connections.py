@@ -27,7 +27,7 @@ class ClientConnections:
     """Reads and closes clients' connections in HAProxy. All methods raise NodegateError.
 
     - `static`: a function that returns HAProxy's current configuration.
-    - `has`: whether an internal of the running HAProxy works."""
+    - `has`: a function that says whether a private interface works in the running HAProxy."""
 
     def __init__(
         self, runtime: RuntimeSocket, static: Callable[[], StaticConfig], has: Callable[[Internal], bool]
@@ -38,11 +38,12 @@ class ClientConnections:
         self._expelled: set[str] = set()
         """The banned addresses whose connections have been closed."""
         self._applied_networks: list[Mapping[str, str]] = []
-        """The policies' lists of networks when connections were last checked against them."""
+        """Each policy's map of networks, as it was when the open connections were last checked for denied addresses."""
 
     async def refused(self) -> dict[str, int]:
-        """Return the number of refused connections and open requests by client address. HAProxy forgets an address a minute after its
-        last refusal."""
+        """Return how many connections and requests were refused, by client address. This covers the limits on
+        connections and open requests, and the connections of banned or denied addresses. HAProxy forgets an address a
+        minute after its last refusal."""
         if not self._static().guarded.used:
             return {}
         (reply,) = await self._runtime.send([wire.show_table(REFUSED_CONNECTIONS)])
@@ -66,8 +67,9 @@ class ClientConnections:
         return len(commands)
 
     async def expel_excluded(self) -> int:
-        """Close the connections of each address that has more than a few, although an operator has banned it or every
-        policy denies it. Return their number. HAProxy refuses further ones itself, so this is needed once per change."""
+        """Close the connections of addresses that an operator has banned or every policy denies, and return how many
+        were closed. Addresses with only a few connections are spared. HAProxy itself refuses further connections, so
+        this is needed only once per new ban or change of the policies' networks."""
         static = self._static()
         guarded = static.guarded
         if not guarded.used or not static.all_guarded or not self._has(Internal.DESCRIPTORS):

@@ -359,7 +359,8 @@ class HaproxyDriver:
             await self._node_heights.update_trust(self.pid, guarded, self._servers.ids, routing)
 
     async def set_preferences(self, entries: Mapping[str, str]) -> None:
-        """Send HAProxy the trusted nodes that have lost the preference (`preference_entries`). Raises Unavailable."""
+        """Send HAProxy the trusted nodes that should get fewer or no `prefer_trusted` calls. `preference_entries`
+        builds the `entries`. Raises Unavailable."""
         if GUARD in self._static.maps:
             await self._preferences.update(self.pid, entries)
 
@@ -401,7 +402,8 @@ class HaproxyDriver:
         return subscriptions.pools(self._static.guarded)
 
     def needs_second_trip(self, *, http2: bool) -> bool:
-        """Whether the HAProxy that will read the next configuration needs the second trip for ordinary nodes."""
+        """Whether the HAProxy that will read the next configuration must pass even ordinary nodes' requests through its
+        internal rewriting frontend. `http2` says whether the nodes speak HTTP/2."""
         return needs_second_trip(self._binaries.next_version, http2=http2)
 
     def storage_faults(self) -> tuple[str, ...]:
@@ -417,8 +419,8 @@ class HaproxyDriver:
             return await self._lifecycle.refresh_certificate()
 
     async def check_binary(self) -> None:
-        """Try a binary that has replaced the running one on disk, and ask for a reload if the worker lacks internals
-        that have passed their trial."""
+        """Test the HAProxy binary on disk if it has been replaced. Request a reload if the running worker lacks private
+        interfaces that have passed the test."""
         was_blocked = self._binaries.obstacle is not None
         if await self._binaries.needs_reload():
             self.force_reload = True
@@ -473,8 +475,8 @@ class HaproxyDriver:
         return None
 
     def notes(self) -> tuple[str, ...]:
-        """Return the warnings that `nodegate status` shows about HAProxy: what its build lacks, an outdated OpenSSL, too
-        low a limit on open files, missing metrics, or lost log lines."""
+        """Return the warnings that `nodegate status` shows about HAProxy: what its build lacks, an outdated OpenSSL,
+        too low a limit on open files, missing metrics, or lost log lines."""
         others = (self._file_warning, missing_metrics_note(self._known.values()), self.access_log.note())
         return tuple(filter(None, (*self._binaries.notes(), *self._bundled_tls.warnings, *others)))
 

@@ -21,8 +21,8 @@ policy separately, so each query uses a new connection, in the hope of reaching 
 
 METRICS_BY_SERVER = 1000
 """The most servers for which HAProxy's metrics are exported per server. With more servers, only the totals per backend
-and frontend are exported. The servers of the backends for trusted nodes do not count: they repeat other servers, and
-appear with a pool's first third party."""
+and frontend are exported. Servers in the backends for trusted nodes do not count, because they only duplicate other
+servers once a pool has a third party."""
 
 _SERVER = re.compile(rb'(?<=[{,])proxy="([^"]*)",server="([^"]*)"')
 

@@ -29,7 +29,8 @@ _LAYOUT_OF_0_8 = "398183f03b988d67"
 
 
 def layout_of(library: bytes) -> str | None:
-    """Return the digest of a guard's memory layout (`shared.zig`); None for releases before 0.8.0."""
+    """Return the digest of the shared memory's layout (`shared.zig`), given the content of a guard's library. Return
+    None for releases before 0.8.0."""
     if found := _LAYOUT.search(library):
         return found[1].decode()
     if any(bytes.fromhex(build_id) in library for build_id in _BUILD_IDS_OF_0_8):
@@ -38,8 +39,9 @@ def layout_of(library: bytes) -> str | None:
 
 
 def hand_over_memory(library: Path) -> None:
-    """Give `library` the handle of the guard that has run last, if both have the same memory layout. A failure is only
-    logged. The guard ignores a handle whose memory no longer exists."""
+    """Let the guard in `library` take over the shared memory of the guard that ran last, by copying that guard's handle
+    file. This is done only if both have the same memory layout. A failure is only logged. The guard ignores a handle
+    whose memory no longer exists."""
     own_handle = library.with_name(library.name + HANDLE_SUFFIX)
     try:
         handles = library.parent.glob(f"*.so{HANDLE_SUFFIX}")

@@ -267,7 +267,8 @@ class Lifecycle:
 
 
 async def read_load(runtime: RuntimeSocket, static: StaticConfig) -> reports.Info:
-    """Return `show info` with the connections that count towards `gateway.maxconn`. Raises NodegateError."""
+    """Return HAProxy's `show info`, counting only the connections to which `gateway.maxconn` applies. Raises
+    NodegateError."""
     if static.trips == 1:
         (reply,) = await runtime.send([wire.SHOW_INFO])
         return read_info(reply)

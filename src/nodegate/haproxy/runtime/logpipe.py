@@ -126,8 +126,9 @@ MAX_OUTPUT_BYTES = 5_000_000
 """The size at which HAProxy's and the relay's own logs are rotated. One older file of each is kept."""
 
 MAX_STRAY_LINES = 1000
-"""The most lines that HAProxy may drop at a time without a fault, unless the pipe is backed up. A thread drops its line
-if another one is preempted while writing, so a few are normal on a busy machine."""
+"""The most access log lines that HAProxy may drop between two checks before the gateway reports a fault. If the pipe is
+backed up, any dropped line is a fault. A few drops are normal on a busy machine, because a thread drops its line if
+another thread is preempted while writing."""
 
 LOSS_NOTE_SECONDS = 3600.0
 """Seconds for which `status` mentions that HAProxy has dropped a line."""
@@ -192,7 +193,7 @@ class AccessLog:
 
     def dropped(self, worker: int, lines: int) -> None:
         """Record how many lines this HAProxy worker has dropped so far."""
-        # The first worker that this daemon sees may have dropped its lines long ago.
+        # Drops by the first worker that this daemon sees do not count as new, because they may be long past.
         new = lines - self._dropped.get(worker, 0 if self._dropped else lines)
         self._dropped[worker] = lines
         if new > 0:
@@ -201,7 +202,7 @@ class AccessLog:
                 self._overrun_at = self._dropped_at
 
     def note(self) -> str | None:
-        """Return the remark for `status` that HAProxy has lately dropped lines, if so."""
+        """Return the note for `nodegate status` if HAProxy has recently dropped access log lines; otherwise None."""
         if time.time() - self._dropped_at > LOSS_NOTE_SECONDS:
             return None
         return f"HAProxy has dropped {sum(self._dropped.values()):,} lines of the access log under load; bills and bans do not depend on them"

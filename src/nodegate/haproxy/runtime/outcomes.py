@@ -56,7 +56,7 @@ class Collected(NamedTuple):
     rescues: tuple[RescueCount, ...] = ()
     """The numbers of requests that succeeded only on a retry, by the first attempt's node and the retry's reason."""
     preferred: tuple[PreferredOutcome, ...] = ()
-    """The outcomes at trusted nodes of the calls that prefer them (`prefer_trusted`)."""
+    """The outcomes of `prefer_trusted` calls at trusted nodes."""
 
 
 class OutcomeCounters:
@@ -164,7 +164,8 @@ def _load(file: Path) -> ErrorCounts:
 
 
 def _preferred_outcomes(rows: Mapping[Row, int], node_ids: NodeIds) -> Iterator[PreferredOutcome]:
-    """Parse the counts of `config/retries/preferred_attempts.lua`."""
+    """Yield the outcomes of `prefer_trusted` calls among the guard's counters. `config/retries/preferred_attempts.lua`
+    counts them."""
     for (backend, server, name, subject), count in rows.items():
         if (node_id := node_ids.get((backend, server))) is None:
             continue

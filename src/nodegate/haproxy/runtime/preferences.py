@@ -1,4 +1,5 @@
-"""Sends HAProxy the trusted nodes that have lost the preference, or are strained (`config/retries/preference.lua`)."""
+"""Sends HAProxy the trusted nodes that have recently failed `prefer_trusted` calls, and so should get fewer or none of
+them (`config/retries/preference.lua`)."""
 
 from __future__ import annotations
 
@@ -16,7 +17,8 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 def preference_entries(
     losses: Iterable[LostPreference], strains: Iterable[Strain], routing: Routing, clock_error: float
 ) -> dict[str, str]:
-    """Build the map's entries. They have their own deadlines in Unix time, so they also end while the daemon is down."""
+    """Build the entries of the map `LOST_PREFERENCES`, from `POOL/SERVER/CLASS/STATE` to the Unix time at which that
+    state ends. With these deadlines, a state also ends while the daemon is down."""
     deadlines: list[tuple[LostPreference | Strain, str, Instant]] = [
         (each, "strain", each.until) for each in strains
     ]
@@ -33,7 +35,7 @@ def preference_entries(
 
 
 class PreferenceMap:
-    """Keeps the map `LOST_PREFERENCES` current."""
+    """Updates HAProxy's map of the trusted nodes that should get fewer or no `prefer_trusted` calls."""
 
     def __init__(self, runtime: RuntimeSocket) -> None:
         self._runtime = runtime

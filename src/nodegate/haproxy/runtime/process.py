@@ -189,8 +189,9 @@ class HaproxyProcess:
         return True
 
     async def _drain_second_trips(self, seconds: float) -> None:
-        """Refuse new clients, and wait for the requests in flight, if they may take a second trip. A soft stop would close
-        that trip's listener, and so fail those that have not reached their node yet."""
+        """Refuse new clients and wait for the requests in flight, if this HAProxy version may pass ordinary requests
+        through its internal rewriting frontend. A soft stop would close that frontend's listener, and so fail the
+        requests that have not reached their node yet."""
 
         async def is_idle() -> bool:
             (listing,) = await self.runtime.send([streams.LIST_STREAMS])

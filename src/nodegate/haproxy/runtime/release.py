@@ -40,7 +40,7 @@ another node continues its subscriptions (`nodegate.relay.subscriptions.handover
 class StreamReleaser:
     """Closes long-lived streams to nodes that are out of service, and moves waiting requests off hung nodes.
 
-    - `has`: whether an internal of the running HAProxy works."""
+    - `has`: a function that says whether a private interface works in the running HAProxy."""
 
     def __init__(self, runtime: RuntimeSocket, settings: Settings, has: Callable[[Internal], bool]) -> None:
         self._has = has

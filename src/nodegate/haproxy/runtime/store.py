@@ -64,7 +64,8 @@ class Store:
         self._users = users
 
     def prepare(self, binary: Binary) -> None:
-        """Create the directories, and write the Lua files, the guard's library, and what that may use of `binary`.
+        """Create the directories, and write the Lua files, the guard's library, and the list of private interfaces that
+        the guard may use in `binary`.
 
         A disk too full for these files is only logged, because HAProxy can still start with its previous configuration
         and that configuration's files."""

@@ -159,8 +159,8 @@ def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | No
 
 
 def read_exclusion(reply: str, now: Instant) -> Exclusion | None:
-    """Return what an address's ban excludes, from the reply that shows its entry in `BANS`. Return None if it has no
-    active ban. Raises Malformed."""
+    """Return which of an address's requests its ban refuses, or None if it has no active ban. `reply` shows the
+    address's entry in the stick table `BANS`. Raises Malformed."""
     for _, row in _entries(reply):
         if _counter(row, "gpt0") > now:
             return Exclusion.WITHOUT_KEY if _counter(row, "gpc0") else Exclusion.ALL

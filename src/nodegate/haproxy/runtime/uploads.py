@@ -24,7 +24,7 @@ class ClientUploads:
     """Ends the uploads of banned and denied addresses, and slow ones on a crowded gateway.
 
     - `static`: a function that returns HAProxy's current configuration.
-    - `has`: whether an internal of the running HAProxy works."""
+    - `has`: a function that says whether a private interface works in the running HAProxy."""
 
     def __init__(
         self, runtime: RuntimeSocket, static: Callable[[], StaticConfig], has: Callable[[Internal], bool]
@@ -33,7 +33,7 @@ class ClientUploads:
         self._static = static
         self._has = has
         self._first_seen: dict[str, float] = {}
-        """By its key in HAProxy's table, when each upload was first listed."""
+        """The time at which each upload was first seen, by its key in HAProxy's stick table."""
         self._settled: set[str] = set()
         """The keys of the uploads that have been ended, or found to be complete. HAProxy lists them until their
         response is sent."""
@@ -44,10 +44,12 @@ class ClientUploads:
         return len(self._first_seen) > len(self._settled)
 
     async def end_unwelcome(self, now: float, *, is_refusing: bool = False) -> int:
-        """End the uploads that must give way, and return their number. Raises NodegateError.
+        """End the uploads of banned or denied addresses, and slow ones if the gateway is crowded. Return how many were
+        ended. Raises NodegateError.
 
-        - `now`: a monotonic time in seconds. An upload is considered from the second call that finds it.
-        - `is_refusing`: whether the gateway has lately refused an address for what it holds."""
+        - `now`: a monotonic time in seconds. An upload is ended only if an earlier call has already seen it.
+        - `is_refusing`: whether the gateway has recently refused an address for having too many connections or open
+          requests. A banned or denied address may have only a few connections."""
         static = self._static()
         if not static.guarded.used or not self._has(Internal.STREAMS):
             return 0
@@ -82,8 +84,8 @@ class ClientUploads:
         (totals,) = await self._runtime.send([wire.show_entry(TOTALS, ALL_ADDRESSES)])
         requests = read_counter(totals, "conn_cur").get(ALL_ADDRESSES, 0)
         maxconn, capacity = info.max_connections, static.request_capacity
-        # A gateway that is merely busy limits only addresses with many requests, and there may be none. So use the
-        # lower limit only if an address has been refused.
+        # Below its capacity, a busy gateway refuses only addresses with many requests, and there may be none. So the
+        # lower limit, `busy_level`, applies only if an address has in fact been refused.
         limit = busy_level(capacity, maxconn) if is_refusing else capacity
         count = max(
             uploads.excess(info.connections, len(slow), capacity=maxconn, limit=maxconn),
@@ -107,8 +109,9 @@ class ClientUploads:
         replies = "\n".join(await self._runtime.send(queries))
         confirmed = UnfinishedStreams(numbers)
         confirmed.read(replies.encode())
-        # A stream that is shut down while it awaits an HTTP/1 body keeps its connection until the client's timeout. So
-        # that connection is cut instead. Doing both could hit the next stream that gets the name.
+        # Shutting down a stream that awaits an HTTP/1 body leaves its connection open until the client's timeout, so
+        # the connection is cut instead. The stream is not shut down as well, because a new stream may already have its
+        # name.
         listed = {each.descriptor: each for each in client_sockets.parse_all_descriptors(replies)}
         commands = []
         for number, name in confirmed.found.items():

@@ -19,7 +19,8 @@ from nodegate.haproxy.protocol.streams import Connection
 from nodegate.haproxy.runtime.internals.scratch import Scratch, expect
 
 LATE_CLOSE_SECONDS = 0.1
-"""The delay after a request from which a client's close must count as an abort, not a half-close (`half_close.zig`)."""
+"""Seconds after a request by which HAProxy must treat a client's close as an abort, not as a half-close
+(`half_close.zig`)."""
 
 _RESPONSE = b"HTTP/1.1 200 OK\r\nConnection: close\r\nX-Mark: response\r\nContent-Length: 4\r\n\r\ndone"
 _UPGRADE = "Connection: upgrade\r\nUpgrade: trial\r\n"
@@ -120,12 +121,13 @@ _RULES: Mapping[Internal, str] = {
     http-request normalize-uri path-strip-dotdot full
     http-request return status 200 content-type text/plain lf-string "<%[path]>" if { path_beg /normal }""",
 }
-"""The frontend's lines for each exercise. They are left out of other trials, because a build may reject them."""
+"""The frontend rules that the test of each private interface needs. They are included only when that interface is
+tested, because a build may reject them."""
 
 
 def files_for(tried: Collection[Internal], version: str) -> dict[str, bytes]:
-    """Return the files of a scratch HAProxy that has only these internals turned on. Its configuration finds the
-    guard's library in the variable LIBRARY."""
+    """Return the files, by name, for a temporary HAProxy that has only the private interfaces in `tried` turned on. Its
+    configuration finds the guard's library in the environment variable LIBRARY."""
     process = [" ".join(line) for line in BEFORE_LUA]
     if tried:
         process += ['lua-load enable.lua "$LIBRARY" internals', 'lua-load trial.lua "$LIBRARY"']
@@ -145,7 +147,7 @@ def files_for(tried: Collection[Internal], version: str) -> dict[str, bytes]:
 
 
 def exercise(haproxy: Scratch, tried: Collection[Internal]) -> None:
-    """Exercise these internals, and then check that HAProxy still serves. Raises Failed."""
+    """Test the private interfaces in `tried`, and then check that HAProxy still serves. Raises Failed."""
     if tried:
         enabled = wire.variable_value(haproxy.ask(wire.show_variable(ENABLED_VARIABLE))) or ""
         expect(set(enabled.split()) == set(tried), "the guard to know this version, and to find its symbols")
@@ -171,7 +173,7 @@ def _serve(haproxy: Scratch, client: socket.socket, node: socket.socket | None =
 
 
 def _local_response(haproxy: Scratch, request: bytes) -> str:
-    """Return the text between angle brackets with which HAProxy itself responds."""
+    """Send a request to which HAProxy itself responds, and return the response's text between `<` and `>`."""
     return haproxy.read(haproxy.connect(request), until=b">").decode().partition("<")[2].rstrip(">")
 
 
@@ -199,7 +201,8 @@ def _slots(haproxy: Scratch) -> None:
     _serve(haproxy, queued)
     haproxy.ask("trial release")
     haproxy.read(held, until=b"done")
-    # A slot that was freed twice, or not at all, would keep this request from the node.
+    # This request checks the server's count of used connection slots. It would not reach the node if a slot had been
+    # freed twice, or not at all.
     _serve(haproxy, haproxy.connect(_get("/single")))
 
 
@@ -223,7 +226,8 @@ def _half_close(haproxy: Scratch) -> None:
         haproxy.settle()
         _serve(haproxy, client, node)
         haproxy.read(client)
-    # Neither a truncated request nor a client that gives up may be kept waiting.
+    # HAProxy must not wait for the rest of a truncated request, nor keep the node's connection for a client that has
+    # left.
     truncated = haproxy.connect()
     _send_and_close(truncated, _post("/truncated", size=9))
     haproxy.read(truncated)

@@ -1,7 +1,7 @@
-"""A short-lived HAProxy for a trial, whose clients and only node are sockets of this process.
+"""A temporary HAProxy in which a build is tested. Its clients and its only node are sockets of this process.
 
-A missing event counts as a failure only after HAProxy has responded to many commands meanwhile. So a busy machine
-cannot make a good build fail. All methods block."""
+An expected event counts as missing only once HAProxy has responded to many runtime commands during the wait, so that a
+busy machine cannot make a good build fail. All methods block."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ class CutShort(Exception):
 
 
 def expect(is_as_expected: object, what: str) -> None:
-    """Raise Failed unless the observation that `what` describes holds."""
+    """Raise Failed if `is_as_expected` is false. `what` describes the expectation, for the error message."""
     if not is_as_expected:
         raise Failed(f"expected {what}")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Scratch:
-    """The running HAProxy. Its methods raise Failed, or an OSError that `scratch_haproxy` interprets."""
+    """A temporary HAProxy under test. Its methods raise Failed, or an OSError that `scratch_haproxy` interprets."""
 
     folder: Path
     runtime_path: str
@@ -94,7 +94,7 @@ class Scratch:
         return connection
 
     def read(self, connection: socket.socket, until: bytes | None = None) -> bytes:
-        """Read until the marker has arrived or, without one, until HAProxy closes the connection."""
+        """Read from `connection` until the bytes `until` have arrived or, if that is None, until HAProxy closes it."""
         connection.setblocking(False)
         received = b""
         while until is None or until not in received:

@@ -37,7 +37,7 @@ class Build:
     report: str
     """The output of `haproxy -vv`, which also identifies the libraries, and the program behind a wrapper script."""
     state: Path | None = None
-    """A state directory, as a fallback for the user's cache folder and for the folder for temporary files."""
+    """nodegate's state directory, used if the user's cache folder or the folder for temporary files is unusable."""
 
 
 def lacking_in(build: Build) -> frozenset[Internal]:
@@ -63,7 +63,8 @@ def _try_repeatedly(build: Build) -> frozenset[Internal]:
 
 
 def _try(build: Build) -> frozenset[Internal]:
-    """Try all internals together and, if that fails, each in a process of its own."""
+    """Return the private interfaces that fail in this build. All are first tested together and, if that fails, each in
+    a separate process."""
     if _failure(build, list(Internal)) is None:
         return frozenset()
     # If HAProxy fails even with no internals turned on, the trial is inconclusive.
@@ -73,7 +74,7 @@ def _try(build: Build) -> frozenset[Internal]:
     for each in Internal:
         if _failure(build, [each]) is None:
             continue
-        # A failure is recorded permanently, so it must occur twice.
+        # Test again before the failure counts, because it is recorded permanently.
         if (failure := _failure(build, [each])) is not None:
             log.info("%s has failed the trial of `%s`: %s", build.path, each, failure)
             lacking.add(each)
@@ -112,7 +113,8 @@ def _digest(build: Build) -> str:
 
 
 def _record_files(state: Path | None) -> Iterator[Path]:
-    """Yield the files for the results, the preferred one first. Those in another user's folder are left out."""
+    """Yield the files in which test results may be cached, the preferred one first. Files in another user's folder are
+    left out."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
     for folder in filter(None, (cache / "nodegate", state and state / "haproxy")):
         with suppress(OSError):
@@ -121,7 +123,8 @@ def _record_files(state: Path | None) -> Iterator[Path]:
 
 
 def _read_records(file: Path) -> dict[str, frozenset[Internal]]:
-    """Read the results, the oldest first. A missing or damaged file only causes another trial."""
+    """Read the cached test results: the lacking interfaces by build digest, the oldest first. A missing or damaged file
+    counts as empty, which only causes another test."""
     try:
         records = json.loads(read_private(file) or "{}")
         return {digest: frozenset(map(Internal, names)) for digest, names in records.items()}
