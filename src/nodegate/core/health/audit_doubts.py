@@ -24,21 +24,21 @@ MIN_UNVERIFIABLE = 5.5
 """An owner's nodes are deprioritised only if audits could not verify at least this many of their responses. Each
 response counts less as it ages, so 5.5 means about six recent ones."""
 MIN_SHARE = 0.05
-"""The minimum share of an owner's audits that must be unverifiable for deprioritising the owner."""
+"""An owner's nodes are deprioritised only if audits could not verify at least this share of their audited responses."""
 MIN_FACTOR = 4
-"""The minimum ratio of an owner's share of unverifiable audits to the other owners' median share, for deprioritising
-the owner."""
+"""An owner's nodes are deprioritised only if the owner's share of unverifiable responses is at least this many times
+the median share of the other owners."""
 
 MIN_WEIGHT = 1.0
-"""An owner that was deprioritised for unverifiable responses recovers when their count, which decays over time, falls
-below this number.
+"""An owner that was deprioritised for unverifiable responses recovers when the count of these responses, which decays
+over time, falls below this number.
 
 The threshold is low because a deprioritised owner gets few audits, so its count falls even if it has not improved.
 """
 
 FORGOTTEN_WEIGHT = 0.01
-"""The threshold at which an owner's audit statistics are dropped: its count of audits, which decays over time, has
-fallen this low."""
+"""An owner's audit statistics are dropped once its count of audits, which decays over time, has fallen to this
+number."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -40,7 +40,8 @@ def electors_of(
 
     - `unprobed`: the ids of the nodes that await their first probe.
     - `spread`: the number of blocks by which correct nodes may differ.
-    - `max_stall`: the seconds without progress after which a trusted node behind the owners loses its vote.
+    - `max_stall`: the seconds without progress after which a trusted node loses its vote, if it is behind the third
+      parties.
     """
     trust = view.trust
     trusted = {name: vote for name, vote in votes.items() if trust.is_trusted(name)}
@@ -75,8 +76,8 @@ def _keeps_up(vote: Sample, view: PoolView, max_stall: Seconds) -> bool:
         return False
     if vote.at - vote.since > max_stall:
         return False
-    # Without block timestamps, a trusted node that advances may be at the tip or merely catching up. So nothing
-    # changes: it keeps its vote on the pool's height, unless third parties already determine that height.
+    # Without block timestamps, a trusted node that advances may be at the tip or merely catching up. So keep the
+    # current state: the node counts as keeping up, unless third parties already determine the pool's height.
     if vote.head_time is None:
         return not view.by_owners
     return vote.at - vote.head_time <= (max_stall if view.by_owners else max(max_stall, FRESH_HEAD_AGE))

@@ -112,8 +112,8 @@ class _Hysteresis(NamedTuple):
     streak: int
     """The number of consecutive probes that have contradicted the current status."""
     failures: int
-    """The number of consecutive probes that have indicated down. A conclusive failure, such as a wrong chain, raises it
-    at once to the setting `fall`, at which the node is marked down."""
+    """The number of consecutive probes that have indicated down. The node is marked down when it reaches the setting
+    `fall`. A conclusive failure, such as a wrong chain, sets it to `fall` at once."""
 
 
 def _evaluate_node(

@@ -49,8 +49,8 @@ def with_lag_limit(view: PoolView, criteria: Criteria, votes: Collection[Sample]
 def _since(
     start: float, heights: tuple[tuple[Instant, int], ...], latest: tuple[Instant, int]
 ) -> tuple[tuple[Instant, int], ...]:
-    """Append the latest (time, height) pair to a pool's recent heights. Of the pairs up to the time `start`, keep only
-    the last, which gives the height at that time."""
+    """Return a pool's recent (time, height) pairs, with `latest` appended and old pairs dropped. Of the pairs up to the
+    time `start`, only the last is kept, because it gives the height at `start`."""
     if latest not in heights[-1:]:
         heights = (*heights, latest)
     earlier = sum(at <= start for at, _ in heights)

@@ -15,7 +15,8 @@ from nodegate.core.health.rules import Finding, degraded, down
 
 
 def with_overrides(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> ReconcileFacts:
-    """Return `facts` with these findings applied. Their reasons are listed before those from probes.
+    """Return `facts` with each node's health overridden by any failed registry check or failed comparison with other
+    nodes. The reasons for an override are listed before the reasons from probes.
 
     - `before`: the nodes' health from the previous call, which has the time at which an overriding status began.
     """
@@ -32,7 +33,8 @@ def with_overrides(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> R
 
 
 def _findings(facts: ReconcileFacts) -> Iterator[tuple[str, Finding]]:
-    """Yield each finding with its node's id. Pools without mismatches are skipped, for speed in large fleets."""
+    """Yield (node id, finding) for each failed registry check, and for each node whose data differs from its pool's.
+    Pools without such differences are skipped, for speed in large fleets."""
     for node in facts.index.failing:
         yield node.id, down("registry check", node.failing)
     for pool, view in facts.health.pools.items():

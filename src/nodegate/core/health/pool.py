@@ -68,7 +68,8 @@ def is_level_with_pool(sample: Sample, quorum: Quorum) -> bool:
 
 
 def _is_full_quorum(voters: int, has_vote: bool) -> bool:
-    """True if the voters, plus the node itself if it has no vote, are enough to determine which node is wrong."""
+    """True if enough nodes are involved for a majority to show which is wrong. The node being checked counts too, even
+    if it is not one of the `voters` (`has_vote` is False)."""
     return voters + (not has_vote) >= FULL_QUORUM
 
 

@@ -1,18 +1,21 @@
-"""Decides when a trusted node loses the preference (`prefer_trusted`) for a class of calls, and regains it. Pure.
+"""Decides when a trusted node stops getting `prefer_trusted` calls of one class first, and when it gets them again.
+This is called losing and regaining the *preference*. Pure.
 
-If a trusted node fails or delays a call, HAProxy passes it on to another node. Withdrawing the preference spares
-clients that detour, and relieves an overloaded node.
+If a trusted node fails or delays such a call, HAProxy passes the call on to another node. Withdrawing the preference
+spares clients that detour, and relieves an overloaded node.
 
-The daemon cannot probe with a payment, so this outlier detection uses clients' calls instead. A failure counts if
-another node, the *witness*, has then served the call. The loss lasts as long as an ejection would. As in the detection
-of slow nodes, several clients must be affected for a few seconds. One served call clears the suspicion, so bad requests
-cannot take the preference from a node that serves other clients.
+The daemon cannot test a node by sending a payment, so this outlier detection uses clients' calls instead. A failure
+counts if another node, the *witness*, has then served the call. As in the detection of slow nodes, several clients must
+be affected for a few seconds. The node then loses the preference for as long as an outlier ejection would last. One
+served call clears the recorded failures, so bad requests cannot take the preference from a node that serves other
+clients.
 
-A node that fails only some calls thus keeps the preference. That would harm the calls that cannot be repeated, so these
-avoid the node while it is *strained*.
+A node that fails only some calls thus keeps the preference, which would harm the calls that cannot be repeated. Such a
+node is therefore marked as *strained*, and these calls avoid it.
 
-A node is also strained while several clients' calls are overdue and it serves none. HAProxy then moves overdue calls at
-once. Overdue calls alone never cause a loss, because every node may be that slow.
+A node is also strained while several clients' calls are *overdue* (have waited unusually long) and it serves none.
+HAProxy then moves overdue calls to another node at once. Overdue calls alone never take the preference away, because
+every node may be that slow.
 """
 
 from __future__ import annotations
@@ -52,7 +55,8 @@ _SYMPTOMS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Streak:
-    """The calls of one class that have failed or been overdue at a node since it last served one."""
+    """A series of `prefer_trusted` calls of one class that a trusted node has failed or kept waiting unusually long,
+    with no served call in between."""
 
     first_at: Instant
     last_at: Instant
@@ -61,7 +65,7 @@ class Streak:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failures(Streak):
-    """A streak of failed calls."""
+    """A series of `prefer_trusted` calls that a trusted node has failed, with no served call in between."""
 
     reason: RetryReason
     """The reason why the latest call failed."""
@@ -70,35 +74,41 @@ class Failures(Streak):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stall(Streak):
-    """A streak of overdue calls."""
+    """A series of `prefer_trusted` calls that a trusted node has kept waiting unusually long, with no served call in
+    between."""
 
     is_confirmed: bool = False
-    """Whether it has affected enough clients, and has lasted long enough, to strain the node."""
+    """True once the delays have affected enough clients for long enough. HAProxy then moves calls that wait unusually
+    long at this node to another node at once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Standing:
-    """The recent failures, overdue calls and loss of preference of one trusted node, for one class of calls."""
+    """One trusted node's record for `prefer_trusted` calls of one class: its recent failures and delays, and any period
+    in which it does not get these calls first."""
 
     pool: str
     failures: Failures | None = None
     stall: Stall | None = None
     loss: Ejection | None = None
     served: int = 0
-    """The calls that the node has served since its loss began or was last extended."""
+    """The number of calls that the node has served since it last lost its preferred status, or since that loss was last
+    extended."""
     affected: Mapping[str, tuple[Instant, str]] = field(default_factory=dict)
-    """For each affected client, the time of its last failed call and the node that then served it. Entries expire, but
-    served calls do not clear them."""
+    """By client, the time of the client's last failed call, and the id of the node that served the retry. Entries
+    expire with age, but a served call does not clear them."""
 
 
 Standings = Mapping[tuple[str, str], Standing]
-"""The standings by node id and class of calls. A node without recent failures has no entry."""
+"""Each trusted node's recent failures and delays of `prefer_trusted` calls, by (node id, class of calls). A node
+without any has no entry."""
 
 
 def update_standings(
     before: Standings, outcomes: Iterable[PreferredOutcome], pools: Mapping[str, Trust], now: Instant
 ) -> Standings:
-    """Return the standings after the `outcomes` that HAProxy has counted since the last update."""
+    """Return the trusted nodes' records of failed and delayed `prefer_trusted` calls, updated with the `outcomes` that
+    HAProxy has counted since the last update."""
     by_subject: defaultdict[tuple[str, str], list[PreferredOutcome]] = defaultdict(list)
     for outcome in outcomes:
         by_subject[outcome.node_id, outcome.call_class].append(outcome)
@@ -119,7 +129,7 @@ def update_standings(
 
 
 def losses_of(standings: Standings) -> tuple[LostPreference, ...]:
-    """List the current losses of the preference, and those that have ended recently."""
+    """List the current and recently ended periods in which a trusted node does not get `prefer_trusted` calls first."""
     return tuple(
         LostPreference(
             node_id=node_id,
@@ -137,8 +147,8 @@ def losses_of(standings: Standings) -> tuple[LostPreference, ...]:
 
 
 def strains_of(standings: Standings, pools: Mapping[str, Trust]) -> Iterator[Strain]:
-    """Yield the nodes that have just failed or stalled several clients' calls, or have only just regained the
-    preference."""
+    """Yield the trusted nodes at which `prefer_trusted` calls need precautions (see `Strain`). These nodes have just
+    failed or delayed several clients' calls, or have only just become preferred again."""
     for (node_id, call_class), standing in standings.items():
         ends = []
         affected = sorted(standing.affected.values())
@@ -193,7 +203,8 @@ def _with_outcomes(standing: Standing, outcomes: Sequence[PreferredOutcome], now
 
 
 def _judged(standing: Standing, trust: Trust, now: Instant) -> Standing:
-    """Start, extend, end or forget the node's loss of the preference."""
+    """Start, extend or end the period in which a trusted node does not get `prefer_trusted` calls first. A period that
+    ended long ago is forgotten."""
     loss = standing.loss
     failures = standing.failures
     if failures and _have_lasted(failures, loss) and _are_confirmed(failures, trust):
@@ -210,15 +221,15 @@ def _judged(standing: Standing, trust: Trust, now: Instant) -> Standing:
 
 
 def _have_lasted(failures: Failures, loss: Ejection | None) -> bool:
-    """Whether the failures span at least `CONFIRM_AFTER`. After a loss, only the time since the node's trial period
-    began counts."""
+    """Whether a node's failures span at least `CONFIRM_AFTER` seconds. If the node has lost its preferred status
+    (`loss`), only the time since it began to get trial calls again counts."""
     since = max(failures.first_at, loss.until) if loss else failures.first_at
     return failures.last_at - since >= CONFIRM_AFTER
 
 
 def _are_confirmed(failures: Failures, trust: Trust) -> bool:
-    """Whether enough clients are affected, and other nodes (witnesses) have shown the calls to be valid by serving
-    them. Calls that cannot be repeated never have a witness, and need none."""
+    """Whether a trusted node's failures count against it: enough clients are affected, and other nodes (witnesses) have
+    shown the calls to be valid by serving them. Calls that cannot be repeated never have a witness, and need none."""
     if len(failures.clients) < MIN_CLIENTS:
         return False
     witnesses = [name for name in failures.witnesses if name is not None]
@@ -226,14 +237,15 @@ def _are_confirmed(failures: Failures, trust: Trust) -> bool:
 
 
 def _are_enough(witnesses: Sequence[str], trust: Trust) -> bool:
-    """Whether these nodes, which served the failed calls, prove that the calls were valid.
+    """Whether the `witnesses`, which have served calls that a trusted node failed, prove that the calls were valid.
 
-    A third party could pretend to serve a bad request, so a single one suffices only if the pool has too few owners to
-    confirm anything.
+    A third party could pretend to serve a bad request. So a single third party suffices only if the pool has too few
+    owners to confirm anything.
     """
     return trust.confirms(witnesses) or not trust.confirms(trust.owners)
 
 
 def _expiry(loss: Ejection) -> Instant:
-    """The time at which a loss of the preference ends even if the node gets too few calls to prove its recovery."""
+    """Return the time at which a trusted node gets `prefer_trusted` calls first again, even if it has had too few calls
+    to prove its recovery."""
     return Instant(loss.until + MAX_EJECTION)

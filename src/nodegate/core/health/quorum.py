@@ -30,13 +30,16 @@ from nodegate.core.health.rules import MAX_CLOCK_SKEW
 from nodegate.core.health.samples import BLOCK_TIMESTAMP_TOLERANCE, Sample, is_outdated, sample_of
 
 MAX_UNTIMED_STALL = Seconds(3600.0)
-"""Seconds for which the lower of a pool's two nodes may be assumed to have stalled, if blocks have no timestamps. The
-higher node is not believed if it leads by more blocks than the chain can add in this time."""
+"""The longest stall, in seconds, that may explain the height gap between a pool's two voting nodes if blocks have no
+timestamps. The higher node is not believed if it leads by more blocks than the chain can add in this time."""
 
 DEFAULT_LEADER_STALL = Seconds(60.0)
-"""Seconds without a new block after which a node that sets its pool's height counts as stalled, while the block time is
-unknown. The higher of two nodes then no longer sets the height alone, and a trusted node that third parties have
-overtaken loses its vote."""
+"""Seconds without a new block after which a node that sets its pool's height counts as stalled. This default applies
+while the block time is unknown.
+
+A stall has two effects. The higher of two nodes no longer sets the height alone, and a trusted node that third parties
+have overtaken loses its vote.
+"""
 
 
 DEFAULT_BLOCK_TIME = Seconds(0.1)
@@ -287,7 +290,8 @@ def _leader(quorum: Quorum, electors: int) -> Sample | None:
 
 def _stalled_at(view: PoolView, samples: Sequence[Sample]) -> Instant | None:
     """Return the latest time at which probes confirmed that the pool was not advancing: at least half of its nodes had
-    no new block since the pool's height last changed. Without a new confirmation, return the previous one's time.
+    no new block since the pool's height last changed. If `samples` do not confirm that, return the time stored in
+    `view`.
 
     The result is a probe's time rather than the present, because a rarely probed node may have advanced since its last
     probe.
@@ -305,8 +309,10 @@ def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Qu
     """Return the quorum with the height that a majority of the votes supports. With too few votes, the height is kept.
 
     Voters that are a minority of the pool may raise the height (the others may be gone for good) but not lower it: the
-    few nodes left cannot undo what a majority has reached. Of two voters that are far apart, the higher one counts if
-    its lead is plausible. Otherwise the lower one does, provided that the two are the whole pool.
+    few nodes left cannot undo what a majority has reached.
+
+    If exactly two nodes vote and their heights are far apart, the higher height counts if that lead is plausible.
+    Otherwise the lower height counts, provided that the pool has no other eligible voters.
 
     - `electors`: the number of eligible voters.
     - `missing`: the number of voters that await their first probe.

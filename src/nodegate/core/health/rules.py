@@ -51,8 +51,8 @@ FRESH_GENESIS_AGE = Seconds(86_400.0)
 hours, while real networks began years ago."""
 
 HALTED_HEAD_AGE = Seconds(240.0)
-"""The age in seconds of a node's latest block from which a network halt may explain why it reports itself unhealthy.
-The node is then only degraded, instead of down.
+"""A node that reports itself unhealthy is only degraded, instead of down, if its latest block is older than this many
+seconds. A halt of the whole network may then be the cause.
 
 Every HORNET node reports itself unhealthy after five minutes without a milestone. This limit is a minute shorter, to
 allow for clock skew.

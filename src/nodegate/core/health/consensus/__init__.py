@@ -2,8 +2,8 @@
 docs/concepts/health-checks.md.
 
 In a *round*, the daemon fetches the same blocks from a pool's nodes. It does not reuse the results of health probes,
-whose different ages would look like a fork after every reorg. A *spot check* also compares the blocks' data.
-That is up to the pool's kind, as are the tests of single nodes between rounds (`nodegate.nodes.kinds.data_checks`).
+whose different ages would look like a fork after every reorg. A *spot check* also compares the blocks' data. The pool's
+kind implements the spot check, and also the tests of single nodes between rounds (`nodegate.nodes.kinds.data_checks`).
 
 - `pool`: plans and evaluates the rounds
 - `schedule`: chooses a round's nodes

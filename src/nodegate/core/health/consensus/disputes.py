@@ -46,8 +46,8 @@ MAX_EJECTION = Seconds(600.0)
 service for this long, its earlier ejections no longer lengthen the next one."""
 
 MAX_UNCONFIRMED_AGE = Seconds(30.0)
-"""Seconds after which a node's failure in a data comparison is forgotten, if it has not ejected the node and no later
-comparison has confirmed or refuted it."""
+"""Seconds after which a node's failure in a data comparison is forgotten. This applies only if the failure has not led
+to an ejection, and no later comparison has confirmed or refuted it."""
 
 Key = tuple[str, Check]
 """A node's id and a type of check, which together identify a series of comparison results."""
@@ -76,8 +76,8 @@ class Dispute:
     is_repeated: bool = False
     """True if the node failed the same check for another block just before. It may then be ejected sooner."""
     due_at: float = inf
-    """The time from which a further failure of the check affects the node's health, as estimated at the latest
-    failure."""
+    """The time at which the grace period ends, as estimated at the latest failure. A failure from then on affects the
+    node's health."""
     confirmed: bool = False
     """True once the failures have outlasted the grace period, and so affect the node's health."""
 
@@ -152,8 +152,8 @@ class Progress:
             return DEFAULT_FORK_GRACE if is_shallow else RECHECK_DELAY
         grace = max(RECHECK_DELAY, min(self.block_time, MAX_PROPAGATION))
         if is_shallow:
-            # A node should be ejected by the time its fork is `FORK_DEPTH` blocks long. The grace period ends two
-            # seconds before that, because it only began when a probe noticed the fork.
+            # A node should be ejected by the time its fork is `FORK_DEPTH` blocks long. Two seconds are subtracted
+            # because the grace period starts late: only when a probe notices the fork.
             return max(grace, (FORK_DEPTH - 1) * self.block_time - 2)
         return grace
 
@@ -215,8 +215,8 @@ class Disputes:
         return Disputes(open=disputes, ejections=ejections)
 
     def _hold(self, name: str, dispute: Dispute, passed: bool, responded: bool) -> float:
-        """Return the seconds for which a failed check is still held against a node that has stopped failing it, counted
-        from the last failure. An ejected node stays ejected for that time.
+        """Return the seconds for which a node's failure of a check stays on record after the node last failed that
+        check. An ejected node stays ejected for that time.
 
         - `passed`: whether the node passed the disputed check in the latest round.
         - `responded`: whether the node responded at all in the latest round.

@@ -47,8 +47,8 @@ MAX_DISPUTED_HEIGHTS = 3
 """The most heights that one comparison round queries again because nodes' hashes differed there."""
 
 SLOW_ROUND_DURATION = Seconds(2.0)
-"""Seconds that one comparison of a pool's nodes takes if they are 300 ms away. Ejecting a node takes a last comparison
-when its grace period ends. To avoid delaying that one, no routine comparison starts this shortly before it."""
+"""Seconds that one comparison of a pool's nodes takes if they are 300 ms away. No routine comparison starts within this
+time before a node is due for ejection, because it would delay the final comparison that the ejection requires."""
 
 
 def candidates_of(
@@ -185,8 +185,9 @@ class PoolState:
             # when an outvoted node's grace period ends, so that it is ejected on time. Tied votes eject nobody, and so
             # set no deadline.
             deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
-            # When a node is due for ejection, a round of comparing the nodes' data starts at once. The deadline stays
-            # urgent slightly beyond that round's start, which allows a second round if a reorg spoils the first.
+            # When a node's grace period ends, the nodes are compared at once, so that it can be ejected. A deadline
+            # just before the last round's start still counts, which allows a second round if a reorg has spoiled the
+            # first.
             is_urgent = any(self.round_at - MIN_ROUND_INTERVAL < deadline <= now for deadline in deadlines)
             is_imminent = any(now < deadline <= now + SLOW_ROUND_DURATION for deadline in deadlines)
             is_due = is_urgent or (now - self.round_at >= RECHECK_DELAY and not is_imminent)
@@ -261,7 +262,7 @@ class PoolState:
 
         - `nodes`: all of the pool's nodes, including those outside the round.
         - `reports`: the blocks that each node has returned, by node id.
-        - `spot_results`: the results of the round's spot check, which is up to the pool's kind.
+        - `spot_results`: the results of the round's spot check, which the pool's kind implements.
         """
         trust = planned.view.trust
         reports = {name: votes.with_forgeries(report) for name, report in reports.items()}

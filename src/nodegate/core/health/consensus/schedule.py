@@ -25,16 +25,17 @@ MAX_ROUND_NODES = 100
 """The most nodes that one round compares. The nodes of larger pools take turns."""
 
 IDLE_ROUND_NODES = 25
-"""The usual limit on the unused nodes in one comparison of a large pool's data, while other nodes serve clients.
-Leaving out unused nodes, whose faults do no harm yet, gets the serving nodes checked more often."""
+"""The usual limit on the nodes without clients in one comparison round of a large pool, while other nodes have clients.
+Leaving out idle nodes, whose faults do no harm yet, gets the busy nodes checked more often."""
 
 MIN_ROUND_VOTERS = 9
-"""The number of places reserved for trusted nodes when a pool with third parties is too large to compare all its nodes
-at once. Equally many are reserved for third parties of distinct owners, so that each vote has enough voters."""
+"""The number of places in a comparison round that are reserved for trusted nodes, if a pool with third parties is too
+large for one round. The same number is reserved for third parties of distinct owners, so that each vote has enough
+voters."""
 
 MAX_WITNESSES = 3
-"""The most nodes that are asked for the expected data, such as IOTA objects, against which other nodes are tested. With
-three, two can outvote a wrong one."""
+"""The maximum number of reference nodes (witnesses). They supply the expected data, such as IOTA objects, against which
+other nodes are tested. With three, two can outvote a wrong one."""
 
 CALLS_PER_ROUND = 12
 """The approximate number of calls that one comparison round sends to each node. A provider with a quota takes part in
@@ -45,12 +46,12 @@ MIN_METERED_INTERVAL = Seconds(60.0)
 It applies even if the provider's quota would allow more."""
 
 RESERVED_ROUNDS = 3
-"""The number of comparison rounds' worth of a provider's quota that routine comparisons leave unspent, so that the
+"""The reserve in a provider's quota, measured in comparison rounds. Routine comparisons leave it unspent, so that the
 provider can still break a tie or recheck a failure."""
 
 MAX_BUDGET_ADVANCE = Seconds(6 * 3600.0)
-"""The cap on the quota that a new provider may spend on data comparisons in advance, in seconds' worth of its budget
-for them. If one comparison costs more than that, the provider's first comparison waits until enough has accrued."""
+"""The cap on a new provider's initial budget for data comparisons, expressed as the seconds in which that much budget
+accrues. If one comparison costs more, the provider's first comparison waits until enough has accrued."""
 
 
 class Candidate(NamedTuple):
@@ -69,7 +70,8 @@ class Schedule:
     checked_at: Mapping[str, Instant] = field(default_factory=dict)
     """The time of each node's latest comparison, by node id."""
     spent_until: Mapping[str, float] = field(default_factory=dict)
-    """The time at which a node's budget for comparisons is full again, for nodes whose providers count calls."""
+    """By node id, the time at which the node's call budget for comparisons (a token bucket) is full again. Only nodes
+    whose providers count calls have an entry."""
 
     def choose(
         self, candidates: Sequence[Candidate], suspects: Collection[str], trust: Trust, now: Instant
@@ -82,8 +84,8 @@ class Schedule:
         budgets = {each.node.id: self._rounds_left(each.node, now) for each in candidates}
         needed = 1 if suspects else RESERVED_ROUNDS + 1
         chosen = [each for each in candidates if budgets[each.node.id] >= needed]
-        # If too few nodes are due for a majority vote, providers join before their turn, using quota that is reserved
-        # for breaking ties.
+        # If too few nodes have enough quota left for a majority vote, add the providers that can pay for this round
+        # from their reserve for breaking ties.
         if 0 < len(chosen) < FULL_QUORUM:
             chosen = [
                 each for each in candidates if each in chosen or budgets[each.node.id] >= RESERVED_ROUNDS
@@ -116,7 +118,7 @@ class Schedule:
         other.
 
         - `has_spot_check`: whether the round also compares logs, receipts and state. An idle third party joins only
-          such rounds, because it could otherwise miss all of them on a slow chain.
+          such rounds. Otherwise, on a slow chain, its turns could all fall on rounds without a spot check.
         """
         trusted = sum(
             trust.is_trusted(each.node.id) and not metered_interval(each.node) for each in candidates

@@ -58,7 +58,8 @@ class Result(NamedTuple):
 
 
 class Electorate(NamedTuple):
-    """The nodes that vote in one comparison round, with their trust and which of them are already ejected."""
+    """The nodes that vote in one comparison round, together with which of them are trusted and which are already
+    ejected."""
 
     nodes: Collection[str]
     ejected: Collection[str] = ()
@@ -78,7 +79,8 @@ class Electorate(NamedTuple):
 
 
 def with_forgeries(report: BlockReport) -> BlockReport:
-    """Replace the hashes of forged blocks by `FORGED`. The node then differs from the majority, like a forked one."""
+    """Return a node's report with the placeholder `FORGED` in place of each block hash that does not match its header.
+    The node then differs from the majority, like a forked one."""
     return replace(report, hashes={**report.hashes, **dict.fromkeys(report.forged, FORGED)})
 
 
@@ -139,7 +141,7 @@ def contrast_of(
 
 
 def _rival(name: str, values: Mapping[str, str]) -> str | None:
-    """The most common value among those that differ from this node's."""
+    """Return the most common value that differs from the value of the node `name`; None if all nodes agree."""
     rivals = Counter(value for value in values.values() if value != values[name])
     return rivals.most_common(1)[0][0] if rivals else None
 
