@@ -111,7 +111,8 @@ def seconds_behind(health: NodeHealth, view: PoolView) -> float:
 
 
 def _late(healths: Iterable[NodeHealth], view: PoolView, facts: ReconcileFacts) -> dict[str, NodeHealth]:
-    """Return the deprioritised health of each node that is too far behind its pool, by node id."""
+    """Find the nodes that are too far behind their pool, and return their health marked as deprioritised, by node
+    id."""
     late = {}
     for health in healths:
         if health.height == view.height or (behind := seconds_behind(health, view)) <= 0:
@@ -135,7 +136,8 @@ def _tolerance(block_time: Seconds | None, *, has_weight: bool) -> float:
 
 
 def _failing(healths: list[NodeHealth]) -> dict[str, NodeHealth]:
-    """Return the deprioritised health of each node whose last probe failed, by node id; none if most probes failed."""
+    """Find the nodes whose last probe failed, and return their health marked as deprioritised, by node id. The result
+    is empty if most nodes' probes failed."""
     failing = [health for health in healths if health.failures]
     if 2 * len(failing) > len(healths):
         return {}

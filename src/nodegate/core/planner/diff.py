@@ -25,10 +25,10 @@ def diff(running: Routing, wanted: Routing) -> tuple[Change, ...]:
     enable servers, disable servers, set maps, delete. Capacity therefore never dips, and no route points to something
     that does not exist yet.
 
-    Every change except `reload` and `add` sets one attribute of one server, so safety checks can withhold it alone. A
-    `reload` carries the hash of the desired configuration. HAProxy may refuse to reload, so the remaining changes are
-    listed anyway, for the runtime API. Before a reload, the configuration file is written with all changes applied, so
-    a successful reload makes the remaining ones too.
+    Each attribute of each server is set by a separate change, so safety checks can withhold it alone. A `reload`
+    carries the hash of the desired configuration. HAProxy may refuse to reload, so the remaining changes are listed
+    anyway, for the runtime API. Before a reload, the configuration file is written with all changes applied, so a
+    successful reload also puts the remaining changes into effect.
 
     TLS, SNI and certificate verification are fixed when a server is created. To change them, an idle server is deleted
     and added again; a server in service is replaced by a reload, which loses no request. A server's name is its Host

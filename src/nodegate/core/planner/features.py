@@ -1,5 +1,5 @@
-"""Capability routing: chooses the nodes for requests that not every node can serve. These need an optional API such as
-tracing, or old state, blocks or receipts, or the node that issued the client's token (JWT).
+"""Capability routing: chooses the nodes for requests that not every node can serve. Such a request needs an optional
+API such as tracing, or old state, blocks or receipts, or the node that issued the client's token (JWT).
 
 Historical reads have a lane of their own, with the least-pruned nodes. While all nodes have the same history, that lane
 has no servers, and any node gets these reads. A lane that has servers is not emptied when the histories become equal
@@ -107,9 +107,9 @@ def nodes_with_history(
 
 
 def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
-    """Return the ids of a pool's trusted archive nodes if all its archives are missing from HAProxy, as when they have
-    been down since HAProxy started. The old data that they keep then counts as temporarily unavailable instead of
-    pruned. The result is empty if HAProxy has a server for an archive, or if no node of the pool prunes.
+    """Return the ids of a pool's trusted archive nodes if HAProxy has no server for any archive, as when all have been
+    down since HAProxy started. The old data that they keep then counts as temporarily unavailable instead of pruned.
+    The result is empty if no node of the pool prunes.
 
     - `feature`: the type of history that an archive must keep in full: old state, blocks or receipts.
     """
@@ -126,7 +126,8 @@ def absent_archives(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) 
 
 
 def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
-    """Return the ids of the least-pruned nodes that keep less state or a shorter transaction index than another."""
+    """Among the nodes that have pruned least, return the ids of those whose state or transaction index (depending on
+    `feature`) does not go back as far as another's."""
     if not any(reach_of(feature, node, facts).lost for node in nodes):
         return set()
     pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in nodes}, nodes, facts)
@@ -137,10 +138,15 @@ def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> 
 def with_receipts_fallbacks(
     wanted: Routing, eligible: Mapping[str, frozenset[str]], facts: ReconcileFacts
 ) -> Routing:
-    """Add two entries per pool to HAProxy's holdings map: the lane that can serve receipts and logs in place of the
-    nodes with the longest transaction index, and the nodes that have fewer blocks but an even longer index.
+    """Add entries to HAProxy's `HOLDINGS` map for pools whose nodes have transaction indexes of different lengths.
 
-    - `eligible`: the ids of the nodes that may serve each lane, by backend.
+    A pool gets up to three entries:
+
+    - A fallback lane that can serve receipts and logs in place of the nodes with the longest index.
+    - A flag that makes calls try that fallback lane first.
+    - The nodes that keep fewer blocks, but have an even longer index.
+
+    `eligible` has the ids of the nodes that may serve each lane, by backend.
     """
     if HOLDINGS not in wanted.maps:
         return wanted
@@ -167,11 +173,11 @@ def longer_indexes_in(routing: Routing, pool: str) -> tuple[str, ...]:
 
 
 def _lacks_only_transactions(node: Node, facts: ReconcileFacts) -> bool:
-    """True if samples or the operator show that the node's transaction index is short, and the node itself reports no
-    limit.
+    """True if a node's transaction index is known to be short only from sampled lookups or from the operator, while the
+    node itself reports no limit.
 
-    Recent receipts must then not depend on the few nodes with a longer index. A node that reports a limit also lacks
-    the index of old logs, so it is avoided.
+    Calls for recent receipts must then not depend on the few nodes with a longer index. A node that does report a limit
+    also lacks the index of old logs, so such a node is still avoided.
     """
     return bool(reach_of(OLD_RECEIPTS, node, facts).lost) and not _unindexed_height(OLD_RECEIPTS, node, facts)
 
@@ -179,8 +185,8 @@ def _lacks_only_transactions(node: Node, facts: ReconcileFacts) -> bool:
 def _receipts_fallback(
     nodes: Sequence[Node], with_blocks: frozenset[str], facts: ReconcileFacts
 ) -> str | None:
-    """Return a lane whose nodes all have as many receipts and logs as the best node, although some have a shorter
-    transaction index; None if there is none.
+    """Return a fallback lane for calls that read receipts or logs; None if there is none. All of its nodes keep as many
+    receipts and logs as the least-pruned node, although some have a shorter transaction index.
 
     - `with_blocks`: the ids of the nodes in the lane for old blocks.
     """
@@ -321,11 +327,11 @@ def _has_state_reach(node: Node, facts: ReconcileFacts) -> bool:
 
 
 def _sampled_state(nodes: Sequence[Node], head: int, facts: ReconcileFacts) -> Retention:
-    """Return how far back a pool keeps state, for pools whose probes sample it.
+    """Return how far back a pool keeps state, for pools whose probes find that out by reading state at sample blocks.
 
     A call goes straight to the least-pruned nodes only if all other nodes lack its block's state. A call for a newer
-    block is retried there if its first node has pruned it. No call is refused, because nodes may keep the state of
-    single old blocks.
+    block may go to any node, and is retried on the least-pruned nodes if that node lacks the state. No call is refused,
+    because nodes may keep the state of single old blocks.
     """
     short = _short_nodes(OLD_STATE, nodes, facts)
     depths = (reach_of(OLD_STATE, node, facts).lost for node in nodes if node.id in short)
@@ -409,9 +415,9 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
             elif len(members) < len(nodes):
                 eligible[backend] = frozenset(node.id for node in members)
             if trust.owners and lane == HISTORY_LANE:
-                # Choose the nodes on which a call is retried if its first node lacks old data. Normally the
-                # least-pruned ones were chosen above, but IRI (legacy IOTA) nodes do not report their history. For
-                # them, admit trusted nodes and third parties that are past probation, since the relay can have several
+                # This lane has the nodes on which a call is retried if its first node lacks old data. Normally the
+                # least-pruned nodes were chosen above, but IRI (legacy IOTA) nodes do not report their history. For
+                # IRI, admit trusted nodes and third parties that are past probation, since the relay can have several
                 # owners confirm a transaction.
                 eligible.setdefault(backend, trust.trusted | trust.voters)
             elif trust.owners and feature is not None and eligible[backend]:
@@ -473,8 +479,8 @@ def _longest_history(nodes: Sequence[Node], lane: str, facts: ReconcileFacts) ->
     lost = (lost & members) - third_parties
     trusted = {name: first for name, first in begins.items() if name not in third_parties}
     longest = _least_pruned({name: objects[name] for name in _least_pruned(trusted)})
-    # Find out whether any node keeps less history than the least-pruned trusted node, and so needs retries there. A
-    # third party that claims to keep more is treated as equal to that trusted node.
+    # Retries are needed only if some node keeps less history than the least-pruned trusted node. A third party that
+    # claims to keep more is treated as equal to that trusted node.
     first = min(trusted.values(), default=0)
     level = _least_pruned({name: max(each, first) for name, each in begins.items()})
     first_object = min((objects[name] for name in longest), default=0)

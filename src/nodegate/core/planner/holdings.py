@@ -78,7 +78,8 @@ def has_history_lane(lanes: Mapping[str, LaneConfig]) -> bool:
 
 
 def _has_reaches(facts: ReconcileFacts, pool: str, lanes: Mapping[str, LaneConfig]) -> bool:
-    """Whether the pool serves old state or blobs, and its probes take samples of them."""
+    """Whether the pool serves old state or blobs, and probes have sampled how far back any of its nodes keeps that
+    data."""
     if ARCHIVE_LANE not in lanes and not any(lane.blob_lists for lane in lanes.values()):
         return False
     readings = (facts.last_reading_of(node.id) for node in facts.index.pools.get(pool, ()))
@@ -128,9 +129,11 @@ def _reading_from_lane(node: Node, head: int | None, facts: ReconcileFacts) -> R
 
 
 def _after_pruning(reading: Reading, missed: int) -> Reading:
-    """Estimate where the history of a node that is out of service will begin once it has caught up: a pruning node
-    drops as many old blocks as it has missed. By its last probe alone, the node would seem to keep older blocks than
-    serving nodes with the same settings."""
+    """Return a node's probe result with the start of its history moved forward by the `missed` blocks.
+
+    A pruning node that is out of service drops as many old blocks as it has missed, once it catches up. By its last
+    probe alone, it would seem to keep older blocks than serving nodes with the same settings.
+    """
 
     def moved(start: int) -> int | None:
         if start == _UNKNOWN:
@@ -147,8 +150,11 @@ def is_declared_archive(node: Node) -> bool:
 
 
 def holdings_of_pools(facts: ReconcileFacts, by_pool: PoolReadings, routing: Routing) -> PoolHoldings:
-    """Rank each pool's nodes by how much history they keep. Pools whose nodes are all equal are left out, unless they
-    have blobs: any node can lack those of a recent block, so the relay must know of the nodes that are down."""
+    """Rank each pool's nodes by how much history they keep.
+
+    A pool whose nodes all keep the same history is left out, unless it has blobs. Any node can lack a recent block's
+    blobs, so the relay must know which nodes are down.
+    """
     pools = {}
     for pool, readings in by_pool.items():
         trust = facts.trust_of(pool)
@@ -322,9 +328,9 @@ def first_indexed(reading: Reading) -> int:
 
 
 def _first_state_entry(reading: Reading) -> int:
-    """Return a sort key for how complete a node's indexes of current state, such as objects by owner, are; 0 means
-    complete. If no probe has tested the indexes, they count as complete only if the node has indexed the whole
-    chain."""
+    """Return a sort key for the completeness of a node's indexes of current state, such as the index of objects by
+    owner; 0 means complete. If no probe has tested the indexes, they count as complete only if the node has indexed the
+    whole chain."""
     if reading.has_state_index is None and first_indexed(reading) <= PRUNING_TOLERANCE_HEIGHTS:
         return _PRESUMED if reading.history_failed else 0
     return _STATE_STARTS[reading.has_state_index]

@@ -50,9 +50,9 @@ MAXCONN_POW = "maxconn_pow"
 """The node option that limits the node's concurrent proof-of-work requests."""
 
 SOLE_BACKUP_WEIGHT = 100
-"""The HAProxy weight of a backup node in a lane that no node of a better tier can serve, such as the pool's only
-archive. A standby node has weight 0 while a more preferred backup tier exists, and with that weight the lane's requests
-would find no server."""
+"""The HAProxy weight of a backup node, such as the pool's only archive, in a lane that no node of a better tier can
+serve. It replaces the weight 0 that a standby node has while a more preferred backup tier exists. With weight 0, the
+lane's requests would find no server."""
 
 
 def with_lanes(

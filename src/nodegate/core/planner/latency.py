@@ -50,8 +50,8 @@ can mark the node as slow."""
 SLOW_SHARE = 0.7
 """Minimum share of a node's clients whose calls must be slow for the node to count as slow."""
 PEER_SHARE = 0.25
-"""A node counts as slow for its clients only if at most this share of the other nodes' clients have slow calls too.
-Above it, the cause is probably the calls or the overall load, and no node is deprioritised."""
+"""A node counts as slow for its clients only if at most this share of the other nodes' clients have slow calls too. If
+more do, the cause is probably the calls or the overall load, and no node is deprioritised."""
 
 CONFIRM_AFTER = Seconds(3.0)
 """Seconds for which a node must stay slow before it is deprioritised. The same delay applies before a slow node is
@@ -207,7 +207,7 @@ def _update_tier(
 
 def _without_pending(states: Mapping[str, Slowness]) -> dict[str, Slowness]:
     """Cancel all pending decisions to deprioritise or restore a node. Only the changed states are returned, because
-    copying thousands is slow."""
+    copying the states of thousands of nodes is slow."""
     return {
         name: replace(state, pending_since=None)
         for name, state in states.items()
@@ -307,7 +307,8 @@ def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:
 
 
 def load_of(nodes: Iterable[Node], servers: Iterable[Server]) -> float:
-    """The share of their concurrency limit that these nodes use in their busiest lane; 1 without nodes."""
+    """Return the share of their concurrency limit that `nodes` use in their busiest lane. An empty `nodes` counts as
+    fully loaded (1)."""
     names = {node.id for node in nodes}
     if not names:
         return 1.0

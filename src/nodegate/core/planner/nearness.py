@@ -32,7 +32,7 @@ NEAR_MARGIN = Seconds(0.005)
 
 MAX_TOTAL_WEIGHT = 20_000
 """Maximum sum of the HAProxy weights of a tier's near nodes, which `prefer_near` scales up. HAProxy's hash ring grows
-with the weights, and this limit keeps it no larger than in the largest pool without that setting."""
+with the weights, and this limit keeps the ring no larger than that of the largest pool without `prefer_near`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +43,8 @@ class Nearness:
     near: Mapping[str, float] = field(default_factory=dict)
     """The factor by which each near node's weight is multiplied, by node id."""
     needed: frozenset[str] = frozenset()
-    """The ids of the near nodes that serve at any load, as opposed to nodes that only help while these are full."""
+    """The ids of the near nodes that serve at any load. Further nodes only help while these are at their concurrency
+    limit."""
     distant: frozenset[str] = frozenset()
     """The ids of the nodes that are deprioritised only because of their distance."""
     unfit_at: Mapping[str, Instant] = field(default_factory=dict)

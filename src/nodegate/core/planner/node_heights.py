@@ -12,8 +12,9 @@ from nodegate.core.facts import ReconcileFacts
 
 
 def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[str, PoolHeights]:
-    """Return the block height of each serving node, for each pool with a policy. `outcome` is the routing after the
-    changes. A node that has not reported a height counts as having no block."""
+    """Return the block height of each serving node, for each pool with a policy, method names in its requests, and a
+    known height. `outcome` is the routing after the planned changes. A node that has not reported a height counts as
+    having no block."""
     nodes: dict[str, list[NodeHeight]] = {
         pool: [] for pool, own in lanes.items() if own and ONCE_LANE not in own
     }

@@ -32,8 +32,8 @@ MAX_WEIGHT = 256
 """The highest server weight that HAProxy accepts."""
 
 WEIGHT_DIVISORS = {1000: 50, 100: 10}
-"""Maps a number of nodes to the divisor for the server weights of any larger pool with sticky sessions: above 100
-nodes, weights are divided by 10.
+"""The divisors for server weights in large pools with sticky sessions, keyed by the node count above which each
+applies. Above 100 nodes, for example, weights are divided by 10.
 
 For consistent hashing, HAProxy builds 16 ring points per unit of weight. At full weight, that takes 75 KB and 2 to 4 ms
 per node and lane. A large pool is balanced evenly with fewer points per node.
@@ -132,10 +132,10 @@ def desired_routing(
     | down                    | MAINT, otherwise unchanged                  | absent       |
     | unknown                 | unchanged                                   | absent       |
 
-    A node whose very first observation is its only failure counts as unknown here: its server was left by an earlier
-    nodegate, and one lost packet must not disable it. An unknown node in a renamed pool keeps the state that it had
-    under the old name. Weight 0 is the operator's "no traffic" and stays 0 when degraded. The address is the one
-    that probes verified, not what the name resolves to elsewhere.
+    A node that is down only because its very first probe failed counts as unknown here. Its server dates from before
+    the daemon's restart, and one lost packet must not disable it. An unknown node in a renamed pool keeps the state
+    that it had under the old name. A configured weight of 0 means "no traffic", and stays 0 when the node is degraded.
+    A server gets the IP address that probes have verified, even if the node's host name resolves differently elsewhere.
     """
     present = facts.main.servers
     nodes = facts.index.by_server
@@ -186,9 +186,10 @@ def _policy_maxconn(topology: Topology, pool: str) -> int | None:
 def _of_renamed_pools(
     present: Mapping[Key, Server], strays: Sequence[Key], nodes: Mapping[Key, Node]
 ) -> dict[Key, Server]:
-    """Carry servers over a pool's renaming, so that they keep their state until their nodes have been probed again.
+    """Return the servers of renamed pools under their new backends, so that they keep their state until their nodes
+    have been probed again.
 
-    Returns copies of the servers of pools that have no nodes left, keyed by their nodes' new backends. A node whose
+    A pool counts as renamed if it has no nodes left, and its servers' nodes are now in another pool. A node whose
     address, port or TLS setting has changed is left out, because its old state proves nothing.
 
     - `present`: the servers that HAProxy runs.

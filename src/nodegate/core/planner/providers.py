@@ -38,8 +38,8 @@ MAX_FORMER_HOSTS = 2000
 
 
 def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]:
-    """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, their calls
-    are metered, or their pool has no other way to set their Host header.
+    """Return the ids of the nodes whose requests HAProxy rewrites: they need their own path, headers or key, their
+    calls are metered, or their pool has no other way to set their Host header.
 
     In pools from service discovery, a path in a node's URL causes no rewriting, because the routes set the path there.
     A node whose TLS certificate cannot be verified is left out, so that adding its server to HAProxy fails with an
@@ -148,15 +148,16 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
 def _former_hosts(known: Mapping[str, str], current: Set[str]) -> dict[str, str]:
     """Return the map entries of the most recently removed nodes that needed only their Host header rewritten.
 
-    After a reload, the old worker still has their servers, and sends their requests through the new worker for
-    rewriting.
+    The entries must be kept because after a reload, HAProxy's old worker process still has servers for these nodes. It
+    sends their requests through the new worker for rewriting.
     """
     former = [(key, value) for key, value in known.items() if key not in current and is_host_only(value)]
     return dict(former[-MAX_FORMER_HOSTS:])
 
 
 def _entries_of(node: Node, server: Server, facts: ReconcileFacts, topology: Topology) -> dict[str, str]:
-    """Return a rewritten node's map entries. Raises Malformed for a key that is missing or cannot be sent."""
+    """Return the HAProxy map entries for a node whose requests HAProxy rewrites. Raises Malformed if the node's
+    provider key is missing or cannot be sent."""
     traffic = topology.traffic.get(node.pool) or Traffic()
     verified = at_verified_url(node, facts.observations.get(node.id))
     default_path = _default_path(node.pool, facts.settings, traffic)
@@ -242,7 +243,8 @@ def _host_only_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
 
 
 def _with_address(paths: str, node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
-    """Build a node's map value from `paths` (its three path fields) and the fields that say how to connect to it."""
+    """Build the HAProxy map value for a node whose requests are rewritten. `paths` is the value's three path fields,
+    already joined by `|`. The fields that say how to connect to the node, such as its address and port, are added."""
     target = endpoint(node.url)
     pool = facts.settings.pool(node.pool)
     host = host_header(node.url)

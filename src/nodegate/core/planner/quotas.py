@@ -23,12 +23,16 @@ from nodegate.core.facts import ReconcileFacts
 
 SHORT_COOLDOWN_SECONDS = 5.0
 """A node whose provider throttles it is drained only if the cooldown lasts longer than this many seconds. During a
-shorter cooldown, HAProxy avoids the node without the daemon, which would need as long to drain and restore it. If the
-pool has a backup tier, the node is drained for any cooldown, because HAProxy uses no backup server while a primary one
-is enabled."""
+shorter cooldown, HAProxy avoids the node by itself: the daemon would take as long as the cooldown to drain and restore
+it.
+
+If the pool has a backup tier, the node is drained for any cooldown, because HAProxy uses no backup server while a
+primary one is enabled.
+"""
 
 RATE_SUFFIX = "/rate"
-"""Key suffix in `ProviderState.limits`: `<node id>/rate` is this gateway's share of the provider's requests per second."""
+"""Key suffix in `ProviderState.limits`: `<node id>/rate` is this gateway's share of the provider's requests per
+second."""
 
 MAX_RESERVED_CALLS = 40
 """Calls of a provider's quota that each gateway holds back from clients, for the daemon's own requests. The daemon's
@@ -94,8 +98,8 @@ def _usable_calls(quota: Quota, gateways: int) -> int:
 
 
 def round_limit(limit: int, counted: int) -> int:
-    """Round down the number of calls that HAProxy may send to a provider's node, so that it rarely changes. `counted`
-    is the number of calls already sent.
+    """Round down the number of calls that HAProxy may send to a provider's node, so that this limit rarely changes.
+    `counted` is the number of calls already sent.
 
     In a cluster, the exact limit falls with every call on another gateway, and each change would be written to
     HAProxy's map, the disk and the log. The rounding takes only a small fraction of the remaining calls, so the whole

@@ -18,23 +18,25 @@ have not found a transaction."""
 
 
 def reach_of(feature: str, node: Node, facts: ReconcileFacts) -> Reach:
-    """Return how far back a node has the state or transaction index that the type of history `feature` needs."""
+    """Return how far back a node keeps state (if `feature` is `OLD_STATE`) or its transaction index (`OLD_RECEIPTS`).
+    For any other `feature`, the result stands for "unknown"."""
     reading = facts.last_reading_of(node.id)
     if reading is None or feature not in {OLD_STATE, OLD_RECEIPTS}:
         return _UNKNOWN
     if feature == OLD_STATE:
         return reading.state or _UNKNOWN
-    # Gateways of earlier releases share only `first_indexed`, not `transactions`.
+    # Probe results that gateways of earlier releases have shared have `first_indexed`, but not `transactions`.
     if reading.transactions is None and reading.first_indexed is not None:
         return Reach.since(reading.first_indexed, reading.height or _head(node.pool, facts))
     return reading.transactions or _UNKNOWN
 
 
 def short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> set[str]:
-    """Return the ids of the `nodes` that keep less of the history `feature` than another node, even one that is down.
+    """Return the ids of the `nodes` whose state or transaction index (depending on `feature`) does not go back as far
+    as another node's, even if that other node is down.
 
-    A node whose reach is unknown never makes another count as short. It counts as short itself only if the known
-    reaches differ, and a trusted node is among the best.
+    A node for which this is unknown never causes another to be listed. It is listed itself only if the other nodes
+    differ, and a trusted node is among those that keep most.
     """
     if not nodes:
         return set()
@@ -52,12 +54,13 @@ def short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> s
 def longer_indexes(
     nodes: Sequence[Node], lane: Collection[str], pruned: Mapping[str, int], facts: ReconcileFacts
 ) -> list[str]:
-    """Return the ids of the trusted nodes with the longest transaction index, if that is longer than any in the `lane`.
+    """Return the ids of the trusted nodes with the longest transaction index, if that index is longer than that of
+    every node in `lane`.
 
     Metered providers are left out, because any client could use up their quota with unknown hashes.
 
     - `lane`: the ids of the nodes that serve old receipts.
-    - `pruned`: the height up to which each node lacks blocks or receipts, where its index is of no use.
+    - `pruned`: the height up to which each node lacks blocks or receipts. Its index is of no use for these heights.
     """
     reaches = {node.id: reach_of(OLD_RECEIPTS, node, facts) for node in nodes}
     if not nodes or not all(reaches.get(name, _UNKNOWN).lost for name in lane):

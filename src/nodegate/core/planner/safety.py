@@ -54,13 +54,16 @@ with steps of this many bits (a factor of 8), so that the choice between similar
 
 
 def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
-    """Split `changes` into allowed and withheld ones, and prefix each `why` with its cause (health or intent).
+    """Split `changes` into allowed and withheld ones, and prefix each change's description (`why`) with its cause: the
+    node's health or its intent.
 
     Three things are withheld: disabling more of a pool on health grounds than `panic_threshold` allows; disabling a
     pool's last ready server on health grounds; and removing a server whose node is missing from an inventory that is
-    older than `max_inventory_age` seconds or has an unreadable record. In panic mode the least bad nodes keep serving,
-    and a disabled one is restored if it is clearly better than the rest. The next reconciliation proposes withheld
-    changes again and makes the same choice.
+    older than `max_inventory_age` seconds or has an unreadable record.
+
+    If too many nodes are unhealthy (panic mode), the least unhealthy ones keep serving. A disabled node is enabled
+    again if it is in clearly better condition than the others. The next reconciliation proposes withheld changes again
+    and makes the same choice.
     """
     running = facts.main.servers
     inventory = facts.inventory
@@ -264,8 +267,8 @@ def _choose_kept(
 ) -> dict[Key, _Objection]:
     """Choose as many of a pool's least unhealthy servers as the safety rules require to keep serving.
 
-    If a chosen server is disabled now, the unhealthy servers that are still enabled are kept too. A later
-    reconciliation disables them, so that the pool is not left empty if HAProxy fails to enable the chosen one.
+    If a chosen server is disabled now, the unhealthy servers that are still enabled are kept too, until a later
+    reconciliation. Otherwise the pool would be left empty if HAProxy failed to enable the chosen server.
     """
     lacking = tally.total - may_be_out(tally.total, settings.panic_threshold) - tally.stay
     # A node that returns wrong data serves only if no other one responds.

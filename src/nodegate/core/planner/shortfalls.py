@@ -54,7 +54,8 @@ def _with_reaches(
     up: Collection[str],
     head: int,
 ) -> Shortfall:
-    """Add the old state and the blobs that a pool cannot serve, if its probes take samples of them."""
+    """Return `found`, the data that a pool cannot serve, extended by the old state and blobs that it cannot serve. This
+    applies only to pools whose probes sample how far back nodes keep that data."""
     down = nodes_with_more(Need((Data.OLD_STATE, Data.BLOBS)), up, counted) if up else ()
     reaches = {
         "state": [each.state for each in _best(Data.OLD_STATE, readings, counted)],

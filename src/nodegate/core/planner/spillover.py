@@ -1,4 +1,5 @@
-"""Spillover: how many distant nodes help the near ones of a pool with `prefer_near` to carry its load."""
+"""Spillover in pools with `prefer_near`: decides how many distant nodes also serve while the near nodes are
+overloaded."""
 
 from __future__ import annotations
 
@@ -60,7 +61,8 @@ def update_spillover(
         undone = Spillover(steps=before.steps - 1, hold=before.hold, undone_at=now)
         staying = [*near, *distant[: undone.helpers(len(near))]]
         # Estimate from the weights how much the remaining nodes' load would grow without the distant nodes that were
-        # added last. Their requests in flight would overstate it, because a call to a distant node takes much longer.
+        # added last. Counting those nodes' requests in flight would overstate the growth, because their calls take much
+        # longer.
         growth = sum(node.weight for node in serving) / sum(node.weight for node in staying)
         if growth * load_of(staying, servers) <= MAX_LOAD_TO_TAKE:
             since = before.calm_since or now

@@ -1,4 +1,5 @@
-"""Keeps third parties to their share of the clients, in the pool and in the lanes that only some nodes serve."""
+"""Limits the share of the clients that third parties get, both in the whole pool and in the lanes that only some nodes
+serve."""
 
 from __future__ import annotations
 
@@ -34,8 +35,9 @@ def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
             for name, server in servers.items()
             if server and server.state is ServerState.READY and server.weight and not server.backup
         }
-        # The weight allowed to nodes on probation is computed from the other nodes' configured weights. With their
-        # current weights it would shrink when one of them is degraded, and that node could not shed its clients.
+        # The total weight allowed to nodes on probation is computed from the other nodes' configured weights, not their
+        # current ones. Otherwise it would shrink when one of those nodes is degraded, which could then not shed its
+        # clients.
         voters = (node for node in nodes if node.id in serving and trust.has_vote(node.id))
         others = sum(node.weight * facts.health.nodes[node.id].near_factor for node in voters)
         if not others or share == 1:

@@ -113,8 +113,8 @@ def _is_full(server: Server) -> bool:
 
 
 def _has_capacity(servers: Sequence[Server], tiers: Mapping[str, int]) -> bool:
-    """True if a lane's requests in flight would fit, with a margin, within the concurrency limits of its servers
-    without those of the least preferred tier."""
+    """True if a lane could do without its least preferred tier: its requests in flight would fit, with a margin, within
+    the concurrency limits of the other tiers' servers."""
     worst = max(tiers[server.node_id] for server in servers)
     better = [server for server in servers if tiers[server.node_id] < worst] or servers
     capacity = sum(math.inf if server.maxconn is None else server.maxconn for server in better)

@@ -14,8 +14,8 @@ def validator_nodes(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> l
     option `features` lists `validators`. In a pool without own nodes, the first tier's providers take their place.
 
     A node of unknown ownership is included, because it may be the operator's, and excluding it could cost block
-    proposals. But it is left out while it is an unused backup and another chosen node can serve: it may be a
-    provider's, who should not learn of the operator's validators needlessly.
+    proposals. But such a node is left out while it is an unused backup and another chosen node can serve. It may belong
+    to a provider, who should not learn of the operator's validators needlessly.
     """
     beacons = [node for node in pool if node.kind == "beacon" and not node.is_third_party]
     own = [node for node in beacons if node.effective_ownership is Ownership.OWN]
