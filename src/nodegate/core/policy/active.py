@@ -64,13 +64,15 @@ class ActivePolicy:
     """The pools with this policy in which the setting `gateway.key_required` demands an API key, whatever the policy
     says."""
     document_digest: str = ""
-    """A digest of the operator's document. Unlike `version`, it is the same in every release."""
+    """A digest of the operator's policy document alone. Unlike `version`, it does not change when nodegate is
+    upgraded."""
     earlier_version: str = ""
-    """The version that the same document had before this gateway's last upgrade; empty if unknown."""
+    """The policy's `version` before this gateway's last upgrade, with the same operator's document; empty if
+    unknown."""
 
 
 def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) -> ActivePolicy:
-    """The policy of `pool`, or of the kind if `pool` is None. Raises NotFound."""
+    """Return the active policy of `pool`, or the first one for `kind` if `pool` is None. Raises NotFound."""
     for each in in_use:
         if each.kind == kind and (pool is None or pool in each.pools):
             return each

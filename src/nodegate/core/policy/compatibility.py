@@ -11,8 +11,8 @@ from nodegate.core.policy.patterns import parse_path
 from nodegate.core.policy.values import Method, Policy
 
 _NOT_INHERITED = frozenset({"path", "restricted", "part_of", UNSET})
-"""The keys of a method's policy table that a method split off from it does not inherit. When a nodegate release splits
-a shipped method in two (`part_of`), the operator's other overrides for the old method apply to the new one too."""
+"""The policy keys that are not passed on when a nodegate release splits a new method off a shipped one (`part_of`). The
+operator's overrides of all other keys of the old method apply to the new method too."""
 
 
 def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
@@ -23,12 +23,13 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
         if name not in methods or not isinstance(overrides, Mapping):
             continue
         methods[name] = _without_failover(_without_replaced_options(methods[name], overrides), overrides)
-        if "cache" in overrides:  # also 0, which disables caching
+        if "cache" in overrides:  # a `cache` of 0, which disables caching, counts too
             methods[name] = merge(methods[name], {UNSET: ["epoch_cache"]})
         parts = [part for part, table in methods.items() if table.get("part_of") == name]
         has_same_path = overrides.get("path") in (None, methods[name].get("path"))
         if has_same_path and not any(_names_method(own, part) for part in parts):
-            # A subscription's parts are only other paths to it, so they must inherit `restricted` too.
+            # A method split off from a subscription is only another path to the same subscription, so it must inherit
+            # `restricted` too.
             skipped = _NOT_INHERITED - {"restricted"} if methods[name].get("subscription") else _NOT_INHERITED
             inherited = {key: value for key, value in overrides.items() if key not in skipped}
             methods |= {part: merge(_without_failover(methods[part], inherited), inherited) for part in parts}
@@ -36,11 +37,12 @@ def adapt_shipped(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[st
 
 
 def without_unwanted_subscriptions(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """Remove the subscriptions from a shipped REST policy if the operator's document (`own`) has rules for routes or
-    WebSockets, and does not opt in. It opts in to all of them with a table for any one that has no `path`.
+    """Return a shipped REST policy without its subscriptions if the operator's document (`own`) has rules for routes or
+    WebSockets, and does not opt in to subscriptions. The document opts in to all of them by having a table without
+    `path` for any one of them.
 
-    The operator's rules may predate the shipped subscriptions, which would then evade a restriction or take over a
-    tunnel.
+    The operator's rules may predate the shipped subscriptions. These would then bypass a restriction, or take over a
+    path whose WebSockets the operator passes to the nodes unvalidated (a tunnel).
     """
     own_methods = _table(own, "methods")
     if shipped.get("form") != "rest" or not (own_methods or "websocket" in _table(own, "head")):
@@ -53,8 +55,9 @@ def without_unwanted_subscriptions(shipped: Mapping[str, Any], own: Mapping[str,
 
 
 def without_closed_receipts(shipped: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a shipped policy without the subscription `transactionReceipts`, if the operator's document (`own`) closes
-    the method that has the same data. The operator's own list of subscriptions can still name it."""
+    """Return a shipped policy without the subscription `transactionReceipts`, if the operator's document (`own`) denies
+    or restricts `eth_getBlockReceipts`, which returns the same data. The operator can still allow that subscription by
+    listing it."""
     types = _table(shipped, "methods", "eth_subscribe", "args", "0").get("one_of")
     overrides = _table(own, "methods", "eth_getBlockReceipts")
     if not types or not (overrides.get("deny") or overrides.get("restricted")):
@@ -64,9 +67,9 @@ def without_closed_receipts(shipped: Mapping[str, Any], own: Mapping[str, Any]) 
 
 
 def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return a method's shipped settings without the list of allowed strings (`one_of`) of each argument for which the
-    operator's `overrides` set a `pattern`. Otherwise both would apply, and refuse strings that the operator means to
-    allow."""
+    """Return a method's shipped settings, with `one_of` (the list of allowed strings) removed from each argument for
+    which the operator's `overrides` set a `pattern`. Otherwise both rules would apply, and refuse strings that the
+    operator means to allow."""
     own_args = _table(overrides, "args")
     replaced = {
         path: {UNSET: ["one_of"]} for path in _table(method, "args") if "pattern" in _table(own_args, path)
@@ -87,7 +90,8 @@ def _without_failover(method: Mapping[str, Any], overrides: Mapping[str, Any]) -
 
 
 def _names_method(own: Mapping[str, Any], name: str) -> bool:
-    """True if the document has a table for the method, or lists it for an API key."""
+    """True if the operator's policy document (`own`) has a table for the method, or lists it in an API key's
+    allowlist."""
     keys = _table(own, "keys")
     allowlists = [_table(keys, key).get("methods") for key in keys]
     return name in _table(own, "methods") or any(

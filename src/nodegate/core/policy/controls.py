@@ -47,7 +47,8 @@ _EVM: Mapping[str, str | None] = {
     " debug_executionWitness* debug_intermediateRoots debug_simulateV1 debug_codeByHash debug_chainConfig"
     " debug_getBlockAccessList debug_getBlockRlp debug_getHeaderRlp debug_printBlock debug_dumpBlock"
     " debug_getAccessibleState debug_batchSendRawTransaction": None,
-    # Each node implementation adds its own debug methods, so all count as controls unless known to be reads.
+    # Each node implementation adds its own debug methods, so all are assumed to control the node unless known to be
+    # reads.
     "debug_*": "can change or reveal the internals of the node's process",
 }
 """The methods that control an EVM node, as shell patterns, with what they do; None marks harmless ones. It covers
@@ -148,7 +149,7 @@ specific to Lighthouse, Teku, Nimbus, Prysm and Lodestar."""
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """A key of the policy document that gives clients control over a node, and what they can do."""
+    """A way in which a policy lets clients control a node: the policy key that allows it, and what clients can do."""
 
     key: tuple[str, ...]
     effect: str
@@ -213,7 +214,7 @@ def reserved_methods(policy: Policy) -> tuple[str, ...]:
 
 
 def needs_named_key(policy: Policy, name: str) -> bool:
-    """True if the method is open only to API keys that list it, and one of the policy's keys does."""
+    """True if only API keys whose allowlist names the method may call it, and the policy has such a key."""
     return _keys_name_methods(policy) and any(
         policy.is_named(name, key.methods or ()) for key in policy.keys.values()
     )
@@ -235,8 +236,8 @@ def _control_by_name(kind: str, name: str) -> str | None:
 
 
 def _controls_by_path(policy: Policy, name: str) -> Iterator[str]:
-    """Yield the effect of each node control route that a REST method's path matches, unless an earlier method
-    matches the route first."""
+    """Yield a description, such as "manages the node's peers", for each route that controls a node and that the REST
+    method `name` opens to clients. Routes that an earlier method matches first are skipped."""
     method = policy.methods[name]
     order = sorted(policy.methods, key=lambda each: not _path(policy.methods[each]).literal)
     earlier = [policy.methods[each] for each in order[: order.index(name)]]

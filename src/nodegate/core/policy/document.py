@@ -30,8 +30,8 @@ class Layered(Document):
     def fault(self, key: Sequence[str | int], message: str) -> Fault:
         """Return an error about a policy key, with the file and line that define the key.
 
-        Normally this is the operator's file. It is the shipped file if that has more of the key's path: for
-        `methods.eth_call.cost`, if only the shipped file has a table for `eth_call`.
+        Normally the error names the operator's file. It names the shipped file if that defines a longer prefix of the
+        key. For `methods.eth_call.cost`, that is the case if only the shipped file has a table for `eth_call`.
         """
         if len(self.base.known_prefix(key)) > len(self.known_prefix(key)):
             return self.base.fault(key, message)
@@ -111,8 +111,8 @@ def removals(before: Document | None, after: Document | None) -> list[str]:
 
 
 def _unset(table: Mapping[str, Any]) -> list[Any]:
-    """Return the names in a table's `unset` list: the shipped keys that the operator removes. If `unset` is not a list,
-    as for a method that happens to have this name, return none."""
+    """Return the names in a table's `unset` list: the shipped keys that the operator removes. The result is empty if
+    `unset` is not a list, as when a method happens to be named `unset`."""
     names = table.get(UNSET)
     return names if isinstance(names, list) else []
 

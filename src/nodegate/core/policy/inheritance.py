@@ -1,4 +1,8 @@
-"""The access rules that a companion pool inherits from its primary pool, so that closing one API closes both. Pure."""
+"""The access rules that a companion pool inherits from its primary pool. Pure.
+
+A companion pool is derived from another pool, to serve the gRPC API of the same nodes. It inherits these rules so that
+restricting access to one API restricts both.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +23,8 @@ _FORMAT_HEADERS = ("accept", "content-")
 
 
 def access_rules(document: Document | None) -> dict[str, Any]:
-    """Extract the access rules from an operator's valid document. API keys that are limited to certain methods are left
-    out, because those methods belong to one API."""
+    """Extract the rules on who may send requests from an operator's valid policy document, for the pool's gRPC API to
+    inherit. API keys that are limited to certain methods are left out, because those methods belong to one API."""
     data = document.data if document else {}
     rules = {
         table: {name: data[table][name] for name in names if name in data.get(table, {})}
@@ -31,7 +35,8 @@ def access_rules(document: Document | None) -> dict[str, Any]:
         name: rule for name, rule in _tables(head, "headers") if not name.lower().startswith(_FORMAT_HEADERS)
     }:
         rules["head"]["headers"] = headers
-    # The primary API is protected by a secret path. gRPC clients cannot send one, so require an API key instead.
+    # The pool's main API does not accept the path `/`, so a secret path protects it. gRPC clients cannot send such a
+    # path, so require an API key instead.
     if "/" not in head.get("paths", ["/"]):
         rules["client"]["key_required"] = True
     rules["keys"] = {
@@ -43,7 +48,8 @@ def access_rules(document: Document | None) -> dict[str, Any]:
 
 
 def with_inherited(own: Document | None, rules: Mapping[str, Any]) -> Document | None:
-    """The operator's document for the companion, with those of the `rules` that it does not set itself."""
+    """Return the operator's policy document for a derived gRPC pool (`own`), extended by the inherited access `rules`
+    that it does not set itself."""
     if not rules:
         return own
     if own is None:

@@ -156,7 +156,7 @@ def remedy(policy: Policy, rule: str, *, method: str | None, client: str) -> Map
             return None
         opened: dict[str, Any] = {"deny": False}
         if known is None or not known.args:
-            # The policy does not list the method's arguments yet, so it would refuse them all.
+            # The policy has no rules for the method's arguments yet, so it would refuse any call that has arguments.
             opened["unknown_args"] = "allow"
         return {"methods": {method: opened}}
     if rule in CLIENT_RULES:

@@ -175,9 +175,12 @@ def _segment(part: str, text: str) -> Segment:
 
 
 def intersection(first: PathRule, second: PathRule) -> PathRule | None:
-    """Return a pattern for the paths that match both patterns, or None if no path does. The result errs towards
-    matching too much: if both have a constrained variable in one segment, such as `{id:[0-9]+}`, these are assumed to
-    overlap unless they must begin with different characters, and the result gets the variable of `first`."""
+    """Return a pattern for the paths that match both patterns, or None if no path does.
+
+    The result may match too much. If both patterns have a constrained variable such as `{id:[0-9]+}` in the same
+    segment, the two are assumed to overlap unless they must begin with different characters. The result then gets the
+    variable of `first`.
+    """
     shorter = min(first, second, key=lambda rule: len(rule.segments))
     if len(first.segments) != len(second.segments) and not shorter.rest:
         return None

@@ -181,8 +181,8 @@ except while most of the client's requests are valid: thousands of other devices
 
 
 def bannable_rules(policy: Policy) -> tuple[str, ...]:
-    """Return the names of the rules whose refusals count towards banning a client. Too many concurrent requests count
-    only if the operator has set that limit (`client.max_concurrent`), not with its default."""
+    """Return the names of the rules whose refusals count towards banning a client. Refusals for too many concurrent
+    requests count only if the operator has set `client.max_concurrent` explicitly."""
     if policy.client.max_concurrent is not None:
         return BANNABLE_RULES
     return tuple(rule for rule in BANNABLE_RULES if rule != "concurrent")

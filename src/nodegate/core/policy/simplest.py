@@ -61,7 +61,7 @@ def _item(rule: ItemRule, number: int) -> object:
         return _shortest(parse_pattern(rule.pattern))
     match rule.type:
         case "string" | "text":
-            # Two digits are the default, because a hex string needs them for one byte.
+            # The default length is two digits, because a hex string needs two for one byte.
             return "0" * (rule.min_length or min(2, rule.max_length or 2))
         case "quantity":
             return hex(number)

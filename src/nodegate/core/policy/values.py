@@ -1,8 +1,8 @@
 """The policy schema: which requests clients may send to one kind of node, and what they cost.
 
 Fields are the keys of the policy document, and pydantic validates each. Checks that involve several fields are in
-`nodegate.core.policy.check`. The docstrings of tables and fields are the text of docs/reference/policy-keys.md; their links
-are relative to docs/.
+`nodegate.core.policy.check`. The docstrings of tables and fields are the text of docs/reference/policy-keys.md; their
+links are relative to docs/.
 """
 
 from __future__ import annotations
@@ -181,8 +181,8 @@ class ArgRule(ItemRule):
     """Maximum of an integer or a quantity, or of a duration in seconds. If the argument's `type` is `any`, setting this
     also limits it to integers and quantities."""
     clamped_at: int | None = Field(None, ge=0, le=MAX_INTEGER)
-    """The argument is a count, and the node treats a greater one as this. So does `cost.per_value`. The count may be
-    an integer, a quantity or a string of decimal digits."""
+    """For an argument that is a count: the value to which the node reduces any greater count. `cost.per_value` charges
+    for no more than this value either. The count may be an integer, a quantity or a string of decimal digits."""
     one_of: tuple[Glob, ...] | None = None
     """The only strings that are allowed."""
     fields: tuple[FieldName, ...] | None = None
@@ -269,10 +269,10 @@ class Partial(Section):
     only once that node has the newest block that the client has seen."""
     dated: bool = False
     """Set it if each item of the result states its block, in the field that the method's `height` names. An item
-    without that field is then taken as a sign that the node may have pruned it."""
+    without that field is then taken as a sign that the node may have pruned the item's data."""
     ids: ArgPath | None = None
-    """Argument that lists the ids of the requested items. An id that no item of the result has in a field of its own
-    counts as not found."""
+    """Argument that lists the ids of the requested items. An id counts as not found if no item of the result has it as
+    the value of a top-level field."""
 
 
 class Fill(Section):
@@ -339,9 +339,9 @@ class Method(Section):
     hash."""
     transaction_lookup: MethodName | None = None
     """The method that finds a transaction by its hash, such as `eth_getTransactionByHash`. If resending a transaction
-    fails with an ambiguous error such as "nonce too low" (class `maybe-known`), the relay calls it to learn whether the
-    node has the transaction already. It also checks with it that a node has not pruned a transaction that a read refers
-    to (`since`)."""
+    fails with an ambiguous error such as "nonce too low" (class `maybe-known`), the relay calls this method to learn
+    whether the node has the transaction already. The relay also uses it to check that a node has not pruned a
+    transaction that a read refers to (`since`)."""
     fill: Fill | None = None
     null_is_missing: Literal["always", "known-block"] | None = None
     """When to take a `null` result as missing data, and retry the call on another node: `always`, or with `known-block`
@@ -360,21 +360,23 @@ class Method(Section):
     """Number of nodes that must return the same result ([quorum reads](concepts/failover.md#quorum-reads)).
     Idempotent JSON-RPC methods only."""
     trusted_only: bool = False
-    """Send the call [only to trusted nodes](concepts/trust.md#trusted-nodes-only), and fail with `no-node` if none serves."""
+    """Send the call [only to trusted nodes](concepts/trust.md#trusted-nodes-only), and fail with `no-node` if none
+    serves."""
     prefer_trusted: bool | tuple[FieldName, ...] = False
-    """Send the call [to a trusted node](concepts/trust.md#payments), and to a third party only while none serves it in
-    time. For a query language, list words instead of `true`: it then applies if the body has one of them. A list is for REST only."""
+    """Send the call [to a trusted node](concepts/trust.md#payments), and to a third party only while no trusted node
+    serves it in time. For a query language such as GraphQL, give a list of words instead of `true` (REST only). The
+    setting then applies only to requests whose body contains one of the words."""
     cache: int = Field(0, ge=0, le=86_400)
     """Seconds for which a response may be served from the [response cache](concepts/caching.md); 0 disables caching."""
     final: bool = False
-    """The response can never change, like a block that is requested by its hash. Other cache entries also expire
-    when the pool's head moves, and after one block time."""
+    """Set it if the response can never change, like a block that is requested by its hash. Without it, a cached
+    response also expires when the pool's head moves, and after one block time."""
     epoch_cache: int = Field(0, ge=0, le=86_400)
-    """Seconds for which a response may be [served within its epoch](concepts/caching.md#results-of-an-epoch), however
-    the head moves. `cache` and `final` take precedence. Only for the kind `rebased`."""
+    """Seconds for which a response may be [served within its epoch](concepts/caching.md#results-of-an-epoch), even if
+    the pool's head moves. `cache` and `final` take precedence. Only for the kind `rebased`."""
     changes_in_epoch: bool = False
-    """The result also changes within an epoch. `epoch_cache` then applies only in pools with `cache_changing_state`, and
-    not to a client that has just sent a transaction."""
+    """Set it if the result also changes within an epoch. `epoch_cache` then applies only in pools with
+    `cache_changing_state`, and not to a client that has just sent a transaction."""
     stale: int = Field(0, ge=0, le=86_400)
     """Seconds for which an expired response is still served while it is refreshed (stale-while-revalidate)."""
     height: HeightFields | None = None
@@ -384,8 +386,8 @@ class Method(Section):
     hash: HeightFields | None = None
     """Field of the response that holds a block's hash, in the notation of `height`. Together with `height`, it lets the
     gateway detect a reorg at the same height. If the response has only a hash, as for `getbestblockhash`, the gateway
-    assumes that the responding node may be ahead, and retries other nodes' "not found" there. Not needed for `evm`,
-    where the gateway reads `blockHash` and `hash` by default."""
+    assumes that the responding node may be ahead, and retries a call on that node if other nodes respond "not found".
+    Not needed for `evm`, where the gateway reads `blockHash` and `hash` by default."""
     block: ArgPath | None = None
     """Argument that names a block. Only calls for the `latest` block, or without this argument, are then served from
     the response cache. For REST, give the number of the path segment instead; there, `head` means the latest block."""
@@ -406,9 +408,9 @@ class Method(Section):
     """Number of the path segment that names the block whose blobs are read. If that block has blobs, an empty list is
     [retried on other nodes](concepts/missing-data.md#blobs), first on those that keep most. Beacon API only."""
     search_height: Text | None = None
-    """For a method that searches by an event query, the query's name for the block height, such as `tx.height`. The
-    call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have. `blocks` or
-    `receipts` must name the argument with the query."""
+    """For a method that searches by an event query, the name under which the query refers to the block height, such as
+    `tx.height`. The call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have.
+    `blocks` or `receipts` must name the argument with the query."""
     variant: MethodName | None = None
     """Another method of the policy that describes a special case of this one, such as a search by hash. A call that
     also satisfies the variant's `args` gets the variant's cost, limits and routing, and is never sent in a batch.
@@ -496,17 +498,18 @@ class Method(Section):
 
     registrations: bool = False
     """Set it for the methods with which validators register or request a block to propose. The gateway stores
-    [validator registrations](reference/validator-registrations.md) and sends them to all nodes; a node that is asked to
-    build a block gets them first. Beacon API only."""
+    [validator registrations](reference/validator-registrations.md) and sends them to all nodes. A node gets them before
+    it is asked to build a block. Beacon API only."""
     subscription: bool = False
-    """The method starts or ends a [subscription](concepts/subscriptions.md), or uses a filter. The gateway then terminates
-    clients' WebSockets, and validates each message. In `rebased-graphql`, it marks a path for GraphQL subscriptions."""
+    """The method starts or ends a [subscription](concepts/subscriptions.md), or uses a filter. The gateway then
+    terminates clients' WebSockets, and validates each message. In `rebased-graphql`, it marks a path for GraphQL
+    subscriptions."""
     unsubscribe: MethodName | None = None
     """The method that ends this method's subscription, given the subscription's id as its first argument. Both methods
     must set `subscription`. Used for kinds defined in [kind files](reference/kind-files.md#subscriptions)."""
     once: bool = False
-    """The node ends the subscription itself after a notification, so it then no longer counts for
-    `client.max_subscriptions`."""
+    """Set it if the node ends the subscription itself after one notification. The subscription then no longer counts
+    towards `client.max_subscriptions`."""
 
     @property
     def history_lanes(self) -> tuple[str, ...]:
@@ -595,8 +598,8 @@ class ClassLimits(Section):
     queue_timeout: float = Field(5.0, gt=0, le=600)
     """Seconds that further requests may wait in the queue before they are refused."""
     ordered: bool = True
-    """A client's calls must reach one node in order, as transactions with nonces must. With `false`, a call that would join a
-    long queue [goes to a less busy trusted node](concepts/firewall.md#lanes-and-fair-queuing)."""
+    """Whether a client's calls must reach one node in order, as transactions with nonces must. With `false`, a call
+    that would join a long queue [goes to a less busy trusted node](concepts/firewall.md#lanes-and-fair-queuing)."""
 
 
 class HeaderRule(Section):
@@ -638,13 +641,14 @@ class HeadRules(Section):
     The gateway converts them to JSON, using each method's `params` and `args` for the arguments' names and types, and
     sends them to `/`."""
     basic_auth: bool = False
-    """The nodes require Basic authentication, as Bitcoin's do, so their clients always send a
-    password. The gateway then removes the client's `Authorization` header, which would otherwise reach the nodes and
-    bypass the caches. It also does not take a node for a provider just because it has a password."""
+    """Set it if the nodes require Basic authentication, as Bitcoin's do, so that their clients always send a password.
+    The gateway then removes the client's `Authorization` header, which would otherwise reach the nodes and bypass the
+    caches. The gateway also does not assume that a node belongs to a provider just because it has a password."""
     sized_responses: bool = False
-    """Clients parse HTTP by hand, [as Bitcoin's do](guides/bitcoin.md#indexers-and-other-consumers). The gateway
-    then writes `Content-Length` with these capitals, does not chunk the responses that it assembles, and ends them
-    with a newline."""
+    """Set it if clients have their own minimal HTTP parsers,
+    [as Bitcoin's do](guides/bitcoin.md#indexers-and-other-consumers). The gateway then writes `Content-Length` in
+    exactly this letter case. It also sends the responses that it assembles without chunked encoding, and ends them with
+    a newline."""
     headers: Mapping[Token, HeaderRule] = Field(default_factory=dict)
     user_agents_denied: tuple[Glob, ...] = ()
     """Denylist of patterns for the whole `User-Agent` header. `*` matches any text, and case is ignored."""
@@ -699,7 +703,8 @@ class MonotonicRules(Section):
     those with `height`, `block` or `lookup`. Without this table, only sticky sessions keep reads in order."""
 
     ask: tuple[HeadRequest, ...] = Field(min_length=1, max_length=4)
-    """How the gateway asks a node for its head: a method without arguments or, for REST, a path. Several are tried in turn."""
+    """How the gateway asks a node for its head: a method without arguments or, for REST, a path. Several are tried in
+    turn."""
     height: HeightFields | None = None
     """Field that holds the height in a node's response to the request for its head (`ask`), written like a method's
     `height`. Set either this or `header`."""
@@ -748,10 +753,10 @@ class HeaderRequest(Section):
 
 
 class TypeEntries(Section):
-    """Avoids needless retries for objects whose type has no metadata, such as IOTA's Display templates. Nodes look this
-    metadata up in an index, so a result without it (`partial.index_texts`) is normally retried on the node whose index
-    reaches back furthest. If that node finds none either, later results without metadata for the same type are accepted
-    from any node."""
+    """Avoids needless retries for objects whose type has no metadata. IOTA's Display templates are an example of such
+    metadata. Nodes look this metadata up in an index, so a result without it (`partial.index_texts`) is normally
+    retried on the node whose index reaches back furthest. If that node finds none either, later results without
+    metadata for the same type are accepted from any node."""
 
     field: FieldName
     """Field of an object that holds its type's metadata. All its values are `null` if the node has found none."""
@@ -779,7 +784,8 @@ class ChainRules(Section):
     header_request: HeaderRequest | None = None
     type_entries: TypeEntries | None = None
     logs_method: MethodName | None = None
-    """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/consistency.md#complete-logs)."""
+    """The method that returns EVM logs. Calls for new blocks go to nodes that have
+    [indexed these blocks' logs](concepts/consistency.md#complete-logs)."""
     pruned_results: tuple[Text, ...] = Field((), max_length=8)
     """Strings near the start of a result which mean that the node has pruned the data, for nodes that report this
     without a JSON-RPC error. For REST, they apply to responses with status 500. The call is then retried on a node with
@@ -882,8 +888,8 @@ class ApiKey(Rate):
     """Number of nodes that must agree on the key's reads ([quorum reads](concepts/failover.md#quorum-reads)), for
     the methods whose results can be compared."""
     trusted_only: bool = False
-    """Send the key's calls [only to trusted nodes](concepts/trust.md#trusted-nodes-only), and fail with `no-node` if none
-    serves."""
+    """Send the key's calls [only to trusted nodes](concepts/trust.md#trusted-nodes-only), and fail with `no-node` if
+    none serves."""
     disabled: bool = False
     """Suspend the key: requests that present it are refused, but its settings stay in the policy for later use."""
 
@@ -945,9 +951,9 @@ class Policy(Section):
 
     @property
     def hash_lookups(self) -> tuple[str, ...]:
-        """The methods that look up a block or transaction by hash, which does not reveal how old it is. Any node gets
-        such a call, and a "not found" is retried on a least-pruned node. Empty for `evm`, whose pruned nodes may return
-        an incomplete result instead of "not found"."""
+        """The methods that look up a block or transaction by hash, which does not reveal how old it is. Such a call may
+        go to any node, and a "not found" is retried on a least-pruned node. Empty for `evm`, whose pruned nodes may
+        return an incomplete result instead of "not found"."""
         if not self.describes_blocks:
             return ()
         return tuple(
@@ -1007,7 +1013,8 @@ class Policy(Section):
         return f"{self.lane(name, method)}.{method.history_lanes[0]}"
 
     def cached(self, name: str, method: Method) -> int:
-        """A method's cache TTL in seconds; 0 if the call has side effects, or only some clients may see the response."""
+        """A method's cache TTL in seconds; 0 if the call has side effects, or only some clients may see the
+        response."""
         limited = [key.methods for key in self.keys.values() if key.methods is not None]
         is_private = self.client.key_required and not all(self.is_named(name, each) for each in limited)
         if self.is_read(method) and not is_private:

@@ -38,7 +38,8 @@ class Window:
         self.current += amount
 
     def _rotate(self, now: float) -> None:
-        # Log lines are written when requests end, so times may step back a little.
+        # `passed` may be slightly negative, because log lines are written when requests end, not in order of their
+        # start.
         passed = now - self.start
         if passed >= 2 * self.period:
             self.start = now
@@ -155,7 +156,7 @@ class LimitSimulator:
         return counter
 
     def _evict(self) -> None:
-        """Drop the less recently used half of the counters, as HAProxy evicts its oldest entries. Evicting fewer
-        would mean sorting again soon."""
+        """Drop the less recently used half of the counters, as HAProxy evicts its oldest entries. Each eviction sorts
+        all counters, so dropping many at once keeps it rare."""
         order = sorted(self._counters.items(), key=lambda item: item[1].used)
         self._counters = dict(order[len(order) // 2 :])
