@@ -107,7 +107,7 @@ def _situation(facts: ScalingFacts, ledger: Ledger) -> _Situation:
     }
     unknown = {member.id for member in serving if member.status is Status.UNKNOWN}
     starting = (joining | unknown) - up - {own.id for own in broken}
-    # If the request rate is unknown, keep the current size.
+    # Do not scale down if the pool's size depends on its request rate, and that rate is unknown.
     if rules.load_per_node is not None and facts.rate is None:
         enough = len(healthy)
     else:
@@ -242,8 +242,8 @@ _RULES: tuple[Callable[[_Situation], ScalingDecision | None], ...] = (
 
 
 def with_surplus_noted(facts: ScalingFacts, ledger: Ledger) -> Ledger:
-    """Return the autoscaling state with the time since which the pool has had more nodes than it needs. The time is
-    cleared when the pool has no node to spare."""
+    """Return the autoscaling state with `surplus_since` updated. That field records since when the pool has had more
+    nodes than it needs, and is cleared when the pool has no node to spare."""
     has_surplus = bool(_stoppable(_situation(facts, ledger)))
     if has_surplus and ledger.surplus_since is None:
         return replace(ledger, surplus_since=facts.now)

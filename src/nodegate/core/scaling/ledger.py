@@ -91,8 +91,8 @@ def _phase(own: ManagedNode, member: Member | None, now: Instant, timeout: Secon
         return Phase.RUNNING
     if own.phase is Phase.GONE:
         return own.phase
-    # A drained node is normally stopped once it has left the registry. One that registers itself stays there for as
-    # long as it runs, so it is stopped after a timeout.
+    # A drained node is normally stopped once it has left the registry. A node that registers itself stays in the
+    # registry for as long as it runs, so it is stopped after a timeout instead.
     if own.phase is Phase.DRAINING and _is_drained(member) and now - own.at >= RECORD_TIMEOUT:
         return Phase.GONE
     return Phase.DRAINING

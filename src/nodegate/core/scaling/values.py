@@ -50,7 +50,8 @@ class Member:
     routed: bool = True
     """Whether HAProxy has a server for the node."""
     reserve: bool = False
-    """True for a node in a backup tier that autoscaling did not start. It does not count towards the pool's size."""
+    """True for a backup-tier node that was not started by autoscaling. Such a node does not count towards the pool's
+    size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
