@@ -122,7 +122,8 @@ def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
 
 
 def unknown_settings_notes(records: Iterable[KeyRecord]) -> tuple[str, ...]:
-    """Return a note if API keys that are not revoked have settings of a newer release."""
+    """Return a note for the operator if any unrevoked API key has settings that a newer nodegate release has stored,
+    and that this gateway cannot enforce."""
     affected = [each for each in records if each.settings.unknown() and each.revoked_at is None]
     if not affected:
         return ()

@@ -52,8 +52,8 @@ def earlier_attempts(line: AccessLine) -> Attempts:
     """Return (node, reason) for each attempt that came before the one that a log line records.
 
     These are the attempts that the line lists as discarded. If HAProxy rejected a response but could not retry, that
-    list ends with the line's own attempt. So a last entry for the line's own node is left out, unless its reason is
-    that the node was behind: a lagging node may really be tried again once it has caught up.
+    list ends with the line's own attempt. So a last entry that names the line's own node is left out. The exception is
+    an entry that says the node was behind, because a lagging node may really be tried again once it has caught up.
     """
     tried = line.discarded
     if tried and tried[-1][1] in {RetryReason.BEHIND, RetryReason.OLDER}:
@@ -110,9 +110,9 @@ def _may_be_attempt(earlier: AccessLine, line: AccessLine, tried: Attempts) -> b
     if line.at - earlier.at - (earlier.total_ms or 0) / 1000 > MAX_PAUSE:
         return False
     is_failure = tried[0][1] in {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID}
-    # The later line counts so many retries by HAProxy that the discarded attempt may be one of them, and have no log
-    # line of its own. The earlier line would then belong to another call. So accept it only on stronger evidence: the
-    # attempt was discarded as a failure, and the earlier line records a failure too.
+    # If HAProxy's own retries in the later line can account for the discarded attempt, that attempt may have no log
+    # line of its own. The earlier line would then belong to another call. So require stronger evidence: the attempt was
+    # discarded as a failure, and the earlier line records a failure too.
     if len(tried) <= (line.retries or 0):
         return is_failure and _has_failed(earlier)
     return is_failure or earlier.verdict == "served"

@@ -193,7 +193,8 @@ def method_rows(
 
 
 def _mean_prices(snapshot: Snapshot) -> dict[str, dict[str, Decimal]]:
-    """What 1,000,000 calls cost in each pool, by currency, if they are spread over its serving nodes by weight."""
+    """Return the mean price of 1,000,000 calls in each pool, by currency, assuming that the calls are spread over the
+    pool's serving nodes by weight."""
     weights: defaultdict[str, int] = defaultdict(int)
     sums: defaultdict[str, defaultdict[str, Decimal]] = defaultdict(lambda: defaultdict(Decimal))
     for node in snapshot.nodes:

@@ -1,4 +1,5 @@
-"""Explains a refusal by a stored API key's own restriction, which no change of the policy would lift. Pure."""
+"""Explains refusals that are caused by a stored API key's own limits, which no change of the policy would lift.
+Pure."""
 
 from __future__ import annotations
 
@@ -89,8 +90,8 @@ def _smallest_rate_limit(key: KeyRow) -> KeyRemedy:
 def _quota(key: KeyRow, periods: tuple[str, ...], *, is_exhausted: bool) -> KeyRemedy | None:
     """Explain a refusal by one of a key's quotas for these periods; None if it has no such quota.
 
-    - `is_exhausted`: true if a quota was used up; the explanation then names the one with the highest used share. False
-      if the request alone exceeds a quota; it then names the smallest.
+    - `is_exhausted`: True if a quota was used up. The explanation then names the quota with the highest used share.
+      False if the request alone exceeds a quota. The explanation then names the smallest quota.
     """
     quotas = [quota for quota in key.quotas if quota.period in periods]
     if not quotas:

@@ -1,4 +1,4 @@
-"""Reports on the usage of API keys, and their periods. Days and months are in UTC."""
+"""Usage reports for API keys: their documents, reporting periods and CSV format. Days and months are in UTC."""
 
 from __future__ import annotations
 

@@ -490,7 +490,7 @@ class SubscriptionsView(View):
 
 
 class MembershipRow(View):
-    """A pool of another gateway, which this gateway has joined as a volunteer's node."""
+    """A pool that another operator's gateway runs, and that this gateway has joined as a volunteer's node."""
 
     page: str = Field(description="URL of its registration page")
     pools: tuple[str, ...] = Field(description="this gateway's pools that it may use")

@@ -1,4 +1,5 @@
-"""What the holder of an API key may read about it. Each field is listed here, so that none is shown by accident."""
+"""The document that the holder of an API key may read about that key. Its fields are listed explicitly, so that no
+other field of the key is revealed by accident."""
 
 from __future__ import annotations
 

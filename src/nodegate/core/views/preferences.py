@@ -1,4 +1,4 @@
-"""Sentences about trusted nodes that have lost or regained the preference (`prefer_trusted`). Pure."""
+"""Messages about trusted nodes that no longer get `prefer_trusted` calls first, or get them first again. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ def describe_loss(loss: LostPreference) -> str:
 
 
 def preference_notes(losses: Iterable[LostPreference], now: Instant) -> Iterator[str]:
-    """Yield a note for `nodegate status` about each node that has recently regained the preference."""
+    """Yield a note for `nodegate status` about each trusted node that has recently begun to get `prefer_trusted` calls
+    first again."""
     for loss in losses:
         if loss.regained_at is not None:
             yield (

@@ -36,7 +36,8 @@ from nodegate.core.views.nodes import (
 )
 
 MAX_NAMED_NODES = 10
-"""How many of a pool's deprioritised nodes the status names for each reason. With `prefer_near`, there can be hundreds."""
+"""How many of a pool's deprioritised nodes the status names for each reason. With `prefer_near`, there can be
+hundreds."""
 
 
 def status_document(

@@ -190,8 +190,8 @@ def has_unlisted_retries(line: AccessLine) -> bool:
 
 
 def outage_notes(line: AccessLine, outages: Iterable[Outage]) -> tuple[str, ...]:
-    """Name the nodes that probably caused retries for which the log names no node: those of the pool that went down
-    during the request or soon after it."""
+    """Return notes on the nodes that probably caused a request's retries, where the log does not name them. These are
+    the nodes of the pool that went down during the request or soon after it."""
     end = line.at + (line.total_ms or 0) / 1000 + OUTAGE_MARGIN
     named = {line.node, *(node for node, _ in line.discarded)}
     suspects = {
