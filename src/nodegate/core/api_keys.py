@@ -1,7 +1,8 @@
 """The stored form of API keys and customer plans, and the changes to a key, such as rotation and revocation. Pure.
 
-Only a hash of a key's secret is stored. A revoked key stays stored for as long as its usage statistics are kept. A record
-keeps the fields that this release does not know, so that a newer release's restriction survives a change by this one.
+Only a hash of a key's secret is stored. A revoked key stays stored for as long as its usage statistics are kept. A
+record keeps the fields that this nodegate release does not know, so that editing it does not drop a restriction that a
+newer release has stored.
 """
 
 from __future__ import annotations
@@ -64,7 +65,8 @@ class _Record(BaseModel):
     model_config = ConfigDict(frozen=True, extra="allow")
 
     keeps_unknown: bool = True
-    """Stored by releases that keep unknown fields. Earlier ones drop it with those."""
+    """A marker that the nodegate release which last wrote this record preserves fields that it does not know. Earlier
+    releases drop all unknown fields, including this marker."""
 
     def _replaced(self, **changes: Any) -> Self:
         """Return a copy with the given fields changed. It avoids pydantic's `model_copy`, which would carry over cached
@@ -186,8 +188,9 @@ class KeyRecord(_Record):
         return self.created_at == other.created_at and self._order > other._order
 
     def restricts(self, older: KeyRecord) -> bool:
-        """True if this is a later version of the key that takes access away: it revokes or replaces a secret, expires
-        sooner, allows less, or may do so by a field of a newer release. Rate limits and quotas do not count.
+        """True if this is a later version of the API key that takes access away: it revokes or replaces a secret,
+        expires sooner, or allows less. A changed field that only a newer release knows counts as a restriction too.
+        Rate limits and quotas do not.
 
         When state is copied or restored from a backup, such a version must not be overwritten with `older`, which would
         give the access back.
@@ -250,7 +253,8 @@ def has_lost_access(old: EnforcedKey, then: float, new: EnforcedKey | None, now:
 
 
 def _may_allow_less(new: KeyRecord | PlanRecord, old: KeyRecord | PlanRecord) -> bool:
-    """Whether `new` is narrower than `old`, or has set or changed an unknown field, which counts as a restriction."""
+    """Whether `new` may allow less than `old`: its limits are narrower, or it has set or changed a field that this
+    nodegate release does not know, which could be a restriction."""
     for after, before in ((new, old), (new.settings, old.settings)):
         if not (after.model_extra or {}).items() <= (before.model_extra or {}).items():
             return True

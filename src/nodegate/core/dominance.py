@@ -19,8 +19,8 @@ LOOPBACK = ("127.0.0.1", "::1")
 """The addresses from which a proxy on the same host connects."""
 
 MIN_REQUESTS = 50
-"""The fewest recent requests from which to conclude that one address sends nearly all traffic, and so is probably a
-proxy. It is half the number of refused requests that get an address banned by default."""
+"""The minimum number of recent requests needed to conclude that one address sends nearly all traffic, and so is
+probably a proxy. It is half the default number of refused requests after which an address is banned."""
 ENTER_SHARE = 0.9
 """Share of all requests at which one address starts to count as dominant, and so as a probable proxy."""
 LEAVE_SHARE = 0.5

@@ -3,8 +3,8 @@ page. Pure.
 
 To join, the volunteer's gateway issues an API key to the pool. The key's note holds the registration page's URL, and
 its rate limit is the capacity that the volunteer offers. The key's name contains a hash of the registration. The pool
-reads this name from the registered address. Only a gateway's operator can name its keys, so a match proves that the
-volunteer controls that address.
+asks the gateway at the registered address for this name. Only a gateway's operator can name its keys, so a match proves
+that the volunteer controls that address.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ def key_name_prefix(page: str, url: str, email: str) -> str:
 
 
 MAX_EARLIER_KEYS = 8
-"""When a volunteer's gateway joins a pool again, it identifies itself by the API keys that it has issued before. This
-is the most keys that it lists; more would not fit into the registration form's field."""
+"""The maximum number of previously issued API keys that a volunteer's gateway lists to identify itself when it joins a
+pool again. More would not fit into the registration form's field."""
 
 
 def membership_proof(name: str, secret_hash: str) -> str:

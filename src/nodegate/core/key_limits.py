@@ -51,12 +51,12 @@ _Quota = Annotated[int, Field(ge=1, le=10**15, strict=True)]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wording:
-    """How a limit appears to an operator."""
+    """The labels and texts for one limit of an API key, in the dashboard and on the command line."""
 
     label: str
-    """The label of its field in the dashboard."""
+    """The label of the limit's input field in the dashboard."""
     option: str
-    """Its option on the command line, without the dashes."""
+    """The name of the limit's command-line option, without the leading dashes."""
     metavar: str | None = None
     help: str
     row: str = ""
@@ -69,7 +69,7 @@ class Wording:
 class Limits(BaseModel):
     """The rate limits, quotas and permissions of an API key or a plan. Null and empty lists mean no restriction."""
 
-    # A newer release may have stored further limits, which must survive a change by this one.
+    # Keep unknown fields: a newer nodegate release may have stored further limits, which editing must not drop.
     model_config = ConfigDict(frozen=True, extra="allow")
 
     per_10s: Annotated[
@@ -195,7 +195,8 @@ class Limits(BaseModel):
     ] = Field(False, strict=True, description="no third party's node may serve its calls")
 
     def known(self) -> dict[str, Any]:
-        """The settings that this release knows, by name."""
+        """Return the settings that this nodegate release defines, by name, without any that a newer release has
+        stored."""
         return {name: getattr(self, name) for name in type(self).model_fields}
 
     def unknown(self) -> dict[str, Any]:
@@ -218,8 +219,9 @@ LimitName = Annotated[str, matching("|".join(LIMITS), f"one of {', '.join(LIMITS
 
 
 def is_narrower(new: object, old: object) -> bool:
-    """Whether `new` restricts more than `old`: it sets a flag that `old` lacks, or a list excludes something that `old`
-    allows. Amounts do not count. Both objects have an attribute for each limit."""
+    """Whether the API key limits `new` restrict more than `old`: `new` sets a restricting flag that `old` lacks, or has
+    an allowlist that excludes something which `old` allows. Rate limits and quotas are ignored. Both objects must have
+    an attribute for each limit."""
 
     def excludes_more(before: tuple[str, ...], after: tuple[str, ...]) -> bool:
         return bool(after) and not (before and set(before) <= set(after))
@@ -240,7 +242,8 @@ def describe(limits: Limits, row: str) -> tuple[str, ...]:
 
 
 def limit_facts(limits: Limits) -> dict[str, str | None]:
-    """Describe the limits other than quotas, by row. None stands for a row that need not be shown."""
+    """Describe an API key's or plan's limits for display in a table, by row label. Quotas are left out. The value is
+    None for a row that need not be shown."""
     if_unset = {RATE_LIMIT: "the policy's budget"} | {WORDINGS[name].row: "all" for name in LISTS}
     rows = (wording.row for wording in WORDINGS.values() if wording.row)
     return {row: ", ".join(describe(limits, row)) or if_unset.get(row) for row in rows}
