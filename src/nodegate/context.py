@@ -62,32 +62,37 @@ RoleOf = Callable[[str], Role | None]
 
 
 class Firewall(Protocol):
-    """HAProxy's counters and bans (`nodegate.haproxy.runtime.firewall`). All raise Unavailable."""
+    """Access to HAProxy's counters and bans (`nodegate.haproxy.runtime.firewall`). Every method may raise
+    Unavailable."""
 
     async def tables(self, *, top: int = 0, also: Collection[str] = ()) -> Tables:
-        """The current counters. Of many clients, it lists only the `top` ones and those in `also`."""
+        """Return the current counters and bans. If there are many clients, only the `top` clients by requests, cost and
+        refusals are listed, plus the clients in `also`."""
 
     async def ban_of(self, client: str) -> Ban | None:
         """The current ban of an address or a key. Raises Malformed."""
 
     async def refusals(self) -> Tables:
-        """Only the rule counters and bans, which is cheaper."""
+        """Return each rule's count of refusals, and the bans. This is cheaper than `tables`, which also reads the
+        counters of methods and clients."""
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Ban an address or /64 for `node` (None: an operator). Raises Malformed, or Refused without a policy."""
+        """Ban a client's address or IPv6 /64. `node` is the node that has asked for the ban; None if an operator has.
+        Raises Malformed for an invalid address, and Refused if no pool has a policy."""
 
     async def unban(self, client: str) -> bool:
         """Lift a ban; False when there was none."""
 
 
 class KeyPlans(Protocol):
-    """The plans of API keys (`nodegate.gateway.api_keys.plans`). They raise as `ApiKeys` does."""
+    """Manages the customer plans of API keys (`nodegate.gateway.api_keys.plans`). Its methods raise the same errors as
+    those of `ApiKeys`."""
 
     async def rows(self) -> Sequence[KeyPlanRow]:
         """All plans, by name."""
 
     async def row(self, name: str) -> KeyPlanRow:
-        """One of them."""
+        """Return the customer plan with this name."""
 
     async def add(self, name: str, settings: PlanSettings) -> KeyPlanRow:
         """Create a plan. Raises Conflict if the name is taken."""
@@ -96,12 +101,15 @@ class KeyPlans(Protocol):
         """Replace these fields of `PlanSettings`, which must be valid."""
 
     async def delete(self, name: str) -> KeyPlanRow:
-        """Raises Conflict while a key that is not revoked has the plan."""
+        """Delete a customer plan. Raises Conflict while an API key that is not revoked is on that plan."""
 
 
 class ApiKeys(Protocol):
-    """Clients' API keys (`nodegate.gateway.api_keys`). All raise Unavailable, and NotFound for an unknown name. Changes
-    raise Refused for a policy's key, Conflict after a concurrent change, and BadDocument for an unknown pool or plan."""
+    """Manages clients' API keys (`nodegate.gateway.api_keys`).
+
+    Methods raise Unavailable, and NotFound for an unknown name. Changes also raise Refused for a key that a policy
+    defines, Conflict after a concurrent change, and BadDocument for an unknown pool or plan.
+    """
 
     @property
     def plans(self) -> KeyPlans:
@@ -111,13 +119,15 @@ class ApiKeys(Protocol):
         """The stored keys and those of policies, by name."""
 
     async def row(self, name: str) -> KeyRow:
-        """One of them."""
+        """Return the API key with this name."""
 
     async def add(self, name: str, settings: KeySettings) -> IssuedKey:
-        """Create a key. The limits that are set in `settings` override its plan. Raises Conflict if the name is taken."""
+        """Create an API key. The limits that are set in `settings` override its plan's. Raises Conflict if the name is
+        taken."""
 
     async def update(self, name: str, changes: Mapping[str, Any], inherit: Collection[str] = ()) -> KeyRow:
-        """As `KeyRecord.updated`. The changes must be valid."""
+        """Change an API key's settings (see `KeyRecord.updated`). `changes` must be valid. `inherit` names the limits
+        that the key takes from its plan again."""
 
     async def rotate(self, name: str, grace: float) -> IssuedKey:
         """Replace the secret. The old one works for `grace` more seconds."""
@@ -126,28 +136,32 @@ class ApiKeys(Protocol):
         """Refuse the key from now on."""
 
     def memberships(self) -> tuple[MembershipRow, ...]:
-        """The valid keys that `nodegate join` has made. Never raises."""
+        """Return the pools that this gateway has joined as a volunteer: one row per active API key that `nodegate join`
+        has issued. Never raises."""
 
     def notes(self) -> tuple[str, ...]:
         """Notes about keys that this release cannot enforce in full. Never raises."""
 
     def pool_keys(self) -> PoolKeys:
-        """All keys that `nodegate join` has made. Never raises."""
+        """Return all API keys that `nodegate join` has issued to pools, even expired or revoked ones. Never raises."""
 
     def enforced_version(self, name: str) -> str:
-        """Identifies the version of a stored key that HAProxy has been given; empty if it has none. Never raises."""
+        """Return a string that identifies the version of a stored API key that HAProxy has been given; empty if HAProxy
+        has not been given the key. Never raises."""
 
     def enforced_plan_version(self, name: str) -> str:
-        """The same for a plan."""
+        """Return a string that identifies the enforced version of a customer plan; empty if none is enforced."""
 
     async def usage(
         self, since: date | None, until: date | None, key: str | None, by: Sequence[Dimension]
     ) -> UsageDocument:
-        """The usage of one key or all; by default in this month. Raises Unsafe if it has too many rows."""
+        """Report the usage of one API key, or of all, grouped by the columns in `by`. The default period is this month.
+        Raises Unsafe if the report has too many rows."""
 
 
 class Registrations(Protocol):
-    """The operator's side of the registration page (`nodegate.web.portal.operator`). All raise Unavailable."""
+    """The operator's side of the registration page (`nodegate.web.portal.operator`). Every method may raise
+    Unavailable."""
 
     async def listed(self, state: str | None = None) -> RegistrationsDocument:
         """List all registrations, or those in one state. Raises BadDocument for an unknown state."""
@@ -162,20 +176,22 @@ class Registrations(Protocol):
         """List the registration bans."""
 
     async def ban(self, subject: str, reason: str) -> RegistrationsEnded:
-        """Ban an e-mail, `@domain`, IP, network or a node's owner: end its registrations, mail the owners. Raises BadDocument."""
+        """Ban an e-mail address, `@domain`, IP address, network or a node's owner from registering nodes. The matching
+        registrations are ended, and their owners are mailed. Raises BadDocument."""
 
     async def unban(self, subject: str) -> RegistrationBanRow:
         """Lift a ban. Raises NotFound, BadDocument."""
 
 
 class Suspensions(Protocol):
-    """The owners whose nodes have lied (`nodegate.gateway.daemon.suspensions`). All raise Unavailable."""
+    """The volunteers who are suspended because their nodes have returned false data
+    (`nodegate.gateway.daemon.suspensions`). Every method may raise Unavailable."""
 
     async def has(self, owner: str) -> bool:
         """Whether the owner is suspended."""
 
     async def lift(self, owner: str) -> None:
-        """End the owner's suspension, if there is one. The nodes stay drained."""
+        """End the owner's suspension, if there is one. The owner's nodes stay drained."""
 
 
 class Subscriptions(Protocol):
@@ -196,7 +212,7 @@ class Reloader:
         raise Refused("there is nothing to reload: nodegate was started without a file (--config)")
 
     def notes(self) -> tuple[str, ...]:
-        """Where the running configuration differs from the files."""
+        """Return notes on where the running configuration differs from the configuration files."""
         return ()
 
 
@@ -204,10 +220,11 @@ class PersistentCache(Protocol):
     """The cache of finalized data (`nodegate.gateway.relay.cache_service`)."""
 
     async def figures(self) -> PersistentFigures | None:
-        """Its state; None if it is disabled."""
+        """Return the persistent cache's statistics; None if that cache is disabled."""
 
     async def purge(self, method: str | None, text: str | None, node: str | None = None) -> int:
-        """Like `Cache.purge`; with `node`, only the entries that it has supplied or confirmed. Raises Unavailable."""
+        """Delete the entries for calls of `method` that contain `text`, as `Cache.purge` does, and return their number.
+        With `node`, delete only the entries that this node has supplied or confirmed. Raises Unavailable."""
 
 
 async def _no_other_gateways(subject: str) -> None:
@@ -250,9 +267,11 @@ class GatewayContext:
     registrations: Registrations | None = None
     """None while there is no portal."""
     require_current: Callable[[str], Awaitable[None]] | None = None
-    """For a registry with stale reads: raises Conflict or Unavailable unless the node as last read is current."""
+    """Takes a node's id, and raises Conflict if the node has changed in the registry since it was last read, or
+    Unavailable if that cannot be checked. Set only for a registry whose reads may be stale."""
     roll_back: Callable[[], Awaitable[tuple[str, ...]]] | None = None
-    """For Consul and Kubernetes: returns to the registry's state before the recovery from a data loss."""
+    """Undoes the gateways' repair of a data loss in the registry, and returns what was reverted. Set only for Consul
+    and Kubernetes."""
     gateways: Callable[[], GatewaysDocument] = lambda: GatewaysDocument(me=None)
     """Returns this gateway's view of the cluster."""
     unconfirmed: Callable[[str], Awaitable[str | None]] = _no_other_gateways
@@ -260,7 +279,7 @@ class GatewayContext:
     a warning that names those that have not confirmed it, or None."""
     reloader: Reloader = field(default_factory=Reloader)
     client_notes: Callable[[], tuple[str, ...]] = lambda: ()
-    """Returns advice about clients' addresses."""
+    """Returns advice for `nodegate status` if nearly all requests come from one address, which is probably a proxy."""
     haproxy_notes: Callable[[], tuple[str, ...]] = lambda: ()
     """Returns advice about the running HAProxy."""
     disk_notes: Callable[[], tuple[str, ...]] = lambda: ()
@@ -275,11 +294,12 @@ class GatewayContext:
 
     @property
     def bans(self) -> AuditedBans:
-        """For operators' bans and unbans."""
+        """The service that applies operators' bans and unbans, and records them in the audit log."""
         return AuditedBans(self.firewall, self.alerting, self.clock)
 
     def audit(self, kind: Kind, subject: str, text: str, /, **data: object) -> None:
-        """Record a change by the current actor; `data` is as in `audit_event`."""
+        """Record a change in the audit log, attributed to the current actor (whoever has requested the change). `data`
+        holds details as in `audit_event`, such as the `old` and `new` values."""
         self.alerting.emit(audit_event(self.clock.now(), kind, subject, text, **data))
 
     def condition(self) -> Condition:
@@ -310,7 +330,7 @@ class GatewayContext:
     def access_notes(self) -> tuple[str, ...]:
         """Notes on pools whose API keys or WebSockets are probably not checked as the operator intends."""
         pools = {node.pool for node in self.snapshot().nodes}
-        # After a reload, the snapshot may still lack these.
+        # Add the pools of the configured nodes, which the snapshot may still lack just after a reload.
         pools |= {node.pool for node in self.settings.nodes}
         in_use = self.policies.in_use()
         tunnels = tunnel_notes(each.loaded.policy for each in in_use)

@@ -1,3 +1,3 @@
-"""Released alias of `nodegate.common.errors`, for plug-ins."""
+"""Re-exports `nodegate.common.errors` under the import path of earlier releases, which plug-ins use."""
 
 from nodegate.common.errors import *  # noqa: F403

@@ -1,4 +1,4 @@
-"""Released alias of `nodegate.common.model`, for plug-ins."""
+"""Re-exports `nodegate.common.model` under the import path of earlier releases, which plug-ins use."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from nodegate.common.model import *  # noqa: F403
 
 
 class ClientVotes(NamedTuple):
-    """Of a node's recent `clients`, how many got `slow` responses. Only plug-ins use this released form."""
+    """The number of a node's recent `clients`, and how many of them got `slow` responses. This class is kept only for
+    plug-ins written against earlier releases."""
 
     slow: int
     clients: int

@@ -1,3 +1,3 @@
-"""Released alias of `nodegate.common.ports`, for plug-ins."""
+"""Re-exports `nodegate.common.ports` under the import path of earlier releases, which plug-ins use."""
 
 from nodegate.common.ports import *  # noqa: F403
