@@ -15,13 +15,13 @@ BUFFERS_PER_REQUEST = 2
 """The buffers that an open request usually holds: one for its body, and one on its way to or from a socket."""
 
 REQUESTS_SHARE = 1 / 4
-"""The share of the granted memory that the buffers of clients' open requests may take."""
+"""The share of the memory granted to HAProxy that the buffers of clients' open requests may take."""
 
 HANDSHAKE_BYTES = 230_000
 """The memory that a client can occupy with an unfinished TLS handshake. OpenSSL accepts a ClientHello of 128 KiB."""
 
 HANDSHAKES_SHARE = 1 / 2
-"""The share of the granted memory that unfinished TLS handshakes may take."""
+"""The share of the memory granted to HAProxy that unfinished TLS handshakes may take."""
 
 MIN_HANDSHAKES = 2300
 """The number of unfinished TLS handshakes that even a small machine allows, so that 2,000 devices behind one address

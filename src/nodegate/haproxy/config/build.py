@@ -23,7 +23,8 @@ from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies,
 from nodegate.haproxy.config.service_routes import access, rules
 
 _ADMIN = ("mode", "600", "level", "admin", "expose-fd", "listeners")
-"""Permissions of the runtime socket, including taking over the listeners."""
+"""The `bind` options of the runtime socket. They give its owner admin rights, including the right to take over
+HAProxy's listening sockets."""
 
 MAX_RELOADS = 2**31 - 1
 """Reloads that an HAProxy worker may outlive: in effect unlimited, because the daemon ends old workers itself

@@ -123,7 +123,8 @@ class GatewaySpec:
 
     @cached_property
     def rewrites_host(self) -> frozenset[str]:
-        """The pools whose nodes get their Host header in a second trip through HAProxy (`providers.host_header`)."""
+        """The pools whose nodes get their Host header from the internal frontend that rewrites requests
+        (`providers.host_header`)."""
         return frozenset(name for name in self.pools if self.traffic_of(name).rewrites_host)
 
     @cached_property

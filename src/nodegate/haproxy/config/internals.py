@@ -1,6 +1,7 @@
-"""How HAProxy learns which of its internals the guard may use.
+"""Tells HAProxy which of its private interfaces (internals) the guard may use.
 
-The list is in a file of its own, so that the configuration is the same for every build."""
+The list of internals is a separate file, so that haproxy.cfg is the same for every build of HAProxy.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +17,12 @@ PROGRAM = LuaProgram("internals", ("guard/internals/enable.lua",))
 
 
 def process_line(paths: Paths) -> Words:
-    """Return the `global` line that turns the listed internals on. It must precede the guard's Lua program."""
+    """Return the `global` line that enables the HAProxy internals which are listed in the file `paths.internals`. It
+    must precede the guard's Lua program."""
     directory = paths.directory
     return words("lua-load", directory / PROGRAM.file_name, directory / library_name(), paths.internals)
 
 
 def list_text(version: str, internals: Collection[Internal]) -> str:
-    """Format the file that allows these internals for this version of HAProxy."""
+    """Return the content of the file that allows the guard to use `internals` with the HAProxy version `version`."""
     return "".join(f"{line}\n" for line in (version, *sorted(internals)))

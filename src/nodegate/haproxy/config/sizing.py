@@ -39,7 +39,8 @@ limit covers the worst case: all connections in use, plus a health check of ever
 
 
 def trips_of(traffic: Mapping[str, Traffic]) -> int:
-    """Return how often an ordinary request may pass through HAProxy, each time on a connection of its own."""
+    """Return how many times an ordinary request may pass through HAProxy, each time on a separate connection. That is
+    twice if the internal frontend that rewrites requests sets any pool's Host header."""
     return 2 if any(each.rewrites_host for each in traffic.values()) else 1
 
 
@@ -65,8 +66,8 @@ def with_lenient_limits(text: str) -> str:
 
 
 def files_needed(maxconn: int, servers: int = 0, trips: int = 1) -> int:
-    """Return the number of open files that HAProxy needs: two per connection and trip, one per server's health check,
-    and its own."""
+    """Return the number of open files that HAProxy needs: two for each connection in each of a request's `trips`
+    through HAProxy, one for each server's health check, and `OWN_FILES`."""
     return 2 * trips * (maxconn + RESERVED_CONNECTIONS) + OWN_FILES + servers
 
 
