@@ -67,8 +67,8 @@ which nodes return for bad parameters. A slow plain read still fails over once, 
 """
 
 _LATE_RULES = {"http-response": 1, "use-server": 2}
-"""The sort ranks of the directives that go to the end of a backend; all others have rank 0. HAProxy warns about a rule
-that follows one of a later phase."""
+"""The sort ranks that move `http-response` and `use-server` rules to the end of a backend; all other directives have
+rank 0. Without the sorting, HAProxy would warn about each rule that follows a rule of a later phase."""
 
 _WITHOUT_AUTHORITY = words("http-request", "set-uri", "%[pathq]", "if", *cond("url_beg", "-i", "http"))
 """The rule that strips the host from an absolute request URI, because the node would prefer it to the Host header."""
@@ -371,12 +371,11 @@ def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
 def is_never_repeated(lane: LaneConfig | None, traffic: Traffic, *, has_policy: bool) -> bool:
     """Whether HAProxy retries this lane's requests only if they have not reached a node.
 
-    Lanes with non-idempotent writes normally use `disable-l7-retry` for them. But that also prevents a retry when the
-    second trip through HAProxy (`providers.rewriting`) reports an unsent request. So these pools restrict `retry-on`
-    instead:
-
+    Lanes normally protect non-idempotent writes with `disable-l7-retry`. But that also prevents a retry when the
+    internal frontend that rewrites requests (`providers.rewriting`) reports that it has not sent one. So two kinds of
+    pool restrict `retry-on` instead:
     - pools whose providers have rate limits, where a request over the limit must go to another node;
-    - pools with `Traffic.rewrites_host`, unless the relay can send their requests again.
+    - pools whose Host header that frontend sets (`Traffic.rewrites_host`), unless the relay can resend their requests.
     """
     if lane is None or not lane.once or _resends_transactions(lane, traffic):
         return False
@@ -388,8 +387,9 @@ def link_of(gateway: GatewaySpec, name: str, lane: str) -> host_header.Link:
     config = gateway.guarded.lanes(name).get(lane)
     has_policy = gateway.guarded.of(name) is not None
     pool = gateway.pool(name)
-    # The lane is already waiting for a response while the second trip connects. So the connect must time out before the
-    # lane does and, by default, within the two seconds for which the lane `read` inspects responses.
+    # The lane is already waiting for a response while the internal frontend that rewrites requests connects to the
+    # node. So the connect timeout must be shorter than the lane's server timeout. By default, it must also be within
+    # the two seconds for which the lane `read` inspects responses.
     timeouts = (pool.connect_timeout, ack_timeout_for(pool.connect_timeout), 0.8 * pool.server_timeout)
     return host_header.Link(
         connect_timeout=min(timeouts),
@@ -426,8 +426,8 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
 
 
 def lane_connections(gateway: GatewaySpec, name: str, lane: str) -> Connections:
-    """Return the options for the connections that a lane opens itself. If they only lead to the second trip through
-    HAProxy, they are local and need no detection of lost connections."""
+    """Return the options for the connections that a lane opens itself. If they lead only to the internal frontend that
+    rewrites requests, they are local, and need no detection of lost connections."""
     to_nodes = connections_of(gateway, name, lane)
     if gateway.traffic_of(name).rewrites_host:
         return Connections(are_kept=to_nodes.are_kept)
@@ -557,8 +557,10 @@ def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
 def _host_header_lines() -> tuple[Words, ...]:
     """Return the lines that set the Host header to the name of the chosen server, on retries too.
 
-    HAProxy 3.3 would reject them. It must still start with a configuration that was saved for an earlier version, until
-    the daemon has switched the pool to the second trip."""
+    HAProxy 3.3 would reject these lines, so they are conditional on the version. It must be able to start with a
+    configuration that was saved for an earlier version, until the daemon has switched the pool to the method in
+    `providers.host_header`.
+    """
     return (
         words(".if", "!version_atleast(3.3)"),
         _WITHOUT_AUTHORITY,

@@ -142,8 +142,8 @@ def response_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
 
 
 def _if_mislabelled(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
-    """Yield two conditions on a third party's response: its Content-Type is not one that the pool's API uses, and it
-    has several Content-Type values."""
+    """Yield two alternative conditions under which a third party's response may have a wrong Content-Type: the type is
+    not one that the pool's API uses, or the header has several values."""
     responses = gateway.traffic_of(pool).responses
     assert responses is not None
     has_other_type = (

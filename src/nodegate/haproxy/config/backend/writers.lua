@@ -3,8 +3,8 @@
 -- Appended to guard.lua: moves a transaction whose order does not matter from a node with a long queue to another node.
 -- writers.py has the rule.
 --
---   lua.nodegate_leave_queue   an action: sets txn.next_server to the least busy trusted node, if the request's own node
---                              has a long queue
+--   lua.nodegate_leave_queue   an action: sets txn.next_server to the least busy trusted node, if the node that would
+--                              get the request has a long queue
 
 do
   -- The load at which transactions move from their client's sticky node to another one: active plus queued requests,

@@ -23,8 +23,9 @@ from nodegate.haproxy.contract.variables import Var
 WRITE_LANE = "write"
 
 PREFERRED_WRITE = "+"
-"""The suffix of a client's key for a second entry in the guard's record of which node took the client's last
-transaction. That entry is written only if the call preferred trusted nodes (`retries.preference`)."""
+"""The suffix of a client's key that marks a transaction which preferred trusted nodes (`retries.preference`). The guard
+records which node took each client's last transaction. Such a transaction is recorded a second time, under the key with
+this suffix."""
 
 _LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
 """The lanes in which a client stays with the node that took its transaction: those for transactions, nonces, and
