@@ -161,7 +161,8 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
     """
     headers = identity_headers(gateway) | {
         CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
-        # The request has already passed its client's limits, and must not be refused as a further concurrent one.
+        # Lift the client's limits for the request's second trip through HAProxy. It has already passed them, and must
+        # not be refused as a further concurrent request.
         DECISION: f"%[var({Var.DECISION}),{WITHOUT_LIMITS},base64]",
         # This backend sends the request through HAProxy again, with the result of its cache lookup in a header. The
         # fourth field is left empty: it says that a large response is expected, which would route the request to this

@@ -54,6 +54,7 @@ def current_epoch(observations: Mapping[str, Observation], trust: Trust, clock_e
 
 
 def _end_of(reading: Reading, probed_at: float) -> float:
-    """The system time at which caching for the epoch must stop. It is earlier if the clock is behind the chain's."""
+    """Return the system time at which caching for the reading's epoch must stop. If the system clock is behind the
+    chain's, the time is earlier by that difference."""
     chain_lead = max(0.0, (reading.head_time or 0.0) - probed_at)
     return max(0.0, (reading.epoch_due or 0.0) - chain_lead - MARGIN_SECONDS)
