@@ -77,14 +77,15 @@ _OWN_SERVER = "self"
 _POLICY_NAME = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)})"
 
 _CHECKSUM = f"{_POLICY_NAME},concat({identity.SENT}),map_str({map_reference(GUARD)}),add(0)"
-"""The sample for the checksum by which this gateway names its policy to the others. `add` converts it to a number."""
+"""The sample for the checksum of the pool's policy that this gateway sends to the others. `add(0)` converts it to a
+number."""
 
 _IS_ACCEPTED = cond(
     f"{_POLICY_NAME},concat({identity.ACCEPTED},{Var.SENDER_VERSION}),map_str({map_reference(GUARD)})",
     "-m",
     "found",
 )
-"""Whether the checksum in `Var.SENDER_VERSION` stands for this gateway's policy."""
+"""The condition that the other gateway's checksum, in `Var.SENDER_VERSION`, matches this gateway's policy."""
 
 _HAS_NO_NODES = ("!", *cond(f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv", "gt", 0))
 
