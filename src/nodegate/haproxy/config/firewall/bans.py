@@ -74,8 +74,8 @@ def ban_end(client: str, table: str = BANS) -> str:
 
 
 def key_ban_conditions() -> Iterator[Words]:
-    """Yield conditions, any of which means that the request's API key is banned. They come late in a frontend's rules,
-    so that most requests without a key skip them."""
+    """Yield conditions, any of which means that the request's API key is banned. Frontends test them late, so that most
+    requests without a key skip them."""
     for client in _with_whole_key(from_guard(Part.KEY_CLIENT_ID)):
         yield _if_banned(client, KEY_BANS)
 
@@ -145,7 +145,8 @@ def _excuse_lines(policy: EnforcedPolicy) -> Iterator[Words]:
     admitted = f"sc_http_req_rate({TRACK_LONG}),sub({Var.REFUSED})"
     is_mostly_valid = cond(f"{admitted},sub({Var.REFUSED})", "ge", MIN_VALID_SURPLUS)
     yield set_var(Var.EXCUSED, "bool(1)", *if_equals(Var.RULE, *policy.malformed), *is_mostly_valid)
-    # An upload that the daemon has ended, or whose connection has broken, looks malformed only because it is truncated.
+    # Excuse a truncated upload. If the daemon has ended it or its connection has broken, it looks malformed only
+    # because its end is missing.
     yield set_var(Var.REFUSED_BODY, "req.body_len", *if_found(Var.UPLOAD))
     is_cut_off = cond(f"req.hdr_val(content-length),sub({Var.REFUSED_BODY})", "gt", 0)
     yield set_var(

@@ -1,7 +1,7 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: the commands with which the daemon closes clients' connections (runtime/connections.py), and a short
--- wait for the body of a refused request.
+-- Appended to guard.lua: the commands with which the daemon closes clients' connections (runtime/connections.py), and a
+-- short wait for the body of a refused request.
 
 core.register_cli({ "nodegate", "socket" }, "nodegate socket FD: show a connection's address and its ms of silence", function(applet, ...)
   local descriptor = select(-1, ...)
@@ -16,7 +16,8 @@ core.register_cli({ "nodegate", "close" }, "nodegate close FD PORT MS: end a con
   if (guard.silent_ms(descriptor) or 0) >= tonumber(silence) then guard.disconnect(descriptor, port) end
 end)
 
--- Closes a client's connection if it still comes from ADDRESS, in hex. A dual-stack socket has a prefix before an IPv4 address.
+-- Closes a client's connection if it still comes from ADDRESS, which is given in hex. Only the end of the peer's
+-- address is compared, because a dual-stack socket reports an IPv4 address with an IPv6 prefix.
 core.register_cli({ "nodegate", "expel" }, "nodegate expel FD PORT ADDRESS: end a connection from this address", function(_, ...)
   local descriptor, port, address = select(-3, ...)
   if string.sub(guard.peer_address(descriptor) or "", -#address) == address then guard.disconnect(descriptor, port) end
@@ -24,8 +25,9 @@ end)
 
 local BRIEF_WAITS, BRIEF_WAIT_MS = 10, 50
 
--- Gives the body of a request that will be refused half a second to arrive (firewall/uploads.py). Many clients send it in a
--- packet of its own. A response before that would lack the call's id, and the late packet could reset the connection.
+-- Waits up to half a second for the body of a request that will be refused (firewall/uploads.py). Many clients send the
+-- body in a separate packet. An earlier response would lack the call's id, and the late packet could reset the
+-- connection.
 core.register_action("nodegate_await_briefly", { "http-req" }, function(txn)
   local expected = txn.f:req_hdr_val("content-length")
   for _ = 1, BRIEF_WAITS do

@@ -42,7 +42,8 @@ KEPT_PERCENT = 75
 after each response, so that idle ones cannot lock out new clients."""
 
 ADDRESS_SHARE = 1 / 2
-"""The largest share of `gateway.maxconn` that one address may hold. The resulting limit is never below `USUAL`."""
+"""The largest share of `gateway.maxconn` that one address may hold if the policies set no connection limit. The
+resulting limit is never below `USUAL`."""
 
 _LIMIT = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
 """The sample for the connection limit of one address. It is the highest limit of all policies, because a new
@@ -94,7 +95,8 @@ def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield words(*refuse, *is_over_limit)
     if _limits_handshakes(gateway):
         yield from _handshake_lines(gateway)
-    # Bans and denylists do not apply to a pool without a policy, and a connection may be for any pool.
+    # Apply bans and denylists to connections only if every pool has a policy. They do not apply to a pool without one,
+    # and a new connection may be for any pool.
     if gateway.all_guarded:
         yield words(*rule, f"set-var({Var.SESS_BAN_END})", bans.ban_end(address))
         yield words(*refuse, *_has_more_than(FEW), *bans.if_banned_by_operator(address))
@@ -107,8 +109,8 @@ def connection_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _limits_handshakes(gateway: GatewaySpec) -> bool:
-    """Whether unfinished TLS handshakes could exceed their memory, and can be limited. Behind the PROXY protocol, a
-    client's address is known only after its handshake."""
+    """Whether HAProxy must limit unfinished TLS handshakes, because they could exceed their share of memory. It cannot
+    do so behind the PROXY protocol, where a client's address is known only after the handshake."""
     options = gateway.settings.gateway
     has_tls = bool(options.https_addresses) and not options.proxy_protocol
     return has_tls and buffers.handshake_capacity(gateway) < options.maxconn
@@ -184,8 +186,8 @@ def _limit_conditions(maxconn: int) -> Iterator[Words]:
     share = int(maxconn * ADDRESS_SHARE)
     yield _exceeds(_LIMIT)
     yield (*_has_more_than(max(share, USUAL)), *_HAS_NO_LIMIT)
-    # Skip the rule for a nearly full gateway if the gateway is small, or a policy sets a higher limit: the operator
-    # then accepts that one address has most connections.
+    # A nearly full gateway refuses the addresses with the most connections. This does not apply if the gateway is
+    # small, or if a policy's limit is above `share`: the operator then accepts that one address holds most connections.
     if maxconn * FULL_SHARE > USUAL:
         is_crowding_out = if_crowding_out(Var.SESS_CONNECTIONS, "fe_conn", maxconn)
         yield (*is_crowding_out, *_HAS_NO_LIMIT)

@@ -104,15 +104,16 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
 }
 """The definitions of the firewall's stick tables, by name.
 
-All are created even if unused, so that any limit can change at run time. An entry takes about 200 bytes. `CLIENTS_1M`
-counts an account's compute units, the refusals that count towards a ban, and all its refusals. `OPEN_REQUESTS` counts in
-`gpc0` the uploads that the relay has given up. In `UPLOADS`, it marks those whose response has begun. `TOTALS` has a
-fixed key for each count that spans all addresses.
+All are created even if unused, so that any limit can change at run time. An entry takes about 200 bytes.
+- `CLIENTS_1M` counts an account's compute units, the refusals that count towards a ban, and all its refusals.
+- `OPEN_REQUESTS` counts in `gpc0` the uploads that the relay has given up.
+- `UPLOADS` marks in `gpc0` the uploads whose response has begun.
+- `TOTALS` has a fixed key for each count that spans all addresses.
 
-A ban has its end in `gpt0`. Its `gpc0` is 0 if an operator has set it, `BY_NODE` if a node has, and otherwise counts
-the automatic bans. Entries expire after 595 hours, which is longer than the longest ban (24 days), and just below
-HAProxy's maximum. API keys have their own table of bans, because peers of earlier releases replicate `BANS` only if its
-key length is unchanged.
+In the tables of bans, `gpt0` is the time at which a ban ends. `gpc0` is 0 if an operator has set the ban, `BY_NODE` if
+a node has, and otherwise the number of automatic bans. Entries expire after 595 hours, which is longer than the longest
+ban (24 days), and just below HAProxy's maximum. API keys have their own table of bans, because peers of earlier
+releases replicate `BANS` only if its key length is unchanged.
 """
 
 BY_NODE = 1_000_000_000

@@ -17,17 +17,19 @@ FREE_PARTS = 8
 """On a nearly full gateway, an address may hold the free capacity divided by this number."""
 
 USUAL = 300
-"""The connections or requests that an address may have until the gateway is nearly full."""
+"""The number of connections or open requests that one address may hold on a busy gateway, until it is nearly full."""
 
 FEW = 16
-"""The connections or requests that an address may have in any case. That is enough for a browser or a wallet."""
+"""The number of connections or open requests that one address may hold even on a nearly full gateway. That is enough
+for a browser or a wallet."""
 
 
 def if_crowding_out(held: Var, total: str, capacity: int) -> Words:
-    """Return the condition that the gateway is nearly full, and the client's address holds too much of it.
+    """Return the condition that the gateway is nearly full, and the client's address holds too much of its `capacity`
+    for connections or requests.
 
-    - `held`: the variable with the number that the address holds.
-    - `total`: the sample for the number that all addresses hold.
+    - `held`: the variable with the number of connections or requests that the address holds.
+    - `total`: the sample for the number that all addresses hold together.
     """
     return (
         *cond(f"var({held})", "gt", FEW),

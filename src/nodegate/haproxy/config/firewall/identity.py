@@ -1,8 +1,9 @@
 """The checksums by which gateways compare their policies, also across releases. Pure.
 
-A client is forwarded to its home gateway only under the same policy. A policy's version digests the compiled policy, so
-it changes with nearly every release. A gateway therefore accepts several checksums for its policy, and sends the one
-that its peers know. All of them are entries of the guard's map, so that a change needs no reload.
+A client is forwarded to its home gateway only if both gateways have the same policy. A policy's version is a digest of
+the compiled policy, so it changes with nearly every release. A gateway therefore accepts several checksums for its
+policy, and sends the one that its peers know. All checksums are entries of the guard's map, so that a change needs no
+reload.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from enum import Enum, auto
 from typing import Any
 
 SENT = "/checksum"
-"""The suffix, after a policy's name, of the map key for the checksum that this gateway sends."""
+"""The suffix in the map key `POLICY/checksum`, whose value is the checksum that this gateway sends for the policy."""
 ACCEPTED = "/accepts/"
-"""The infix between a policy's name and a checksum, in a map key that exists if this gateway accepts the checksum."""
+"""The middle of the map key `POLICY/accepts/CHECKSUM`, which exists if this gateway accepts that checksum for the
+policy."""
 _DOCUMENT = "/document"
 _EARLIER = "/earlier"
 
@@ -27,12 +29,13 @@ class Comparison(Enum):
     """The basis on which the gateways of a cluster compare their policies."""
 
     VERSION = auto()
-    """The compiled policies, if all gateways run the same code. Different documents with the same effect match too."""
+    """Compare the compiled policies. This is used if all gateways run the same code. Different policy documents match
+    if they have the same effect."""
     DOCUMENT = auto()
-    """The operator's documents, during an upgrade."""
+    """Compare the policy documents that the operator wrote. This is used during an upgrade."""
     EARLIER_VERSION = auto()
-    """The compiled policies of the release from which this gateway was upgraded. Releases up to 0.8.0 can compare
-    nothing else."""
+    """Compare the policies as they were compiled by the release from which this gateway was upgraded. Releases up to
+    0.8.0 can compare only compiled policies."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,16 +43,22 @@ class PolicyIdentity:
     """The digests that identify a policy across releases, in addition to its version."""
 
     document: str = ""
-    """The digest of the operator's document, from `document_digest`."""
+    """The digest of the operator's policy document, from `document_digest`."""
     earlier: str = ""
-    """The map entry (`VERSION COUNT`) that this gateway's previous release had for the same document; empty if unknown."""
+    """The policy's entry in the guard's map (`EnforcedPolicy.map_entry`) as this gateway's previous release compiled it
+    from the same document; empty if unknown."""
 
     @property
     def earlier_version(self) -> str:
         return self.earlier.partition(" ")[0]
 
     def map_entries(self, name: str, current: str, comparison: Comparison) -> dict[str, str]:
-        """Return the map entries for the policy `name`, whose own entry is `current`."""
+        """Return the entries of the guard's map with the checksums that this gateway accepts and sends for the policy
+        `name`. They also store this identity, for the next daemon.
+
+        - `current`: the policy's present map entry (`EnforcedPolicy.map_entry`).
+        - `comparison`: selects the checksum that is sent.
+        """
         digests = {
             Comparison.VERSION: current,
             Comparison.DOCUMENT: self.document or current,
@@ -64,11 +73,11 @@ class PolicyIdentity:
 def document_digest(
     kind: str, document: Mapping[str, Any], kind_file: str, keyless_pools: Sequence[str] | None
 ) -> str:
-    """Digest all that an operator has decided about a policy. The result must be the same in every release.
+    """Return a digest of all the operator's inputs to a policy. The result must be the same in every release.
 
     - `document`: the data of the operator's policy document; empty for the shipped policy.
     - `kind_file`: the digest of the operator's file for this kind; empty if there is none.
-    - `keyless_pools`: the pools that need no API key; None if the gateway requires none.
+    - `keyless_pools`: the pools that need no API key; None if the gateway requires no keys.
     """
     pools = None if keyless_pools is None else sorted(keyless_pools)
     text = json.dumps([{**document, "kind": kind}, kind_file, pools], sort_keys=True, default=str)
@@ -78,12 +87,13 @@ def document_digest(
 def recalled_identity(
     stored: Mapping[str, str], name: str, current: str, document: str, *, is_edited: bool
 ) -> PolicyIdentity:
-    """Return a policy's identity, with the version that the same document had before an upgrade.
+    """Return the identity of the policy `name`, including the version that the same document had before an upgrade.
 
-    - `stored`: the entries of the guard's map, as the previous daemon has left it.
-    - `current`: the policy's own map entry now.
-    - `is_edited`: whether the operator may have changed the policy since. It decides for releases up to 0.8.0, whose maps do
-      not identify the document.
+    - `stored`: the entries of the guard's map, as the previous daemon has left them.
+    - `current`: the policy's present map entry (`EnforcedPolicy.map_entry`).
+    - `document`: the digest of the present policy document.
+    - `is_edited`: whether the operator may have changed the policy since `stored` was written. It is used only if
+      `stored` has no digest of the document, as with releases up to 0.8.0.
     """
     is_same = stored[name + _DOCUMENT] == document if name + _DOCUMENT in stored else not is_edited
     if not is_same:

@@ -41,20 +41,20 @@ from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 ALL_ADDRESSES = "requests"
-"""The key in `TOTALS` under which the requests of all addresses are counted."""
+"""The key in the stick table `TOTALS` under which the open requests of all addresses are counted."""
 
 UPLOADS_FACTOR = 2
 DEFAULT_MAX_UPLOADS = UPLOADS_FACTOR * DEFAULT_MAX_CONCURRENT
-"""The open requests above which an address may begin no upload. A higher `gateway.maxconn` or `client.max_concurrent`
-raises it."""
+"""The number of open requests above which an address may begin no further upload. A higher `gateway.maxconn` or
+`client.max_concurrent` raises this limit."""
 
 BUSY_SHARE = 1 / 2
-"""The share of the request capacity above which each address is limited to `USUAL` open requests. A few greedy
-addresses thus cannot take that many from the others."""
+"""The share of the request capacity above which each address is limited to `USUAL` open requests. This keeps a few
+greedy addresses from using up the capacity before others have got that many."""
 
 OVERFULL_FACTOR = 3 / 2
-"""At this multiple of the request capacity, each address may have only one open request. Very many addresses with few
-requests each can exceed the capacity."""
+"""The multiple of the request capacity above which each address may have only one open request. The other limits do not
+prevent such a total, if very many addresses have a few requests each."""
 
 IS_HTTP2 = cond("fc_http_major", "eq", 2)
 
@@ -65,18 +65,20 @@ _COUNTED_KINDS = (if_found(Var.UPLOAD), IS_HTTP2)
 _UPLOAD_ENTRY = (
     f"%rt|%[var({Var.POSTPONED},0)]|%[req.fhdr_cnt(x-api-key)]|%[req.fhdr_cnt(authorization)]|%[pathq,length]"
 )
-"""The format of an upload's stick table key, after the client's address. `protocol.uploads` parses it."""
+"""The log format of the part of an upload's stick table key that follows the client's address. `protocol.uploads`
+parses it."""
 
 
 def busy_level(capacity: int, maxconn: int) -> int:
     """Return the total of open requests above which each address is limited to `USUAL`."""
-    # With little memory, half of the capacity would be too few for a NAT beside other clients.
+    # The level has lower bounds: with little memory, half of the capacity would be too few requests for the many
+    # clients behind a NAT plus all other clients.
     return max(int(capacity * BUSY_SHARE), connections.kept_of(maxconn), min(USUAL, capacity))
 
 
 def early_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the `tcp-request content` rules that count a request. Unlike with `http-request` rules, one `accept` lets
-    the many requests that do not count skip them all."""
+    """Yield the `tcp-request content` rules that count an open request for its address. In that rule set, unlike in
+    `http-request`, one `accept` lets the many requests that are not counted skip all of these rules."""
     if not gateway.policies:
         return
     yield from uploads.detection_lines()
@@ -92,13 +94,15 @@ def _as_early(rule: Words) -> Words:
 
 
 def proxied_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that count a request on a gateway with trusted proxies, once its client is known."""
+    """Yield the rules that count an open request on a gateway with trusted proxies. They must follow the rules that
+    read the client's address from the proxy's header."""
     if gateway.policies and gateway.settings.gateway.trusted_proxies:
         yield from _counting_rules(gateway)
 
 
 def _counting_rules(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the `http-request` rules that count a request for its address, and set `Var.RULE` if that has too many."""
+    """Yield the `http-request` rules that count an open request for its address, and refuse it by setting `Var.RULE` if
+    the address has too many."""
     is_counted = if_found(Var.HOLDER)
     is_refused = if_found(Var.RULE)
     yield from uploads.postponing_lines(gateway, f"var({_address(gateway)})")
@@ -117,12 +121,14 @@ def _counting_rules(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _address(gateway: GatewaySpec) -> Var:
-    """Return the variable with the client's address. A policy's own proxies are not known yet."""
+    """Return the variable with the client's address. It reflects only the gateway's trusted proxies, not those that a
+    policy lists, because the request's policy is not known yet."""
     return Var.CLIENT if gateway.settings.gateway.trusted_proxies else Var.SESS_CLIENT
 
 
 def _holder_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that set `Var.HOLDER` if the request counts. Exempt addresses are the same as for connections."""
+    """Yield the rules that set `Var.HOLDER` to the client's address or IPv6 network, if the request counts towards its
+    open requests. Addresses that are exempt from the connection limits are exempt here too."""
     if not gateway.settings.gateway.trusted_proxies:
         yield set_var(Var.HOLDER, f"var({Var.SESS_CLIENT_NETWORK})", *if_found(Var.SESS_CONNECTIONS))
         return
@@ -148,22 +154,24 @@ def _limit_conditions(gateway: GatewaySpec) -> Iterator[Words]:
     yield (*cond(held, "gt", USUAL), *cond(total, "gt", busy_level(capacity, options.maxconn)))
     yield if_crowding_out(Var.HELD, total, capacity)
     yield (*cond(held, "gt", 1), *cond(total, "gt", int(capacity * OVERFULL_FACTOR)))
-    # The relay has repeatedly lacked memory for this address's large uploads. Refuse them here, to spare its CPU.
+    # Refuse a large upload if the relay has repeatedly lacked memory for this address's large uploads. That spares the
+    # relay's CPU.
     is_large = (
         *if_found(Var.UPLOAD),
         "!",
         *cond("req.hdr_val(content-length)", "le", MAX_BUFFERED_BODY_BYTES),
     )
     yield (*cond(held, "gt", FEW), *cond(f"sc_gpc0_rate({TRACK_OPEN})", "gt", FEW), *is_large)
-    # Each upload through an HTTP/1 proxy takes one of the proxy's connections, which have no limit of their own.
+    # Limit a proxied client's share of the gateway's connections. Each upload through an HTTP/1 proxy takes one of the
+    # proxy's connections, which are exempt from the limits per address.
     if options.trusted_proxies:
         is_proxied = (*unless_found(Var.SESS_CONNECTIONS), "!", *IS_HTTP2)
         yield (*if_crowding_out(Var.HELD, "fe_conn", options.maxconn), *is_proxied)
 
 
 def response_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that send the refusal, and that count the responses to uploads. They must precede every other rule
-    that responds or waits."""
+    """Yield the rules that respond with 429 if the address has too many open requests, and that count the responses to
+    uploads. They must precede every other rule that responds or waits."""
     rule, reason = errors.OPEN_REQUESTS_RULE, errors.OPEN_REQUESTS_REASON
     refused = if_found(Var.RULE)
     fields = UNCACHED | {headers.RULE: rule, "Retry-After": "1"}
@@ -180,12 +188,13 @@ def response_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield words(
         "http-after-response", f"sc-inc-gpc0({TRACK_OPEN})", "if", *if_found(Var.HOLDER), *is_given_up
     )
-    # Mark an upload once it has a response, so that the daemon skips it. Event streams stay open for long, but are no
-    # longer uploads.
+    # Mark an upload once it has a response, so that the daemon does not end it as a slow upload. An event stream, for
+    # example, stays open for long after its request is complete.
     yield words("http-after-response", f"sc-inc-gpc0({TRACK_UPLOAD})")
 
 
 def _track(slot: int, key: str, table: str, *when: str) -> Words:
-    # This condition is always true. Without one on the request, HAProxy warns that the rule belongs to the connection.
+    # This condition is always true. Without a condition on the request, HAProxy warns that the rule belongs to the
+    # connection.
     is_request = cond("req.ver", "-m", "found")
     return words("http-request", f"track-sc{slot}", key, "table", table, "if", *when, *is_request)

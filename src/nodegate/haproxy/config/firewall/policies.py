@@ -61,7 +61,8 @@ UNLIMITED = 2_000_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnforcedPolicy:
-    """A compiled policy, as HAProxy enforces it. A change to any field but `maps` and `identity` may need a reload of HAProxy."""
+    """A compiled policy, as HAProxy enforces it. A change to any field but `maps` and `identity` may need a reload of
+    HAProxy."""
 
     name: str
     """The name that identifies the policy's counters, limits and compiled rules in the guard: the kind, or `KIND:POOL`
@@ -115,7 +116,8 @@ class EnforcedPolicy:
 
     @property
     def map_entry(self) -> str:
-        """The entry of the guard's map that names the compiled policy: `VERSION COUNT`."""
+        """The value under the policy's name in the guard's map: `VERSION COUNT`. VERSION is a digest of the compiled
+        policy, and COUNT the number of further entries that hold its parts."""
         return self.maps[GUARD][self.name]
 
 

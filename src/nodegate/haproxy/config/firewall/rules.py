@@ -148,8 +148,9 @@ def _keyed_exit(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
 
 
 def _password_removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Remove the client's Authorization header where nodes have passwords of their own. No request with that header
-    takes a fast path around this rule, so neither the cache nor the relay sees the header."""
+    """Yield the rules that remove the client's Authorization header in pools whose nodes have their own passwords.
+    Requests with that header never take a fast path that skips these rules, so neither the cache nor the relay sees the
+    header."""
     for policy in gateway.policies:
         if policy.basic_auth:
             here = gateway.under(policy)

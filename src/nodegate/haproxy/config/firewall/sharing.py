@@ -124,8 +124,8 @@ def localpeer_line(sharing: Sharing) -> Words:
 
 _OFF_FROM_3_0 = (words(".if", "version_atleast(3.0)"), words("disabled"), words(".endif"))
 """The lines that disable a `peers` section on HAProxy 3.0 and later, which hand only one such section over to the next
-worker. In a cluster, that must be the one with the home gateways and bans, so the other's counters restart at a
-reload."""
+worker at a reload. In a cluster, that must be the section shared with other gateways, which has the home gateways and
+bans. So the local section is disabled, and its counters restart at a reload."""
 
 
 def sections(sharing: Sharing, paths: Paths) -> tuple[Peers, ...]:
@@ -187,7 +187,9 @@ def own_key(sample: str, sharing: Sharing) -> str:
 
 
 def spent_elsewhere(sample: str, counter: str, sharing: Sharing, *when: str) -> Iterable[Words]:
-    """Lines that add to `txn.spent` what the other gateways counted for the key `sample`; `counter` is the
-    converter that reads it from the table, such as `table_gpc_rate(0,st_clients)`."""
+    """Yield the rules that add to `txn.spent` what the other gateways have counted under the stick table key `sample`.
+
+    - `counter`: the converter that reads the count from the table, such as `table_gpc_rate(0,st_clients)`.
+    """
     for other in sharing.peer_suffixes:
         yield set_var(Var.SPENT, f"{sample},concat({other}),{counter},add({Var.SPENT})", *when)

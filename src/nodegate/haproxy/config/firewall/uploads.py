@@ -1,7 +1,8 @@
 """The rules that wait for a request's body, except for banned or denied clients.
 
-HAProxy normally waits before its other rules. But whether a client is admitted depends on the pool and the API key. So
-for an address that may be banned or denied, the wait is postponed until the guard has seen the headers.
+HAProxy normally waits for the body before it runs its other rules. But whether a client is admitted depends on the pool
+and the API key, which are not known then. So for an address that may be banned or denied, the wait is postponed until
+the guard has seen the headers.
 """
 
 from __future__ import annotations
@@ -31,14 +32,15 @@ BODY_TIMEOUTS = 10
 `gateway.client_timeout`."""
 
 CLIENT_RULES = ("network-denied", "network-not-allowed", "key-required", "key-unknown")
-"""The guard's rules that refuse a request because of its sender. Their response does not depend on the body."""
+"""The names of the guard's rules that refuse a request because of its sender, whatever its body contains."""
 
 _RESTARTS_BODY_TIMER = ("version_atleast(3.3)", "||", "version_atleast(2.8.25)", "&&", "version_before(2.9)")
-"""The condition for the HAProxy versions that are known to give each `wait-for-body` rule its own timer. In others,
-such as Debian 13's, the first rule's short timeout would apply to the whole body."""
+"""The condition for the HAProxy versions that are known to give each `wait-for-body` rule its own timer. In other
+versions, such as the one in Debian 13, the first rule's short timeout would apply to the whole body."""
 
 _MAY_HAVE_BODY = "may_have_body"
-"""The ACL for requests whose headers do not rule out a body. With HTTP/2, they never do."""
+"""The name of the ACL for requests that may have a body: those with Content-Length or Transfer-Encoding, and all HTTP/2
+requests."""
 
 
 def wait_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
@@ -53,8 +55,8 @@ def wait_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
 
 
 def detection_lines() -> Iterator[Words]:
-    """Yield the rules that set `Var.UPLOAD` unless the body is known to be complete. They run before all `http-request`
-    rules."""
+    """Yield the rules that flag a request as an upload (`Var.UPLOAD`) if some of its body may not have arrived yet.
+    They run before all `http-request` rules."""
     for header in ("content-length", "transfer-encoding"):
         yield words("acl", _MAY_HAVE_BODY, f"req.hdr({header})", "-m", "found")
     yield words("acl", _MAY_HAVE_BODY, "fc_http_major", "eq", 2)
@@ -65,11 +67,13 @@ def detection_lines() -> Iterator[Words]:
 
 
 def postponing_lines(gateway: GatewaySpec, address: str) -> Iterator[Words]:
-    """Yield the rules that set `Var.POSTPONED` for an upload if the sample `address` may be banned or denied."""
+    """Yield the rules that postpone the wait for an upload's body (`Var.POSTPONED`) if the address in the sample
+    `address` may be banned or denied."""
     suspicions = [bans.if_ever_banned(f"{address},ipmask(32,64),concat()")]
     for policy in gateway.policies:
         suspicions.append(connections.if_denied(policy, address))
-        # Only the guard finds the client behind a policy's own proxy.
+        # Also postpone the wait for uploads from a proxy that the policy trusts, because only the guard can find the
+        # client behind it.
         if policy.proxied:
             suspicions.append(connections.if_policys_proxy(policy, address))
     for is_suspect in suspicions:
@@ -77,8 +81,9 @@ def postponing_lines(gateway: GatewaySpec, address: str) -> Iterator[Words]:
 
 
 def postponed_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that wait for a postponed body unless its client is refused, and then validate the request again.
-    They must follow the first validation."""
+    """Yield the rules for an upload whose wait was postponed because its client may be banned or denied. If the client
+    is admitted, they wait for the body, and have the guard validate the request again. They must follow the guard's
+    first validation."""
     postponed = if_found(Var.POSTPONED)
     # A gRPC call is validated by its path alone, and its body is awaited only once it has been admitted.
     if gateway.grpc:
