@@ -109,7 +109,7 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     path = "path,lua.nodegate_logged_path" if gateway.policies else "path,bytes(0,256)"
     yield set_var(Var.PATH, path)
     if gateway.policies and not gateway.all_guarded:
-        # A pool without a policy has no decision of the guard, so this rule supplies the method for the log.
+        # The guard makes no decision for a pool without a policy, so this rule supplies the call's log fields instead.
         yield words(
             "http-after-response",
             f"set-var-fmt({Var.DECISION})",
@@ -128,8 +128,8 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
 
 
 def arrival_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
-    """Yield the rules that save the arrival time and the start of the body. They are repeated after a wait for the
-    body, so that an upload does not use up its method's timeout."""
+    """Yield the rules that save the request's arrival time and the start of its body. Frontends repeat them after a
+    wait for the body, so that the time of the upload does not count towards the method's timeout."""
     options = gateway.settings.gateway
     if options.access_log or gateway.policies:
         yield set_var(Var.ARRIVAL, "date(0,ms)", *when)

@@ -89,12 +89,14 @@ def request_rules(
 
 
 def _upload_lines(gateway: GatewaySpec, *, buffers_first: bool) -> Iterator[Words]:
-    """Refuse an address with too many open requests, and wait for the body if that comes before the pool lookup."""
+    """Yield the rules that refuse an address with too many open requests. If `buffers_first` is set, they also wait for
+    the request's body, before the pool lookup."""
     yield from open_requests.response_lines(gateway)
     if buffers_first:
         yield from uploads.wait_lines(gateway, *unless_found(Var.POSTPONED))
         yield from log_format.arrival_lines(gateway, *if_found(Var.UPLOAD))
-    # The registration page has few connections, so it never gets a request whose body is still awaited.
+    # Always wait for the body of a request for the registration page, so that slow uploads cannot occupy the page's few
+    # connections.
     if registration.is_enabled(gateway.settings):
         yield from uploads.wait_lines(gateway, *registration.matches(gateway.settings))
 
