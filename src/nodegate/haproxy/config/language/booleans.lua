@@ -1,4 +1,4 @@
 
--- True if a boolean sample is. HAProxy passes it to Lua as a number until 3.1.0.
+-- Converts a boolean sample to a Lua boolean. HAProxy up to 3.1.0 passes such a sample as a number.
 local function is_true(sample) return sample == true or sample == 1 end
 

@@ -67,7 +67,8 @@ CACHE_SPLIT = _guard_sample("cache_split")
 """The sample that says which calls of a batch are in the head cache."""
 
 WITHOUT_LIMITS = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
-"""The converter that lifts the client's rate and concurrency limits in the guard's decision, which has them as 30 digits."""
+"""The converter that lifts the client's rate and concurrency limits in the guard's decision. It overwrites the 30
+digits that hold them with nines."""
 BLOCK_SERVER = _guard_sample("block_server")
 """The sample that names a server whose node has the recent block that the request needs. It is `?` if the relay must
 choose the node, and has no value if normal load balancing applies."""
