@@ -80,8 +80,8 @@ class Upstream(IntEnum):
     """The node's path for WebSockets."""
     STRIP = 8
     """The number of leading path segments to replace with the node's own path, or `whole` to replace the entire path.
-    For example, with 1 and the node's path `/v2/KEY`, `/rpc/status` becomes `/v2/KEY/status`. `HOST_ONLY` leaves
-    all but the Host header unchanged."""
+    For example, with 1 and the node's path `/v2/KEY`, `/rpc/status` becomes `/v2/KEY/status`. The value `HOST_ONLY`
+    means that only the Host header is rewritten."""
     EXTERNAL = 9
     """1 for a provider's node, which must not learn the client's identity."""
     SOCKET_PORT = 10
@@ -107,7 +107,8 @@ def frontend(gateway: GatewaySpec) -> Frontend:
         lines=(
             words("bind", paths.providers_socket, "mode", "600"),
             words("bind", paths.providers_by_header_socket, "mode", "600", "name", BY_HEADER),
-            # If all requests take the second trip, the limit must also cover the lanes' idle connections.
+            # The limit doubles if all requests of a pool pass this frontend, because it must then also cover the lanes'
+            # idle connections.
             words("maxconn", sizing.trips_of(traffic) * gateway.settings.gateway.maxconn),
             words("timeout", "client", _NO_TIMEOUT),
             *([CLEAR_HTTP2] if any(each.http2 for each in traffic.values()) else []),
@@ -149,7 +150,8 @@ def frontend(gateway: GatewaySpec) -> Frontend:
 
 
 def _host_only_lines() -> tuple[Words, ...]:
-    """Return the rules that let a request skip all later ones if its node needs only its own Host header."""
+    """Return the rules for pools whose Host header this frontend sets. A request whose node needs no other rewriting
+    skips all later rules."""
     is_host_only = cond(upstream(Upstream.STRIP), "-m", "str", HOST_ONLY)
     return (
         *host_header.frontend_lines(),
@@ -159,7 +161,8 @@ def _host_only_lines() -> tuple[Words, ...]:
 
 
 def _destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that choose the backend for the node's transport and variant, and for the lane's link."""
+    """Yield the rules that choose the backend for a rewritten request. The choice depends on the node's TLS and HTTP
+    options, on whether it has a key or is a volunteer's gateway, and on the lane's `host_header.Link`."""
     backend = f"var({Var.NODE_BACKEND})"
     keyed = if_found(Var.KEY_FORMS)
     yield set_var(Var.NODE_BACKEND, f"{backend},concat({key_mask.MASKED})", *keyed)
@@ -167,7 +170,8 @@ def _destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
         to_volunteer = f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}]{_VOLUNTEER}"
         yield set_var_fmt(Var.NODE_BACKEND, to_volunteer, *keyed, *quotas.IF_VOLUNTEER)
     if gateway.rewrites_host:
-        # After a reload, an old worker's lane may name a link that no longer exists.
+        # Use the backend for the lane's connection options (`host_header.Link`) only if it exists. After a reload, an
+        # old worker's lane may name one that is gone.
         by_link = f"{backend},concat(.,{Var.LINK})"
         yield words("use_backend", f"%[{by_link}]", "if", *cond(f"{by_link},nbsrv", "gt", 0))
     yield words("use_backend", f"%[{backend}]")
@@ -226,11 +230,12 @@ def _no_error_pages(statuses: Iterable[int] = _NODE_ERRORS) -> Iterable[Words]:
 def backends(gateway: GatewaySpec, links: Mapping[str, Set[host_header.Link]]) -> tuple[Backend, ...]:
     """Return the backends that send rewritten requests to nodes.
 
-    Each combination of TLS mode, CA file and HTTP version needs its own, because these are server options. Each comes
-    in up to three variants: a plain one, one that masks the node's API key in responses, and one for third parties that
-    run nodegate too. A pool whose Host header the second trip sets has all of them again for each link.
+    Each combination of TLS mode, CA file and HTTP version needs its own backend, because these are server options. Each
+    backend comes in up to three variants: a plain one, one that masks the node's API key in responses, and one for
+    third parties that run nodegate too.
 
-    - `links`: the links of the lanes, for each pool whose Host header the second trip sets.
+    - `links`: the lanes' connection options, for each pool whose Host header is set here. Each link gets its own copy
+      of the backends that its pool may use.
     """
     settings = gateway.settings
     transports = _transports(gateway)
@@ -257,9 +262,11 @@ def backends(gateway: GatewaySpec, links: Mapping[str, Set[host_header.Link]]) -
 
 
 def _variant_lines(variant: str, unreached: Sequence[Words] = ()) -> tuple[Words, ...]:
-    """Return a backend's lines that mask keys and report failures.
+    """Return the lines with which a backend masks keys and reports failures.
 
-    - `unreached`: the lines that report a failed connection, if the lane expects that."""
+    - `variant`: the suffix of the backend's name; empty for the plain backend, which masks nothing.
+    - `unreached`: the lines that report a failed connection, if the lane expects such a report.
+    """
     if variant == _VOLUNTEER:
         unreached = quotas.unreachable_lines()
     reported = {int(line[2]) for line in unreached if line[0] == "http-error"}
@@ -268,7 +275,7 @@ def _variant_lines(variant: str, unreached: Sequence[Words] = ()) -> tuple[Words
 
 
 def _transport_names(gateway: GatewaySpec, pool: str) -> set[str]:
-    """Return the transports that the nodes of a pool may have."""
+    """Return the names of the combinations of TLS mode, CA file and HTTP version that a pool's nodes may use."""
     pool_with_ca = pool if gateway.pool(pool).tls_ca else None
     http2 = gateway.traffic_of(pool).http2
     modes = ((False, False), (True, False), (True, True))
