@@ -3,8 +3,8 @@
 -- Appended to guard.lua: copies a random sample of third parties' responses to the relay, with their requests.
 -- audits.py has the rules.
 --
---   lua.nodegate_sample SOCKET WATCHED SAMPLED MAX_BYTES   a filter. It watches one request in WATCHED, and copies
---                                                          one in SAMPLED of those, or more if they are batches
+--   lua.nodegate_sample SOCKET WATCHED SAMPLED MAX_BYTES   a filter. One in WATCHED requests is a candidate, and one in
+--                                                          SAMPLED candidates is copied. A batch has a higher chance.
 
 do
   -- The most memory that the copied requests and responses may take in one HAProxy thread.
@@ -69,8 +69,9 @@ do
     self.line = f:method() .. " " .. (f:pathq() or "/")
     self.accept = f:req_fhdr("accept")
     self.chunks = { body }
-    -- A request body that exceeds HAProxy's buffer is copied as it streams by. Few do so at once, unless they come
-    -- through the relay, which limits their total size. gRPC announces the size only in its message's prefix.
+    -- A request body that exceeds HAProxy's buffer is copied as it streams by. Few such bodies stream at once, unless
+    -- they come through the relay, which limits their total size. A gRPC call has its size only in the five-byte prefix
+    -- of its message.
     local is_grpc = #body > 5 and string.find(f:req_fhdr("content-type") or "", "^application/grpc")
     if #body < (is_grpc and 5 + string.unpack(">I4", body, 2) or f:req_body_size() or 0) then
       self.request_bytes = 0

@@ -3,7 +3,8 @@
 A gRPC response ends with its status, in trailers. HAProxy forwards those, but it cannot write them once a response has
 begun, nor convert them to gRPC-Web for browsers. So the relay (`nodegate.relay.grpc`) handles gRPC-Web calls,
 long-lived streams, and lookups, which it repeats if another node may have the data. It sends each call back as plain
-gRPC through an internal listener, where it is validated, counted, logged and forwarded like any other request of its client.
+gRPC through an internal listener, where it is validated, counted, logged and forwarded like any other request of its
+client.
 """
 
 from __future__ import annotations
@@ -217,7 +218,8 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def late_relay_lines(*when: str) -> Iterator[Words]:
-    """Yield the rules that send an admitted call through the relay after all."""
+    """Yield the rules that divert a gRPC call to the relay under the condition `when`, although it has already been
+    admitted for a node."""
     yield set_var(Var.GRPC, f"str({CALL})", *when)
     yield from _handover_lines()
 
@@ -273,9 +275,9 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules for the internal headers of a gRPC call that comes back from the relay.
 
-    Request headers say whether the call is a repeat, and which nodes it must go to. Response headers name the responding
-    node, and say whether it has pruned old data. They also give the relay the client's id and maximum number of streams,
-    unless the client is exempt from limits.
+    Request headers say whether the call is a repeat, and which nodes it must go to. Response headers name the
+    responding node, and say whether it has pruned old data. They also give the relay the client's id and maximum number
+    of streams, unless the client is exempt from limits.
     """
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")

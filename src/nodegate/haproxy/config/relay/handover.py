@@ -54,8 +54,8 @@ _OPTIONAL_HEADERS = {
     PROTO: Var.REPORTED_PROTO,
     RATED: Var.RATED,
 }
-"""The headers to the relay that are sent only if their variable is set, which it is not for most requests. To the
-relay, an absent header means the same as an empty one, and costs less."""
+"""The optional internal headers for the relay, and the variables with their values. Each is sent only if its variable
+is set, which is rare. The relay treats an absent header like an empty one, and omitting it is cheaper."""
 
 
 def relay_backend(

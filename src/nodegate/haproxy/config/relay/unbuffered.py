@@ -1,8 +1,8 @@
 """Keeps slow uploads from occupying the nodes.
 
-A REST or gRPC body that the guard does not inspect streams to its node once it fills HAProxy's buffer. It then takes one
-of the node's few slots for as long as its client likes. So only a few such uploads at a time go directly. The relay reads
-the others completely, as it does all large JSON-RPC bodies.
+A REST or gRPC body that the guard does not inspect streams to its node once it fills HAProxy's buffer. The upload then
+holds one of the node's few connection slots for as long as its client likes. So only a few such uploads at a time go
+straight to a node. The others go to the relay, which first reads them completely, as it does all large JSON-RPC bodies.
 """
 
 from __future__ import annotations
@@ -28,16 +28,17 @@ from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Rul
 from nodegate.haproxy.contract.variables import Var
 
 MAX_DIRECT = 4
-"""The uploads that may stream to nodes at the same time."""
+"""The most uploads that may stream straight to nodes at the same time. Further ones go through the relay."""
 
 MAX_RELAYED_REST_BYTES = 2**20
-"""The largest REST body that is handed to the relay. Larger ones could exceed a client's share of its memory."""
+"""The largest REST body that is handed to the relay. Larger ones could exceed a client's share of the relay's
+memory."""
 
 _SMALL_BODY_BYTES = 2048
-"""A body of this size does not fill the buffer, even after the largest headers."""
+"""The size up to which a body never fills HAProxy's buffer, even together with the largest headers."""
 
 _KEY = "unbuffered"
-"""The key in `TOTALS` under which these uploads are counted."""
+"""The key in the stick table `TOTALS` under which the uploads that exceed HAProxy's buffer are counted."""
 
 _TRACK = ("http-request", f"track-sc{TRACK_UNBUFFERED}", f"str({_KEY})", "table", TOTALS, "if")
 _ARE_TOO_MANY = cond(f"sc_conn_cur({TRACK_UNBUFFERED})", "gt", MAX_DIRECT)
@@ -58,7 +59,7 @@ def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield from _grpc_lines()
     is_incomplete = (*if_found(Var.BUFFERED), *cond(f"req.body_size,sub({Var.BUFFERED})", "gt", 0))
     fits_relay = cond("req.body_size", "le", MAX_RELAYED_REST_BYTES)
-    # A method's own rate limit would count both trips through HAProxy.
+    # Methods with their own rate limit bypass the relay, because that limit would count both trips through HAProxy.
     has_no_rate = ("!", *cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.RATE_LIMITS))
     for policy in policies:
         yield words(*_TRACK, *is_incomplete, *fits_relay, *has_no_rate, *gateway.under(policy))
@@ -66,11 +67,11 @@ def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _if_eligible() -> Words:
-    """Return the condition that an admitted request may exceed HAProxy's buffer, and can be relayed without harm to its
-    client.
+    """Return the condition that an admitted request may exceed HAProxy's buffer, and can go through the relay without
+    harm to its client.
 
-    A relayed request counts twice towards the concurrency limit, so clients with a low limit stay on the direct path.
-    So do exempt clients.
+    A request through the relay counts twice towards the concurrency limit, so clients with a low limit bypass the
+    relay. Clients that are exempt from limits bypass it too.
     """
     return (
         *cond("req.body_len", "gt", _SMALL_BODY_BYTES),
@@ -81,8 +82,8 @@ def _if_eligible() -> Words:
 
 
 def _grpc_lines() -> Iterator[Words]:
-    """Yield the rules that count large gRPC uploads, and relay the excess. A gRPC call does not announce its size, so
-    it counts if its body and metadata nearly fill the buffer."""
+    """Yield the rules that count large gRPC uploads, and send those beyond `MAX_DIRECT` to the relay. A gRPC call has
+    no Content-Length, so it counts as large if its body and metadata nearly fill HAProxy's buffer."""
     is_call = (*if_found(Var.BUFFERED), IS_GRPC_POOL)
     for sample in ("req.hdrs", "url"):
         yield set_var(Var.BUFFERED, f"{sample},length,add({Var.BUFFERED})", *is_call)
