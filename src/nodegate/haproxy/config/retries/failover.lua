@@ -124,7 +124,8 @@ do
   -- this, HAProxy would react to the loss of a reused node connection by closing the relay's connection with no
   -- response.
   --
-  -- HAProxy keeps such a stream until the relay's connection ends, and would not read another request from it.
+  -- The response has `Connection: close`, because HAProxy keeps the request's stream until the relay's connection ends,
+  -- and would not read another request from that connection.
   function failover.leave_to_executor(txn)
     txn:set_var(Var.REJECTED, 1)
     end_uncached(txn)

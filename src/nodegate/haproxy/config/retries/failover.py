@@ -254,7 +254,8 @@ def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
 
 
 def relay_lines() -> tuple[Words, ...]:
-    """For the relay's responses: record a quorum read's disagreement, and remove internal headers."""
+    """Return the rules for responses from the relay: they record a quorum read's disagreement, and remove internal
+    headers."""
     return (
         words(
             "http-response", "lua.nodegate_report_quorum", "if", *cond(f"res.fhdr({QUORUM})", "-m", "found")

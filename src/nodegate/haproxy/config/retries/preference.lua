@@ -1,9 +1,9 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: the nodes for calls that prefer trusted ones. preference.py has the rule.
+-- Appended to guard.lua: chooses the node for a call with the option `prefer_trusted`. preference.py has the rule.
 --
 --   lua.nodegate_prefer_trusted   an action: sets txn.next_server to a trusted node with a free slot, and directs the
---                                 first retry to another
+--                                 first retry to another node
 
 local preference = {}
 
@@ -13,15 +13,16 @@ do
   -- True if the request may be moved to another node after a node has received it.
   function preference.is_movable(txn) return txn:get_var(Var.DIVERTED) == "movable" end
 
-  -- The daemon's map from `POOL/SERVER/CLASS/STATE` to the Unix time at which that state ends. Its path must match
-  -- contract/paths.py.
+  -- The daemon's map of the trusted servers that have recently failed calls: from `POOL/SERVER/CLASS/STATE` to the Unix
+  -- time at which the state ends (see `preference.state_of`). Its path must match contract/paths.py.
   local deadlines = Map.new("maps/unpreferred.map", Map._str)
   local STATES = { "lost", "trial", "strain" }
 
-  -- Return a server's state for the class of calls in `decision`, or nil if it has the full preference:
-  -- - "lost": it gets no preferred calls.
-  -- - "trial": it gets one at a time, to show that it has recovered.
-  -- - "strain": it has lately failed some.
+  -- Return a trusted server's failure state for the class of calls in the guard's `decision`, or nil if it has none. A
+  -- server with any of these states is *in doubt*:
+  -- - "lost": it gets no `prefer_trusted` calls.
+  -- - "trial": it gets one such call at a time, to show that it has recovered.
+  -- - "strain": it has recently failed some of them.
   function preference.state_of(pool, decision, name)
     local subject = concat({ pool, name, guard.cut(decision, "class") or "", "" }, "/")
     for _, state in ipairs(STATES) do
@@ -30,19 +31,21 @@ do
     end
   end
 
-  -- The guard's table of the servers that have taken transactions also holds this file's short-lived marks, because all
-  -- threads share it. A mark is the id of a trusted server, and lasts as long as a transaction's entry.
+  -- Set a short-lived flag under `key`, visible to all threads. It is stored in the guard's table of the servers that
+  -- have taken transactions, because all threads share that table. The flag's value is the id of the current, trusted
+  -- server, and it lasts as long as a transaction's entry.
   local function mark(txn, key) guard.record_write(txn.f:srv_id() .. "|" .. key) end
   local function unmark(key) guard.record_write("0|" .. key) end
   local function is_marked(key) return (tonumber(guard.last_write(key) or "") or 0) ~= 0 end
 
-  -- Streamed calls avoid a server for a while after HAProxy has begun to close an HTTP/2 connection to it.
+  -- Return the key of the flag which says that HAProxy has begun to close an HTTP/2 connection to the server `name`.
+  -- While it is set, calls that are too large to be retried ("streamed") avoid that server.
   local function closing_key(txn, name) return txn.f:be_name() .. "/" .. name .. "|" .. txn:get_var(Var.POOL) end
   function preference.note_closing(txn) mark(txn, closing_key(txn, txn.f:srv_name())) end
   function preference.is_closing(txn, name) return is_marked(closing_key(txn, name)) end
 
-  -- True unless the call must pass this server over. A server in doubt gets only calls that can go on to another node,
-  -- so that it costs no client an error.
+  -- True if the trusted server `name` may get the call. A server that has recently failed calls gets only those that
+  -- can move on to another node, so that a further failure reaches no client.
   local function is_eligible(txn, backend, name)
     if txn:get_var(Var.DIVERTED) == "streamed" and preference.is_closing(txn, name) then return false end
     local state = preference.applies(txn) and preference.state_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION), name)
@@ -58,7 +61,8 @@ do
     return limit == 0 or txn.f:srv_conn(backend .. "/" .. name) + txn.f:srv_queue(backend .. "/" .. name) < limit
   end
 
-  -- The untried trusted servers that can serve the request, apart from `except`. A client always gets the same order.
+  -- List the untried trusted servers that can serve the request, without the one named `except`. The optional predicate
+  -- `accepts` filters them further. A client always gets the same order.
   function preference.trusted_servers(txn, except, accepts)
     local _, tried = attempts.of(txn)
     local backend, key = txn.f:be_name(), txn:get_var(Var.OWN_KEY)
@@ -82,11 +86,11 @@ do
 
   local function move_key(txn) return "moved " .. attempts.request_key(txn) end
 
-  -- Have the next trip of a large request go to its client's sticky node. The relay resends such a request, but does not
-  -- know why its node has failed.
+  -- Flag a large request, so that it goes to its client's sticky node when it passes through HAProxy again. The relay
+  -- resends such a request, but does not know why the attempt has failed.
   function preference.note_move(txn) mark(txn, move_key(txn)) end
 
-  -- True, only once, if the request's previous trip has ended with `note_move`.
+  -- True if `preference.note_move` has flagged this request in its previous trip through HAProxy. Clears the flag.
   local function take_move(txn)
     if not txn:get_var(Var.UNBUFFERED) or not txn:get_var(Var.TRIED) then return false end
     if not is_marked(move_key(txn)) then return false end
@@ -104,9 +108,9 @@ do
     end
   end
 
-  -- Leave the request to load balancing, because no trusted node has the preference and a free slot. If earlier rules
-  -- have chosen a node for a special need, such as a required block or a rare method, that choice stays: the client's
-  -- sticky node may not meet the need.
+  -- Leave the request to load balancing, because no trusted node is eligible and has a free slot. If earlier rules have
+  -- chosen a node for a special need, such as a required block or a rare method, that choice stays: the client's sticky
+  -- node may not meet the need.
   local function overflow(txn)
     -- Without this flag, the request would go to the node that took the client's last transaction.
     txn:set_var(Var.BALANCED, "1")

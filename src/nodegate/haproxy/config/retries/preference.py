@@ -4,8 +4,9 @@ failing, too slow or full.
 Such a call uses its lane's usual backend, not a separate one with only trusted nodes. So HAProxy's own retry can reach
 a third party when the last trusted node dies, and the call counts against the lane's usual connection limits.
 
-`preference.lua` chooses the node, and `preferred_attempts.lua` monitors the attempt. The requests that follow a
-preferred transaction to its node are diverted too. They fall back after the node's errors, but have no timer.
+`preference.lua` chooses the node, and `preferred_attempts.lua` monitors the attempt. After a transaction with
+`prefer_trusted`, the client's next requests go to the same node (read-your-writes). They too fall back to another node
+after an error, but not because the node is slow.
 """
 
 from __future__ import annotations
@@ -35,21 +36,24 @@ _IS_DIVERTED = if_found(Var.DIVERTED)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preference:
-    """A lane's rules for the preference, grouped by their place in the backend."""
+    """A lane's rules for calls with `prefer_trusted`, grouped by their position in the backend."""
 
     request: tuple[Words, ...] = ()
     """Rules that choose a trusted node. They follow all other rules that set `Var.NEXT_SERVER`."""
     timer: tuple[Words, ...] = ()
-    """Rules that move a request which waits too long. They precede all rules that wait for the response."""
+    """Rules that move a request to another node if it waits too long. They precede all rules that wait for the
+    response."""
     check: tuple[Words, ...] = ()
-    """Rules that find a trusted node's refusals. They follow the check for node errors."""
+    """Rules that detect when a trusted node declines a call, as for a rate limit. They follow the check for node
+    errors."""
     counting: tuple[Words, ...] = ()
-    """Rules that count the outcome for the daemon. They follow the rule that may replace the response."""
+    """Rules that count for the daemon which trusted nodes have served or failed the call. They follow the rule that may
+    replace the response."""
 
 
 def preference_of(referrals: Referrals, movable: Sequence[Words], *, is_rest: bool) -> Preference:
-    """Build the rules for a lane with third parties. `movable` lists alternative conditions under which a waiting
-    request may be moved to another node."""
+    """Build the rules for `prefer_trusted` calls in a lane with third parties. `movable` lists alternative conditions
+    under which a waiting request may be moved to another node."""
     on_response = ("tcp-response", "content")
     return Preference(
         request=tuple(_request_lines(referrals, movable, is_rest=is_rest)),
@@ -75,8 +79,9 @@ def _request_lines(referrals: Referrals, movable: Sequence[Words], *, is_rest: b
     if movable:
         yield set_var(Var.DIVERTED, "str(movable)", *any_of((*_IS_DIVERTED, *each) for each in movable))
     if is_rest:
-        # A large REST or gRPC body may bypass the relay, and then cannot be resent. An incomplete body counts as large:
-        # without a Content-Length, only its size so far is known.
+        # Mark a call as "streamed" if it cannot move only because of its size: a large REST or gRPC body that bypasses
+        # the relay cannot be resent. An incomplete body counts as large, because without a Content-Length only its size
+        # so far is known.
         is_direct = (*if_equals(Var.DIVERTED, "movable"), *unless_found(Var.HAS_EXECUTOR))
         signs = (cond("req.body_size", "gt", MAX_BUFFERED_BODY_BYTES), ("!", *cond("internal.htx.has_eom")))
         yield set_var(Var.DIVERTED, "str(streamed)", *any_of((*is_direct, *sign) for sign in signs))

@@ -1,40 +1,49 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: watches the attempts of a request that the preference for trusted nodes may have diverted.
--- preference.py has the rules, and referrals.lua explains LANE.
+-- Appended to guard.lua: monitors the attempts of a request that `prefer_trusted` may have sent to a trusted node
+-- instead of its client's sticky node. preference.py has the rules, and referrals.lua explains LANE.
 --
---   lua.nodegate_avoid_failing LANE    an action: keeps a streamed call away from a failing trusted sticky node
---   lua.nodegate_watch_attempt LANE    an action: notes an attempt's start, and when it is overdue at a trusted node
+-- A *streamed* call is too large to be retried. A node is *in doubt* if it has recently failed `prefer_trusted` calls
+-- (`preference.state_of`). To *move* a call is to abandon its attempt, and retry it on another node.
+--
+--   lua.nodegate_avoid_failing LANE    an action: keeps a streamed call away from its client's sticky node, if that is
+--                                      a failing trusted node
+--   lua.nodegate_watch_attempt LANE    an action: records when an attempt starts, and when it will be overdue
 --   lua.nodegate_abandon_attempt LANE  an action on an overdue attempt: waits longer, and may then direct a retry and
 --                                      set txn.abandoned
 --   lua.nodegate_count_preferred       an action on the last response: counts which trusted nodes have served or failed
 
 do
-  -- The least time after which a call is overdue at a trusted node. It leaves then only if the node is in doubt.
+  -- The minimum wait after which a call at a trusted node counts as overdue. It moves to another node this early only
+  -- if its node has recently failed other calls.
   local OVERDUE_MS = 4000
-  -- The least time that a node gets while it is not in doubt. A move cancels an attempt that may be about to succeed, so
-  -- this is as long as possible for clients that give up after ten seconds.
+  -- The minimum wait before a call moves away from a trusted node without recent failures. A move cancels an attempt
+  -- that may be about to succeed, so the wait is as long as possible for clients that give up after ten seconds.
   local MOVE_MS = 7000
-  -- The last moment for a move in a lane where HAProxy can retry only during the first two seconds (hedging.py).
+  -- The longest wait before a call moves to another node, in a lane where HAProxy can retry only during the first two
+  -- seconds (hedging.py).
   local READ_LANE_MOVE_MS = 1900
-  -- The search for the client's sticky node begins this long before a move, because it may involve the relay.
+  -- The lookup of the client's sticky node begins this long before a call is to move there, because it may have to ask
+  -- the relay.
   local SEARCH_MS = 400
-  -- A node that serves a call within this time shows that the call is not heavy.
+  -- A response within this time counts as prompt. It shows that the call is not heavy.
   local PROMPT_MS = 2000
   local RESPONSE_POLL_MS = 50
   -- A request with one of these variables has a need that the client's sticky node may not meet.
   local SPECIAL_NEEDS = { Var.REQUIRED, Var.HISTORY_LANE, Var.MAY_HIDE_GAP }
-  -- Clients are hashed into this many slots, which bounds the number of counters.
+  -- Failures and overdue calls are counted by client. Clients are hashed into this many slots, which bounds the number
+  -- of counters.
   local CLIENT_SLOTS = 64
-  -- Retry reasons that a trusted node's lag or configured history explains.
+  -- The retry reasons that do not count as a trusted node's failure, because its lag or its pruning explains them.
   local EXCUSED = { behind = true, older = true, pruned = true }
 
   -- HTTP statuses with which a node or its proxy declines a call, although another node may take it.
   local DECLINING_STATUSES = { [401] = true, [402] = true, [403] = true, [408] = true, [429] = true, [504] = true }
-  -- The same for the classes of a policy's error table, and for the codes of GraphQL's errors.
+  -- The classes in a policy's error table with which a node declines a call. The next table maps GraphQL's error codes
+  -- to faults.
   local DECLINING_CLASSES = { ["rate-limit"] = true, timeout = true }
   local GRAPHQL_FAULTS = { INTERNAL_SERVER_ERROR = "internal", REQUEST_TIMEOUT = "refused" }
-  -- The gRPC statuses that blame the node.
+  -- The gRPC status codes that count as the node's failure, each with the name of its fault.
   local GRPC_FAULTS = {
     ["1"] = "refused", -- CANCELLED
     ["2"] = "internal", -- UNKNOWN
@@ -48,31 +57,33 @@ do
     ["16"] = "refused", -- UNAUTHENTICATED
   }
 
-  -- Return the server of the current attempt, its start, and the time after which it is overdue.
+  -- Return the current attempt's server name, its start time, and the milliseconds after which it is overdue.
   local function watched(txn)
     local server, started, wait_limit = match(txn:get_var(Var.WATCHED) or "", "^(%S+) (%d+) (%d+)$")
     return server, tonumber(started), tonumber(wait_limit)
   end
 
-  -- Return the input of the guard's latency functions (guard/latency/binding.zig) for an attempt that began at `started`.
+  -- Return the input of the guard's latency functions (guard/latency/binding.zig) for an attempt that began at
+  -- `started`.
   local function timed_request(txn, started)
     return concat({ txn.f:srv_name(), txn:get_var(Var.POOL), started, txn:get_var(Var.DECISION) }, "|")
   end
 
   local function longest_wait(txn) return tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout")) // 2 end
 
-  -- Return the milliseconds after which the call is overdue at a trusted node. That is later if the guard knows the
-  -- method to be slow on other nodes too. At least half of the method's timeout is left for the next node.
+  -- Return the milliseconds after which the call is overdue at a trusted node. The limit is higher if the guard knows
+  -- that the method is slow on other nodes too. At least half of the method's timeout is left for the next node.
   local function wait_limit_of(txn, lane)
     local longest = longest_wait(txn)
     local measured = tonumber(guard.wait_limit(timed_request(txn, 0)) or "")
-    -- For a call that cannot move, no other node will show whether an unmeasured method is slow everywhere.
+    -- Use the longest limit if the method's latency is unknown and the call cannot move: no other node will show
+    -- whether the method is slow everywhere.
     if not preference.is_movable(txn) and not measured then return longest end
     local least = lane.hurried and READ_LANE_MOVE_MS - SEARCH_MS or OVERDUE_MS
     return math.min(math.max(least, measured or 0), longest)
   end
 
-  -- Return the time until which the current attempt may wait at a trusted node that is not in doubt.
+  -- Return the time until which the current attempt may wait at a trusted node without recent failures.
   local function move_deadline(txn, lane)
     local _, started, wait_limit = watched(txn)
     local delay = lane.hurried and READ_LANE_MOVE_MS or MOVE_MS
@@ -81,7 +92,8 @@ do
 
   local function is_lost(attempt) return attempt.reason == "failed" or attempt.reason == "broken" end
 
-  -- True if the current attempt gets a timer. A call that has lost an attempt gets none, so it is moved at most once.
+  -- True if the current attempt gets a timer, after which the call may move to another node. A call gets none once an
+  -- attempt has ended without a complete response, so it is moved at most once.
   local function is_timed(txn, lane, wait_limit)
     if not preference.applies(txn) or not has_third_parties(txn) or not is_trusted(txn, txn.f:srv_id()) then return false end
     if lane.hurried and wait_limit > READ_LANE_MOVE_MS then return false end
@@ -97,10 +109,12 @@ do
 
   local function count(txn, server, name, ...) guard.count("pool_" .. txn:get_var(Var.POOL), server, name, concat({ class_of(txn), ... }, " ")) end
 
-  -- Count a failure of the trusted `server`. `witness` is the server that has then served the call, or `-`.
+  -- Count a failure of the trusted `server`. `witness` is the server that has served the call instead, or `-` if there
+  -- is none.
   local function count_failure(txn, server, reason, witness)
     if not preference.applies(txn) then return end
-    -- Any client can make a call too large to repeat, and so avoid the check by another node.
+    -- Ignore the failure of a call that is too large to retry. No other node has confirmed that the call is valid, and
+    -- any client could avoid that check by making its calls large.
     if witness == "-" and txn:get_var(Var.DIVERTED) == "streamed" then return end
     count(txn, server, "preferred-failed", reason, client_slot(txn), witness)
   end
@@ -109,8 +123,8 @@ do
     return guard.form(txn:get_var(Var.POOL)) == "rest" and match(txn.f:res_body() or "", '"errors"%s*:%s*%[%s*{') ~= nil
   end
 
-  -- Return the fault, such as "refused", of a response that declines the call in a way which the check for node errors
-  -- leaves to the client; nil or false for any other response.
+  -- Return the name of the fault, such as "refused", if the response declines the call, as for a rate limit or timeout;
+  -- otherwise nil or false. This covers the responses that the usual check for node errors would pass on to the client.
   function preference.fault_of(txn)
     local f, pool, status = txn.f, txn:get_var(Var.POOL), txn.f:status()
     if DECLINING_STATUSES[status] then return "refused" end
@@ -122,7 +136,7 @@ do
       local class = guard.error_class(pool, status, body)
       return DECLINING_CLASSES[class] and "refused"
     end
-    -- gRPC lanes have no check for node errors, so a proxy's error page arrives here.
+    -- Classify a 500 here, such as a proxy's error page, because gRPC lanes have no other check for node errors.
     if status == 500 and guard.classify(txn:get_var(Var.DECISION), f:be_name(), status, body) == "internal" then return "internal" end
     for code in string.gmatch(has_graphql_errors(txn) and body or "", '"code"%s*:%s*"([%u_]+)"') do
       if GRAPHQL_FAULTS[code] then return GRAPHQL_FAULTS[code] end
@@ -135,8 +149,8 @@ do
     return match(instruction.own_node or "", " (%S+)$")
   end
 
-  -- A streamed call cannot leave its node. So it avoids a failing trusted node even if that is its client's sticky
-  -- node, which may still be working off other clients' calls.
+  -- Send a call that is too large to retry to another node, if its client's sticky node is a failing trusted node. The
+  -- call could not leave that node later, and the node may still be busy with other clients' calls.
   core.register_action("nodegate_avoid_failing", { "http-req" }, function(txn, ...)
     local pool, decision = txn:get_var(Var.POOL), txn:get_var(Var.DECISION)
     local failing, stand_in = {}, nil
@@ -151,16 +165,18 @@ do
     if failing[ask_for_own_server(txn, referrals.lane_of(...)) or ""] then txn:set_var(Var.NEXT_SERVER, stand_in) end
   end, 4)
 
-  -- By backend and server, the time until which this thread's last streamed gRPC call may need its connection, and
-  -- the time of its last prompt result.
+  -- Two tables of times for this thread, by backend and server. `streamed_until` says until when the last gRPC call
+  -- that is too large to retry may need its connection. `served_at` says when the server last returned a result
+  -- promptly.
   local streamed_until, served_at = {}, {}
-  -- The separator is no slash: fetches such as `srv_conn` overwrite it in their argument, and Lua shares equal strings.
+  -- Return a table key for the current backend and server. The separator must not be a slash: fetches such as
+  -- `srv_conn` overwrite the slash in their argument `BACKEND/SERVER`, and Lua stores equal strings only once.
   local function connection_key(txn) return txn.f:be_name() .. "|" .. txn.f:srv_name() end
 
   -- True while the node is connected, and HAProxy has nothing to pass on to the client.
   local function is_waiting(txn, lane)
     if not txn.res:may_recv() then return false end
-    -- A gRPC response may begin long before its first message.
+    -- A gRPC call stops waiting once its response has headers, because the first message may follow much later.
     return not txn.f:status() or (not lane.grpc and is_held_back(txn))
   end
 
@@ -176,20 +192,22 @@ do
     return false
   end
 
-  -- True if the node is serving other gRPC calls promptly. A move closes the HTTP/2 connection that they share with this one.
+  -- True if the node has recently served other gRPC calls promptly, and has no recent failures. Moving this call to
+  -- another node would close the HTTP/2 connection that those calls share with it.
   local function is_serving_others(txn)
     return date_ms(txn) - (served_at[connection_key(txn)] or 0) < OVERDUE_MS and not is_in_doubt(txn)
   end
 
-  -- Send new streamed calls elsewhere, because they would keep the attempt's HTTP/2 connection from being closed. Do
-  -- nothing and return false while that connection serves other calls.
+  -- Prepare to close the attempt's HTTP/2 connection: send new calls that are too large to retry elsewhere, because
+  -- they would keep it in use. Do nothing and return false if the connection is serving other calls.
   local function prepare_closing(txn)
     if is_serving_others(txn) then return false end
     preference.note_closing(txn)
     return true
   end
 
-  -- True if the attempt's HTTP/2 connection may be closed. That would fail a streamed call, whereas HAProxy retries others.
+  -- True if the attempt's HTTP/2 connection may be closed. It must stay open while a call that is too large to retry
+  -- may be using it, because that call would fail. HAProxy retries all others.
   local function may_close_connection(txn)
     return prepare_closing(txn) and date_ms(txn) >= (streamed_until[connection_key(txn)] or 0)
   end
@@ -199,16 +217,19 @@ do
     local id = guard.home_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION))
     local home = id > 0 and servers.with_id(txn.f:be_name(), id)
     local known = home and home:get_name() or nil
-    -- A trusted node may be the guard's choice only because it has taken the client's last transaction.
+    -- Rely on the guard's record only if it names a third party. It may name a trusted node merely because that has
+    -- taken the client's last transaction.
     if known and not is_trusted(txn, id) then return known end
     return ask_for_own_server(txn, lane) or known
   end
 
   -- Return the server to which an overdue call may move; nil if it must stay. `own` names its client's sticky server.
   local function destination_of(txn, own)
-    -- The preference may have overloaded the node with other clients' calls, and its own clients must not pay for that.
+    -- A call that is already at its client's sticky node moves only if that node has recently failed calls. Other
+    -- clients' `prefer_trusted` calls may have overloaded the node, and its own clients must not suffer from that.
     if own == txn.f:srv_name() then return is_in_doubt(txn) and failover.next_server(txn, true) or nil end
-    -- The sticky node may have pruned the data. But in GraphQL every query counts as historic, even a dry run.
+    -- A read of prunable data normally stays, because the sticky node may have pruned the data. It does leave a node
+    -- with recent failures, because in GraphQL every query counts as such a read, even a dry run.
     if txn:get_var(Var.HISTORIC) and not is_in_doubt(txn) then return end
     local backend, _, tried = txn.f:be_name(), attempts.of(txn)
     if not own or tried[own] or not servers.is_up(txn.f, backend, own) or not can_serve(txn, own) then return end
@@ -217,7 +238,8 @@ do
     end
   end
 
-  -- Wait until an overdue call should leave its node, and direct the retry. Return false if the attempt continues.
+  -- Wait until an overdue call should leave its node, then choose the retry's node and return true. Return false if the
+  -- call stays at its node.
   local function await_move(txn, lane)
     local deadline = move_deadline(txn, lane)
     if not await_response(txn, lane, deadline - SEARCH_MS, is_in_doubt) then return false end
@@ -225,7 +247,8 @@ do
     if not await_response(txn, lane, deadline, is_in_doubt) then return false end
     local server = destination_of(txn, own)
     if not server then return false end
-    -- A very large pool has one lane for all classes. Its two seconds are no reason to take a payment from a healthy node.
+    -- In a very large pool, all classes of calls share the lane in which HAProxy can retry for only two seconds. That
+    -- limit is no reason to move anything but a read, such as a payment, away from a healthy node.
     if lane.hurried and class_of(txn) ~= "read" and not is_in_doubt(txn) then return false end
     local latest = select(2, watched(txn)) + longest_wait(txn)
     if lane.grpc and (not await_response(txn, lane, latest, may_close_connection) or is_serving_others(txn)) then return false end
@@ -240,7 +263,8 @@ do
   core.register_action("nodegate_watch_attempt", { "tcp-res" }, function(txn, ...)
     local current, previous = txn.f:srv_name(), watched(txn)
     if current == previous and not txn:get_var(Var.ABANDONED) then return end
-    -- In some lanes, such as those for gRPC, HAProxy retries after a lost connection without running any rule.
+    -- Record the previous attempt as failed if no rule has done so. In some lanes, such as those for gRPC, HAProxy
+    -- retries after a lost connection without running any rule.
     local _, tried = attempts.of(txn)
     if previous and not tried[previous] then attempts.add(txn, previous, "failed") end
     local lane = referrals.lane_of(...)
@@ -276,7 +300,8 @@ do
     txn:set_var(Var.ABANDONED, reason)
   end, 4)
 
-  -- Return "ok" for a result, the fault for a node's error, and "client" for any other error.
+  -- Classify the response: return "ok" for a result, the name of the fault for a node's error, and "client" for any
+  -- other error.
   local function outcome_of(txn)
     local f = txn.f
     local outcome = guard.classify(txn:get_var(Var.DECISION), f:be_name(), f:status(), f:res_body() or "")
@@ -301,7 +326,7 @@ do
     else
       guard.record_stand_in(timed_request(txn, started))
     end
-    -- A call that is slow here too may just be heavy.
+    -- Do not blame the earlier nodes if the call was slow on this node too, because it may just be heavy.
     if elapsed > math.max(PROMPT_MS, wait_limit // 2) then return end
     local members = core.backends[txn.f:be_name()].servers
     for server, reason in pairs(select(2, attempts.of(txn))) do

@@ -1,10 +1,13 @@
-"""Routes lookups by hash in a pool where some nodes are pruned. This applies to node kinds that are defined in a file,
-and to EVM transactions if the other nodes lack only their index, or while the least-pruned nodes are down.
+"""Routes lookups by hash in a pool where some nodes are pruned.
+
+This always applies to node kinds that are defined in a file. For EVM transactions, it applies if the pruned nodes lack
+only the transaction index, or while the least-pruned nodes are down.
 
 A hash does not reveal its item's age, and most items are recent. So a lookup starts at the client's sticky node, and
 the relay retries a "not found" at a least-pruned node. While the least-pruned nodes are down, pruned nodes still serve
 the items that they keep, but the client gets an error instead of their "not found". A least-pruned node's "not found"
-is not final either while it lags behind a pruned node, which may have given the client the hash."""
+is not final either while it lags behind a pruned node, which may have given the client the hash.
+"""
 
 from __future__ import annotations
 
@@ -58,8 +61,8 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
         is_eligible: Words = ()
         if _has_fallback(gateway, pool):
             can_retry = False
-            # Batches are excluded: the guard does not split these calls off, and the batch's other calls could get
-            # incomplete results. So are calls whose node the relay has chosen, as for a quorum, because nothing would
+            # Batches are not diverted: the guard does not split lookups off, and the batch's other calls could get
+            # incomplete results. Nor are calls whose node the relay has chosen, as for a quorum, because nothing would
             # retry their "not found".
             is_eligible = (*cond(from_guard(Part.BATCH_SIZE), "-m", "int", "eq", 1), *unless_found(Var.PICK))
         # The methods go into a named ACL, because HAProxy limits the number of words in a line.
@@ -81,11 +84,12 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Rules that divert calls for receipts and logs away from the nodes with the longest transaction index, which may
-    be one slow node or a paid backup.
+    """Rules that divert calls for receipts and logs to a fallback lane, away from the nodes with the longest
+    transaction index. Those may be a single slow node or a paid backup.
 
-    The daemon names the fallback lane. Its nodes lack only that index, so only their "not found" must be retried. The
-    calls are diverted if the daemon says so, or while the nodes with the longest index are down.
+    The daemon names the fallback lane in a map. That lane's nodes have all receipts and logs, but a shorter index, so
+    only their "not found" must be retried. Calls are diverted if the daemon has set `FALLBACK_FIRST`, or while the
+    nodes with the longest index are down.
     """
     for pool in gateway.pools:
         lanes = gateway.guarded.lanes(pool)
@@ -114,15 +118,15 @@ def _has_fallback(gateway: GatewaySpec, pool: str) -> bool:
 
 
 def _diverted_from(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
-    """The lanes whose calls HAProxy may divert to this one."""
+    """Return the lanes whose calls HAProxy may divert to `lane`."""
     if lane == HEAVY_LANE and _methods(gateway, pool):
         return _LANES
     return (RECEIPTS_LANE,) if lane == BLOCKS_LANE and _has_fallback(gateway, pool) else ()
 
 
 def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """Rules for a call that HAProxy has diverted from the least-pruned nodes to this lane. They save the original lane
-    for a retry, and write this one into the guard's decision. They must be the lane's first request rules."""
+    """Rules for a call that HAProxy has diverted from the least-pruned nodes to `lane`. They save the original lane for
+    a retry, and write `lane` into the guard's decision. They must be the lane's first request rules."""
     if not (origins := _diverted_from(gateway, pool, lane)):
         return
     has_left = cond(from_guard(Part.LANE), "-m", "str", *origins)
@@ -132,14 +136,14 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]
 
 
 def _may_have_longer_index(gateway: GatewaySpec, pool: str, lane: str) -> bool:
-    """Whether a node outside this lane may have a longer transaction index. That never holds for the main lane: lookups
-    leave it as soon as the pool's nodes differ in their blocks."""
+    """Whether a node outside `lane` may have a longer transaction index than the lane's nodes. That never holds for the
+    main lane, because lookups use another lane as soon as the pool's nodes keep different ranges of blocks."""
     return lane != MAIN_LANE and _has_fallback(gateway, pool)
 
 
 def lookup_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """Rules that mark a lookup if a node with fewer blocks has a longer index. They must follow the rule that sets
-    `Var.LOOKUPS`."""
+    """Rules that flag a lookup by hash if some node has a longer transaction index than the nodes that keep the most
+    blocks. The relay then reviews a "not found". They must follow the rule that sets `Var.LOOKUPS`."""
     if _may_have_longer_index(gateway, pool, lane):
         entry = f"str({pool}{LONGER_INDEXES}),map_str({map_reference(HOLDINGS)})"
         yield set_var(Var.LONGER_INDEXES, entry, *if_found(Var.LOOKUPS))

@@ -55,7 +55,7 @@ do
 
   -- Create a collector for the servers that are described to the relay. Return an empty list, an empty table of flags
   -- by server name, and a function `add(id, name)` that enters a server in both. The flags are `u` (up), `t` (trusted),
-  -- `l` (has lost the preference) and `k` (has `block`).
+  -- `l` (gets no `prefer_trusted` calls, after failures) and `k` (has `block`).
   local function server_list(f, query, block)
     local list, flags = {}, {}
     local function add(id, name)

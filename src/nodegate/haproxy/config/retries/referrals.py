@@ -96,6 +96,7 @@ def admission_line() -> Words:
 
 
 def record_line() -> Words:
-    """The rule in the frontend `reads` that serves the guard's snapshot of the nodes to the relay."""
+    """The rule with which the frontend `reads` responds to the relay's queries about nodes: which are up, and which
+    blocks they have (`record.lua`)."""
     is_query = (*cond("path", RECORD_PATH), *cond(f"req.hdr({REFERRAL})", "-m", "found"))
     return words("http-request", "use-service", "lua.nodegate_record", "if", *is_query)

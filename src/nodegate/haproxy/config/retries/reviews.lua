@@ -4,14 +4,17 @@
 -- has the rules, and referrals.lua explains LANE.
 --
 --   ${NODEGATE_LOOKUPS}              a sample: the value for txn.lookups, if the request is a lookup or a write
---   ${NODEGATE_FOUND_ELSEWHERE}      a sample: absent if the native binding knows no better node for the lookup
---   ${NODEGATE_INSPECTED}            a sample: present if the native binding has found no fault in the response
---   lua.nodegate_review CHECK LANE   an action on a response, while HAProxy can still retry
---   lua.nodegate_correct_status      an action on a response with a client error's status: gives a result the status
---                                    200
---   lua.nodegate_finish LANE         an action on the last response, if it is not the first or is still in doubt
---   lua.nodegate_resend LANE         an action on the second trip's report of a failed connection
---   lua.nodegate_confirm LANE        an action on the response to a resent transaction
+--   ${NODEGATE_FOUND_ELSEWHERE}      a sample: absent if the guard's native converter knows no better node for the
+--                                    lookup
+--   ${NODEGATE_INSPECTED}            a sample: present if the guard's native converter has found no fault in the
+--                                    response
+--   lua.nodegate_review CHECK LANE   an action: runs CHECK on a response, while HAProxy can still retry
+--   lua.nodegate_correct_status      an action: changes a 4xx status to 200 if the body has a JSON-RPC result
+--   lua.nodegate_finish LANE         an action on the last response, after a retry or an unfinished check: completes
+--                                    the checks, and carries out the relay's instruction
+--   lua.nodegate_resend LANE         an action: has the relay resend a request if the internal frontend that rewrites
+--                                    requests could not connect to the node
+--   lua.nodegate_confirm LANE        an action: turns "already known" for a resent transaction into a success
 
 guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
 guard.setenv("NODEGATE_LOOKUPS", native and "var(" .. Var.DECISION .. "),nodegate_lookups" or "lua.nodegate_lookups")
@@ -72,7 +75,8 @@ do
     end
   end
 
-  -- Whether a node with fewer blocks may find a transaction that the responding node has not.
+  -- Whether the responding node may have missed an old transaction that another node would find, because that node has
+  -- a longer transaction index, although it keeps fewer blocks.
   local function may_be_unindexed(txn, found) return found.may_be_old and txn:get_var(Var.LONGER_INDEXES) ~= nil end
 
   function checks.lookup(txn)
@@ -110,10 +114,12 @@ do
 
   function checks.elsewhere(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "elsewhere" } end
 
-  -- The node has not carried the call out, so even one that is not idempotent may go to another.
+  -- The check for a response which says that the node is not ready. The node has not executed the call, so even a call
+  -- that is not idempotent may be retried on another node.
   function checks.unready() return { cause = "fault", fault = "elsewhere", is_repeatable = true } end
 
-  -- A trusted node's rate limit or timeout must not reach a client that only the preference has sent there.
+  -- Check whether a trusted node has declined the call, as for a rate limit or timeout. That error must not reach a
+  -- client whose call went there only because of `prefer_trusted`.
   function checks.declined(txn)
     if not txn:get_var(Var.DIVERTED) or not failover.is_repeatable(txn) or not is_trusted(txn, txn.f:srv_id()) then return end
     local fault = has_third_parties(txn) and preference.fault_of(txn)
@@ -160,7 +166,8 @@ do
     return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
   end
 
-  -- Retry at a trusted one of the least-pruned servers (`oldest`), or else refuse the response.
+  -- Return the instruction to retry on an untried, trusted server among the least-pruned ones (`oldest`). If there is
+  -- none, or HAProxy cannot retry, return the instruction to refuse the response.
   local function retry_at_oldest(txn, referral, oldest)
     local _, tried = attempts.of(txn)
     for _, server in ipairs(referral.can_retry and oldest or {}) do
@@ -179,8 +186,9 @@ do
     return retry_at_oldest(txn, referral, servers.balanced("pool_" .. referral.pool .. ":history"))
   end
 
-  -- Handle the "not found" of a lookup that has left the least-pruned nodes' lane, while the relay is unavailable. It
-  -- counts only if it comes from one of those nodes, and no other node may be ahead.
+  -- Decide on the "not found" of a lookup that was diverted from the least-pruned nodes' lane, while the relay is
+  -- unavailable. The response is accepted only if it comes from a trusted least-pruned node, and no other node may be
+  -- ahead.
   local function old_item_without_relay(txn, referral)
     local oldest = servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":" .. txn:get_var(Var.HISTORY_LANE))
     for _, server in ipairs(referral.alternatives == "" and oldest or {}) do
@@ -233,7 +241,7 @@ do
     -- Refuse a "not found" that should have been retried at another node, but arrived so late that HAProxy no longer
     -- has the request.
     local is_unconfirmed_miss = is_miss and untried and #attempts.of(txn) < lane.retries
-    -- A write's error reaches its client even from a node that lags.
+    -- A transaction's response is never refused as stale, so its error reaches the client even from a lagging node.
     local is_stale = cause == "older" and not txn:get_var(Var.TRANSACTION)
     local may_be_wrong = is_stale or cause == "range" or is_unconfirmed_miss
     if not may_be_wrong then return { action = "proceed" } end
@@ -422,13 +430,15 @@ do
     end_with(txn, instruction.refusal and error_reply(txn, instruction.refusal) or node_reply(txn, instruction))
   end, 4)
 
-  -- Have the relay send a request to another node, although it is not repeatable: its own node has not received it.
+  -- Have the relay send a request to another node after the connection to the first has failed. That is safe even
+  -- though the request is not idempotent, because the first node has not received it.
   core.register_action("nodegate_resend", { "http-res" }, function(txn, ...)
     if failover.is_repeatable(txn) or txn:get_var(Var.HAS_EXECUTOR) or txn:get_var(Var.PINNED) then return end
     local referral = { cause = "unreached", server = txn.f:srv_name(), is_repeatable = true }
     local instruction = refer_response(txn, referrals.lane_of(...), referral)
     if not instruction or instruction.action == "proceed" then return end
-    -- The next node may have received the request, so its client must get a 502 instead of a 503.
+    -- The relay has got no response, but the next node may have received the request. So the client must get a 502,
+    -- instead of the 503 for a request that reached no node.
     if instruction.action ~= "respond" then return act.DENY end
     txn:set_var(Var.TRIED, instruction.tried)
     end_with(txn, node_reply(txn, instruction))

@@ -131,8 +131,8 @@ do
     return id_lists[backend].ids
   end
 
-  -- By HAProxy branch, the first patch release that places a server on the hash ring by its plain id. Earlier ones,
-  -- such as Debian 13's, apply Bob Jenkins' integer hash to the id.
+  -- By HAProxy branch, the first patch release that places a server on the hash ring by its plain id. Earlier releases,
+  -- such as the one in Debian 13, apply Bob Jenkins' integer hash to the id.
   local FIRST_PLAIN_PATCH = { ["3.0"] = 13, ["3.1"] = 10, ["3.2"] = 7 }
   -- Return the SDBM hash that a key must have to fall on the server's first point of HAProxy's hash ring.
   local function ring_position(id)

@@ -16,8 +16,8 @@ METHODS_PER_LINE = 30
 """Maximum method names in one rule, because a configuration line has at most `syntax.MAX_WORDS` words."""
 
 MAX_EMPTY_LIST_BYTES = 512
-"""The largest response that may be an empty list of blobs. The relay inspects those up to this size, because they may
-be compressed."""
+"""The size limit for a response that may be an empty list of blobs. The relay inspects all responses up to this size,
+because they may be compressed."""
 
 
 def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
