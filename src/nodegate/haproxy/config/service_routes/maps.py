@@ -200,7 +200,8 @@ class _MapBuilder:
             self.services.setdefault(f"{prefix}{host}{path}", self._value(route))
 
     def _add_patterns(self, host: str, routes: list[PlacedRoute], prefix: str, *, whole: bool) -> None:
-        """Add routes as regular expressions, in order: the first match wins."""
+        """Add a host's routes to the map of regular expressions, in order: the first match wins. If `whole` is set, a
+        route's path is a glob that must match the whole request path; otherwise it is a prefix."""
         host_regex = to_regex(host, IN_HOST) if is_glob_host(host, self.rules) else re.escape(host)
         for route in routes:
             if whole:
