@@ -1,5 +1,6 @@
-//! Cache admission for state reads. Most are unique, such as one account's balance, and caching one costs a quarter
-//! more CPU than forwarding it. So a call is cacheable only from its second sighting on, like TinyLFU's doorkeeper.
+//! Decides which state reads, such as a request for an account's balance, may enter the head cache. Most are never
+//! repeated, and caching a call costs a quarter more CPU than forwarding it. So a call is cacheable only when it is
+//! repeated, as with the doorkeeper filter of the TinyLFU cache algorithm.
 
 const std = @import("std");
 const max_call_bytes = @import("keys.zig").max_call_bytes;

@@ -2,12 +2,13 @@
 ---------------------------------------------------------------------------------------------------------
 -- The response cache's Lua binding, appended to guard.lua. config/caching/cache.py has the HAProxy rules that use it.
 --
---   ${NODEGATE_CACHE_LOOKUP}    a sample: the cache's action for the current request, see lookup.zig
---   ${NODEGATE_CACHE_SPLIT}     the cached calls of the current batch, if it should be split
---   ${NODEGATE_CACHE_STORE}     an empty sample that caches the current response
---   lua.nodegate_cache_end      a converter for STATUS|MISS_LINE: the request ended without a cacheable response
---   lua.nodegate_logged         a converter from an action and a decision to the decision logged for a cache hit
---   lua.nodegate_cache_wait     an action: waits until the leader of coalesced calls has a response or is gone
+--   ${NODEGATE_CACHE_LOOKUP}    a sample: whether to serve, hold or forward the current request (see lookup.zig)
+--   ${NODEGATE_CACHE_SPLIT}     a sample: which calls of the current batch are cached, if it should be split
+--   ${NODEGATE_CACHE_STORE}     an empty sample; evaluating it caches the current response
+--   lua.nodegate_cache_end      a converter that reports a request's end without a cacheable response. Its input is
+--                               STATUS|MISS_LINE: the HTTP status and the output of the request's cache lookup
+--   lua.nodegate_logged         a converter that rewrites the access log fields of the guard's decision for a cache hit
+--   lua.nodegate_cache_wait     an action: waits until an identical request in flight has a response or is gone
 --   lua.nodegate_cache_deliver  a service that sends a large or compressed cache hit
 --   lua.nodegate_fill           a filter that caches a response which exceeds HAProxy's buffer, as it streams by
 
@@ -50,8 +51,8 @@ local function end_uncached(txn)
   txn:set_var(Var.CACHE, "")
 end
 
--- The stick table that tracks the requests in flight for whose responses identical requests may wait. counters.py
--- defines it.
+-- The stick table that tracks the requests which have gone to a node on behalf of identical, waiting requests.
+-- counters.py defines the table.
 local FIRST_TABLE = "st_first"
 local MAX_PAUSE_MS = 10
 -- The most milliseconds that identical requests wait while the first request's client reads a large response.

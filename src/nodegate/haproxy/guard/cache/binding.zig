@@ -248,8 +248,9 @@ fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
     return 0;
 }
 
-/// set_epoch(POOL, NUMBER, FIRST_HEIGHT, UNTIL, ALLOWS_CHANGING): set a pool's current epoch. UNTIL is a Unix time in
-/// ms. `Epoch` in `epochs.zig` explains the arguments.
+/// set_epoch(POOL, NUMBER, FIRST_HEIGHT, UNTIL, ALLOWS_CHANGING): give the cache the current epoch of a pool's chain,
+/// for results that are cached within one epoch. UNTIL is a Unix time in ms. `Epoch` in `epochs.zig` explains the
+/// arguments.
 fn luaSetEpoch(lua: *Lua) callconv(.c) c_int {
     _ = executeShort(.{ .set_epoch = .{ .pool = toString(lua, 1), .epoch = .{
         .number = api.toUnsigned(lua, 2),

@@ -12,8 +12,8 @@ const max_pending = 50_000;
 /// - `started`: when the request became the leader.
 pub const Leader = struct { ticket: u64, started: Stamp };
 pub const Role = struct { leader: Leader, is_leader: bool };
-/// A placeholder for the serial number of the one request that goes to a node on behalf of identical ones. It means
-/// that no request has this role at present, so the next waiting request that checks takes it over.
+/// A placeholder for the serial number of the leader, the request that goes to a node on behalf of identical ones. It
+/// means that there is no leader at present, so the next waiting request that checks becomes the leader.
 const vacant = 0;
 
 pub const Coalescer = struct {
@@ -34,8 +34,9 @@ pub const Coalescer = struct {
             const has_leader = leader.ticket != vacant and leader.ticket != gone;
             if (has_leader) return .{ .leader = leader.*, .is_leader = false };
         }
-        // The request that goes to a node for a group of identical calls gets a new serial number. If it replaces a
-        // slow request that ends later, the number keeps that end from releasing the waiting requests.
+        // Each leader (the request that goes to a node for a group of identical calls) gets a new serial number. A slow
+        // leader that has been replaced may still finish. Its number is then outdated, so it does not release the
+        // requests that wait for the new leader.
         self.last_ticket += 1;
         leader.* = .{ .ticket = self.last_ticket, .started = now };
         return .{ .leader = leader.*, .is_leader = true };

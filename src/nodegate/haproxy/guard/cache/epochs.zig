@@ -1,14 +1,15 @@
-//! Caching for an epoch: results that outlive the head, such as IOTA's gas price, but never the chain's epoch.
+//! Caches results that stay valid across blocks, but only within one epoch of the chain, such as IOTA's gas price.
 //!
-//! An epoch cannot end before it is due, so the cache need not be notified of its end: it stops at that time,
-//! and resumes when the daemon reports the next epoch. See docs/decisions/caching.md. Times are in ms.
+//! An epoch cannot end before its scheduled time, so the cache need not be notified of the end. It stops serving these
+//! results at that time, and resumes when the daemon reports the next epoch. See docs/decisions/caching.md. Times are
+//! in ms.
 
 const node_heights = @import("../chain/node_heights.zig");
 const Read = @import("../chain/floors.zig").Read;
 
-/// How a method's result depends on the epoch.
+/// How a method's result depends on the chain's current epoch.
 pub const Dependence = enum {
-    /// The method is not cached for an epoch.
+    /// The method's results are not cached per epoch, so the epoch is irrelevant to them.
     none,
     /// Only a new epoch can change the result.
     constant,
@@ -16,16 +17,17 @@ pub const Dependence = enum {
     changing,
 };
 
-/// How many blocks a node with several backends must be into an epoch before its results are cached. Until then, a
-/// lagging backend may still return those of the previous epoch.
+/// How many blocks a node with several backends behind its address must be into an epoch before its results are cached
+/// for that epoch. Until then, a lagging backend may still return the previous epoch's results.
 const backend_lag_blocks = 300;
 
 /// A pool's current epoch, as the daemon last reported it.
 pub const Epoch = extern struct {
     number: u64 = 0,
-    /// A node that has this block is in the epoch.
+    /// The height from which a node is known to have entered this epoch.
     first_height: u64 = 0,
-    /// When the epoch may end. Nothing is cached or served from then on.
+    /// The time, in ms, from which the epoch may end. Results that depend on the epoch are then neither cached nor
+    /// served from the cache.
     until: i64 = 0,
     /// The pool's settings allow caching results that change within an epoch.
     allows_changing: bool = false,
@@ -35,7 +37,8 @@ pub const Epoch = extern struct {
         return now < self.until and (dependence != .changing or self.allows_changing);
     }
 
-    /// The height that the node of `read` had when that request started; null unless it was in this epoch by then.
+    /// Return the height that the node which served the request `read` had when the request started. Return null if the
+    /// node is not known to have entered this epoch by then.
     pub fn heightAt(self: Epoch, pool_name: []const u8, read: Read) ?u64 {
         defer node_heights.unlock();
         const pool = node_heights.lock(pool_name) orelse return null;

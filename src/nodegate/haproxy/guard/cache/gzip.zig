@@ -18,7 +18,8 @@ const spare_bytes = 512;
 /// The header of a deflate block that is neither compressed nor final.
 const stored_block = 0;
 const empty_final_block = "\x03\x00";
-/// The generator polynomial of CRC-32. As in all polynomials of this file, the highest bit is x^0.
+/// The generator polynomial of CRC-32. All polynomials in this file are bit-reversed: the highest bit is the
+/// coefficient of x^0.
 const generator_polynomial = 0xEDB88320;
 
 /// True if these request headers accept gzip.

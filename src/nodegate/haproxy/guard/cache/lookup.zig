@@ -1,15 +1,15 @@
-//! Cache lookup and insertion for HAProxy's rules (config/caching/cache.py). A lookup returns a string that starts
-//! with a five-character action:
+//! Cache lookup and insertion for HAProxy's rules (config/caching/cache.py). A lookup returns a string that starts with
+//! a five-character action:
 //!
-//!   hit--|BODY   serve this response; `@ID|BYTES|ENCODING` instead of a body names a delivery (`delivery.zig`)
-//!   stale|BODY   serve it while another request refreshes the entry
-//!   first|…      forward to a node, as the leader of coalesced calls
-//!   later|…      wait for the leader
-//!   alone|…      forward without coalescing
+//!   hit--|BODY   serve BODY; for a response that is sent in chunks, BODY is `@ID|BYTES|ENCODING` (`delivery.zig`)
+//!   stale|BODY   serve BODY while another request refreshes the entry
+//!   first|…      forward to a node, while identical requests wait for the response
+//!   later|…      wait for the response to an identical request
+//!   alone|…      forward without letting identical requests wait
 //!   own--|…      forward and do not cache, but learn a new head from the response
 //!
-//! The last four are miss lines (`miss.zig`), which HAProxy passes back to `poll`, `storeResponse` and `finish`. Times
-//! are in ms.
+//! The last four strings are *miss lines*: they also hold the request's state (`miss.zig`). HAProxy passes them back to
+//! `poll`, `storeResponse` and `finish`. Times are in ms.
 
 const std = @import("std");
 const json = @import("../validation/json.zig");
@@ -48,10 +48,11 @@ const max_inline_bytes = 8 * 1024;
 /// Space in HAProxy's buffer for a response's headers.
 const header_bytes = 1024;
 pub const max_output_bytes = 32 * 1024;
-/// The most ms that a call which is cached for an epoch waits for an identical one. That one may be at another client's
-/// node, whose slowness must not hold everybody up.
+/// The longest time, in ms, that a call waits for an identical call in flight, if the method's results are cached per
+/// chain epoch. The awaited call may be at another client's node, and one slow node must not delay all clients.
 const max_epoch_wait_ms = 1000;
-/// An entry for an epoch is refreshed in the last fifth of its TTL, while it still serves all other requests.
+/// An entry that is cached per chain epoch is refreshed in the last `1 / refresh_divisor` of its TTL. One request
+/// fetches the new result, while the old entry still serves all others.
 const refresh_divisor = 5;
 
 /// The size limit in bytes for a cache lookup's output, which must fit into an HAProxy buffer.
@@ -110,8 +111,8 @@ fn sharedStateOf(name: []const u8) struct { u64, bool } {
 }
 
 /// True if all clients share this call's cache entry, and may wait for each other's identical requests, whichever node
-/// they stick to. That needs a result that outlives the head, and a pool without third parties, which could forge or
-/// delay the result.
+/// they stick to. The result must stay valid when a new block arrives. The pool must also have no third parties, since
+/// they could forge or delay the result.
 fn isShared(pool: *const storage.Pool, call: *const keys.Call) bool {
     return call.method.outlivesHead() and !pool.has_third_parties;
 }
@@ -245,8 +246,11 @@ pub const Cache = struct {
         try self.writeMiss(store, &miss, request, text, out);
     }
 
-    /// False if the call is cached for an epoch, but not now or not for this client. A client's own transaction may
-    /// have changed a result that changes within an epoch.
+    /// True unless the chain's epoch rules out using the cache for this call. Only methods that are cached per epoch
+    /// are affected: the epoch must still be running, and the pool's settings must allow caching the method.
+    ///
+    /// If the result can also change within an epoch, a client that has just sent a transaction bypasses the cache,
+    /// because its transaction may have changed the result.
     fn fitsEpoch(self: *const Cache, pool: *const storage.Pool, requester: *const Requester, call: keys.Call) bool {
         const dependence = call.method.epoch;
         if (dependence == .none) return true;
@@ -490,8 +494,9 @@ pub const Cache = struct {
         }
         for (request.calls, entries) |call, entry| {
             if (entry.ends_with_epoch) {
-                // The client has now seen this epoch, so a node that is still in the previous one must not serve it. A
-                // third party's entry needs no such record, because its clients stay with that node.
+                // The cached result belongs to the chain's current epoch. So the epoch's first block is recorded as
+                // seen by the client, which keeps nodes in the previous epoch from serving that client. A third party's
+                // entry needs no such record, because the clients that get it stay with that node.
                 if (!pool.trust.includes(entry.read.node)) continue;
                 client.floor.advance(pool, .{ .block = .{ .height = epoch.first_height }, .at = entry.read.ended });
                 continue;
@@ -655,8 +660,8 @@ pub const Cache = struct {
         try store.put(limits, try keyOf(pool, miss, call, miss.scope), blob, validity);
     }
 
-    /// Set the times of an entry that is cached for an epoch. Return false if it must not be stored, because its result
-    /// may be from another epoch or is too old already.
+    /// Limit the lifetime of a new cache entry to its TTL and to the chain's current epoch. Return false if the entry
+    /// must not be stored, because its result may be from another epoch or has already expired.
     fn limitToEpoch(
         self: *const Cache,
         validity: *storage.Validity,
@@ -666,7 +671,8 @@ pub const Cache = struct {
     ) bool {
         if (!pool.epoch.covers(call.method.epoch, self.now)) return false;
         const height = pool.epoch.heightAt(miss.pool, validity.read) orelse return false;
-        // The TTL bounds the result's age, so it includes the request's duration and the node's lag.
+        // The TTL limits how old the data may be, not just how long it is cached. So the TTL starts when the request
+        // arrived, and is shortened by the time that the node lags behind the pool's head.
         const lag_ms = std.math.lossyCast(i64, miss.head -| height) *| pool.state.block_ms;
         const ttl_ms = call.method.cache * 1000;
         const expires = @as(i64, @bitCast(miss.at)) +| ttl_ms -| lag_ms;

@@ -100,7 +100,8 @@ pub const Response = struct {
         return if (version.?.is("2.0")) .version_2 else null;
     }
 
-    /// The part of a successful response to cache: everything except the JSON-RPC envelope.
+    /// Return the part of one call's response to cache: the `result` for JSON-RPC, and otherwise the whole response.
+    /// Return null if the response is uncacheable, such as an error or a null result.
     pub fn successfulResult(self: *const Response, item: *const Value) ?*const Value {
         const document = self.document;
         switch (self.policy.form) {

@@ -145,11 +145,12 @@ pub const Validity = struct {
     /// The time, in ms, until which the expired entry may be served while another request refreshes it.
     stale_until: i64,
     envelope: Envelope,
-    /// The entry is valid only in the pool's current epoch.
+    /// The entry is valid only until the chain's current epoch ends.
     ends_with_epoch: bool = false,
 
     fn isNewerThan(self: *const Validity, other: *const Validity) bool {
-        // A later request may have gone to a node that is behind, whose result expires sooner.
+        // Entries that are cached per chain epoch are compared by expiry time, not by request time. The later request
+        // may have gone to a lagging node, whose result is older and so expires sooner.
         if (self.ends_with_epoch and other.ends_with_epoch) return self.stale_until > other.stale_until;
         if (self.head != other.head) return self.head > other.head;
         return self.read.started > other.read.started;
@@ -218,7 +219,8 @@ pub const Store = struct {
         self.sweep(now);
     }
 
-    /// Store a pool's epoch, as sent by the daemon. Another epoch than before removes the entries of that one.
+    /// Store the current epoch of a pool's chain, as sent by the daemon. If the epoch has changed, remove the cache
+    /// entries that were valid only in the previous one.
     pub fn setEpoch(self: *Store, name: []const u8, epoch: Epoch) void {
         const pool = self.pools.getPtr(name) orelse return;
         const previous = pool.epoch;
@@ -411,8 +413,8 @@ pub const Store = struct {
             self.remove(entry);
             count += 1;
         }
-        // A purge of the whole cache is counted, because entries are valid only under the count at which their request
-        // arrived. This keeps responses that are still in flight from being served from the cache afterwards.
+        // Each purge of the whole cache raises a counter, and an entry is valid only if that counter has not changed
+        // since its request arrived. So responses that are in flight during the purge are never served from the cache.
         if (method.len == 0 and text.len == 0) self.full_purges += 1;
         if (is_fuzzing) self.verifyAccounting();
         return count;
