@@ -166,8 +166,8 @@ pub const History = struct {
         return self.reorg_at > at and self.dropped_height >= height;
     }
 
-    /// True if, before the time `at`, the guard already expected the node to lose its block at `height`, as it did in
-    /// its last reorg.
+    /// True if the node's last reorg was no surprise for its block at `height`: before the time `at`, the guard already
+    /// expected the node to lose that block.
     ///
     /// For example, all nodes go back from block 105 to 100. The guard notices this on one node at once, and on this
     /// node only at its next probe. The second observation must not count as a new reorg.

@@ -17,7 +17,7 @@ const max_rivals = 5;
 /// The competing blocks at one height.
 const Rivals = struct {
     height: u64 = 0,
-    /// The blocks' hashes, the last to appear first. Unused slots are 0.
+    /// The hashes of the competing blocks, starting with the most recently discovered one. Unused slots are 0.
     hashes: [max_rivals]u64 = @splat(0),
     /// For each competing block, whether some node has dropped it in a reorg. True for unused slots.
     is_replaced: [max_rivals]bool = @splat(true),

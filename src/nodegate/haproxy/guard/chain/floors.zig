@@ -155,8 +155,11 @@ pub const Floor = struct {
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
         // A head below the newest block that the client has seen is normally ignored, since the responding node may
         // just lag. But if this node once had the client's block, the chain has become shorter, and the lower head
-        // replaces that block. The node may also have dropped only an older block of that height, before the chain grew
-        // again. So while the node that supplied the client's block can be asked, only its head decides.
+        // replaces that block.
+        //
+        // This inference can be wrong: the node may have dropped only an older block of that height, before the chain
+        // grew again. So while the node that supplied the client's block is reachable, only that node's head can lower
+        // the client's block.
         const is_lower_branch = head.height < self.block.height and !pool.branches.hasLost(head);
         const can_ask_source = self.node != 0 and self.hasLiveSource(pool, now);
         const has_gone_back = is_lower_branch and !can_ask_source and self.isLeftBy(pool, read.node);
@@ -202,10 +205,10 @@ pub const Floor = struct {
         if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
             // Only a head that was observed after a response is an upper bound on the block that the response reflects.
             verify(head.at > read.ended);
-            // The guard stores a time with the newest block that a client has seen, and accepts all later responses
-            // from that block's node. Normally this is when `read` ended. But `read` may be an old cached response,
-            // from before the node had caught up with the client. In that case the time is moved to when the node first
-            // had `head`.
+            // The newest block that a client has seen is stored with its node and a time, after which all responses
+            // from that node are accepted. The time is normally the end of the request `read`. But `read` may be an old
+            // cached response, from before the node had caught up with the client. The time is then moved forward to
+            // when the node first had `head`.
             var closed = read;
             if (!self.allows(pool, .{ .node = read.node, .started = read.ended +| 1 }, null, now)) {
                 closed.ended = @max(read.ended, head.since);
@@ -328,8 +331,8 @@ pub const Floor = struct {
         return grown >= std.math.clamp(live, 1, 2) and self.hasGrownAbove(reader, possible_end, read.started);
     }
 
-    /// True if a node had passed a given height by a given time, and had also gained a block since the client was shown
-    /// the newest block that it knows. A stalled node thus never qualifies.
+    /// True if, at the time `at`, `node` was above `height` and had gained a block since the client received its newest
+    /// block. A stalled node thus never qualifies.
     fn hasGrownAbove(self: Floor, node: *const Node, height: u64, at: Stamp) bool {
         return node.history.highest(at).height > @max(height, node.history.highest(self.at).height);
     }
@@ -517,9 +520,10 @@ pub const Client = struct {
 
     /// Record a block from a subscription as seen by the client.
     ///
-    /// A reorg (`is_reorg`) may bring a lower block than the client has seen. Either the chain has become shorter, or
-    /// the announcing node is late with an old reorg. The next head of the node that supplied the higher block shows
-    /// which, so it counts as seen instead of that block. If no single node did, the announcing node's head decides.
+    /// A reorg (`is_reorg`) may announce a lower block than the client has seen. Either the chain has become shorter,
+    /// or the announcing node is late with an old reorg. To tell these apart, the guard waits for the next head of the
+    /// node that supplied the higher block, and records that head as seen in place of the block. If no single node
+    /// supplied the block, the announcing node's next head is used.
     pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
         // If the chain has gone back below the block that the subscriber receives, no node may have that block, so the
         // client must not require it. The highest node's next head counts as seen instead.
@@ -529,7 +533,8 @@ pub const Client = struct {
         const is_lower = announced.block.height < self.floor.block.height;
         if (is_reorg and is_lower and announced.node != 0) {
             const source = pool.byId(self.floor.node);
-            // The higher block cannot stay: its node may have gone back even below the announced one.
+            // The client has seen a higher block than this reorg announces. That block must be forgotten, because the
+            // node that supplied it may have gone back even below the announced block.
             if (source != null) self.floor = .{};
             self.addOpenRead(pool, .{ .node = if (source) |node| node.id else announced.node, .ended = announced.at });
         }

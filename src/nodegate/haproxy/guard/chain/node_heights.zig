@@ -713,7 +713,8 @@ pub fn client(pool: *Pool, key: u64, now: i64) *floors.Client {
     return found;
 }
 
-/// Whether the server with this id is trusted. With the id 0, whether all are.
+/// True if the server `id` is a trusted node of the pool `name`. For the id 0, true if all the pool's nodes are
+/// trusted.
 pub fn isTrusted(name: []const u8, id: u64) bool {
     defer unlock();
     return (lock(name) orelse return false).trust.includes(id);
@@ -823,8 +824,9 @@ fn listNodes(pool: *Pool, records: *std.mem.SplitIterator(u8, .scalar), now: i64
     }
 }
 
-/// Apply the heads that the daemon's probes have found, in the format of `nodegate.haproxy.runtime.node_heights`.
-/// Adding `offset` to a time since the epoch gives the monotonic time.
+/// Record the heads that the daemon's probes have found on the nodes of the pool `name`.
+/// `nodegate.haproxy.runtime.node_heights` defines the format of `text`. Its times are Unix times, to which `offset` is
+/// added to get monotonic times.
 pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset: i64, now: i64) error{Invalid}!void {
     defer unlock();
     const pool = lock(name) orelse return;
@@ -889,7 +891,7 @@ pub fn isOutdated(name: []const u8, id: u64, block: Block, is_reorg: bool) bool 
     return !is_reorg and node.history.blockAt(block.height).conflictsWith(block);
 }
 
-/// Record that the server with this id has replaced its blocks from `block` on.
+/// Record a reorg on the server `id`: the node has replaced its blocks from the height of `block` on.
 pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
     defer unlock();
     const pool = lock(name) orelse return;

@@ -92,8 +92,8 @@ fn hasName(node: *const Node, name: []const u8) bool {
     return std.mem.eql(u8, node.name(), name);
 }
 
-/// Scratch space for the nodes from which one is chosen at random, protected by the lock of `shared.zig`. It is global,
-/// because an array on the stack or per thread would be initialised in full.
+/// Scratch space for the candidates of a random choice among nodes, protected by the lock of `shared.zig`. The array is
+/// global, because a stack or thread-local array would be initialised in full.
 var candidates: [max_nodes]*Node = undefined;
 
 pub const NodeTable = struct {
