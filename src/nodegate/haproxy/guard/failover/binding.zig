@@ -133,7 +133,7 @@ const Response = struct {
     }
 };
 
-/// The pool of a lane's backend, `pool_POOL` or `pool_POOL:LANE`.
+/// Extract the pool's name from the name of an HAProxy backend, which is `pool_POOL` or `pool_POOL:LANE`.
 pub fn poolOf(backend: []const u8) []const u8 {
     return std.mem.sliceTo(backend["pool_".len..], ':');
 }
@@ -300,8 +300,8 @@ pub fn register() !void {
 /// a success or the client's mistake. It yields none if the node may be at fault, so that HAProxy's rules consider a
 /// retry, or while more of the body is needed.
 ///
-/// The guard's decision is read into one of HAProxy's two alternating scratch buffers. It stays valid without a copy,
-/// because only the fetch of the body takes another.
+/// The guard's decision on the request is read into one of HAProxy's two alternating scratch buffers. The decision
+/// needs no copy: of the later fetches, only that of the body uses a scratch buffer, and it gets the other one.
 fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
     const decision = haproxy.variable(sample, contract.variables.decision) orelse return 1;

@@ -265,7 +265,8 @@ noinline fn readError(table: Table, status: i64, failure: []const u8) Reading {
     const is_account_limit = class == .@"rate-limit" or class == .plan;
     const is_about_call = is_specific and (class == .client or class == .@"range-limit" or class == .@"result-limit");
     const is_unforgeable = status == too_many_requests or (is_specific and match.?.entry.hasCodeOrStatus());
-    // An error is never a success, or the failover would pass a node's fault on as a result.
+    // No class of error may map to the outcome `ok`. Otherwise the failover would forward a node's fault to the client
+    // as a result.
     assert(outcomeOf(class) != .ok);
     return .{
         .outcome = if (isRefusal(status) and !is_about_call) .refused else outcomeOf(class),
@@ -277,8 +278,8 @@ noinline fn readError(table: Table, status: i64, failure: []const u8) Reading {
     };
 }
 
-/// The outcome of a call whose error has this class. A rate limit counts as the client's problem, because an own node
-/// sees the client's address and limits only that client.
+/// Return the outcome of a call whose error has this class. A rate limit counts as the client's problem, because a node
+/// that the operator runs sees the client's address, and limits only that client.
 fn outcomeOf(class: Class) Outcome {
     return switch (class) {
         .missing => .missing,

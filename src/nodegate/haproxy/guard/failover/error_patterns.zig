@@ -1,4 +1,4 @@
-//! Describes a node's error that the error table has no entry for, as a pattern that an operator can add to it. Pure.
+//! Turns an unrecognised node error into a pattern, which an operator can add to the policy's error table. Pure.
 
 const std = @import("std");
 const classify = @import("classify.zig");

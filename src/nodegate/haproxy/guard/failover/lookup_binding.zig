@@ -142,9 +142,9 @@ const ResponseReader = struct {
     }
 };
 
-/// Read-your-writes: mark the hash of an EVM transaction that was just sent as new. A call for an unknown hash may be
-/// sent to the nodes that keep old receipts, which need not include the node that took the transaction. A call for a
-/// hash that is marked as new is not.
+/// Read-your-writes: mark the hash of the EVM transaction in `response`, which a client has just sent, as new. This
+/// keeps calls for the hash from being routed to the nodes that keep old receipts, as calls for unknown hashes may be.
+/// Those nodes need not include the one that took the transaction.
 fn markAsNew(pool: []const u8, response: []const u8) void {
     _, const result = std.mem.cut(u8, response, "\"result\"") orelse return;
     _, const hash = std.mem.cut(u8, result, "\"0x") orelse return;
@@ -170,8 +170,8 @@ pub fn register() !void {
 /// `txn.lookups`, so that the guard can check the response for missing ones. The input is the guard's decision. There
 /// is no sample if the request neither asks for such items nor creates them.
 ///
-/// The input is in one of HAProxy's two alternating scratch buffers. It stays valid without a copy, because only the
-/// fetch of the body takes another.
+/// The input is in one of HAProxy's two alternating scratch buffers. It needs no copy: of the later fetches, only that
+/// of the body uses a scratch buffer, and it gets the other one.
 fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const decision = sample.bytes();
     if (!haproxy.fetch(.be_name, sample)) return 0;

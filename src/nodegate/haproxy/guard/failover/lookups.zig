@@ -24,7 +24,8 @@ pub const max_items = 100;
 /// The shortest string in a write's response that is taken for the id of a new transaction or object. This is the
 /// length of a digest in base58.
 const min_id_bytes = 43;
-/// The shortest digest in base58, which is one with leading zeros.
+/// The shortest string in a response that is compared with the requested ids, to find ids that the node has left out.
+/// This is the length of the shortest digest in base58, one with leading zeros.
 const min_named_bytes = 32;
 /// The longest string in a write's response that is taken for the id of a new transaction or object. This is the length
 /// of an IOTA hash in trytes.
@@ -139,8 +140,9 @@ pub const Context = struct {
         return null;
     }
 
-    /// True if a batch's call has the hash of a new block or transaction as its first argument. A single call needs no
-    /// such test, because it would not have been sent to the nodes with old data.
+    /// True if the first argument of a batch's call is the hash of a recent block or transaction, which no node can
+    /// have pruned. Always false outside a batch: a single call with such a hash is never routed to the nodes that keep
+    /// old data, so it needs no such test.
     fn namesNewHash(self: Context, document: Document, arguments: *const Value) bool {
         const find_recent = self.find_recent orelse return false;
         if (!self.isBatch() or arguments.kind != .array or arguments.count == 0) return false;
@@ -251,7 +253,8 @@ fn readTransactions(context: Context, document: Document, command: *const Value,
     }
 }
 
-/// The items of a list of strings, or else the value itself.
+/// Return the items of `value` if it is a JSON array, which should hold only strings. Otherwise return `value` as a
+/// list of one item.
 fn stringsIn(document: Document, value: *const Value) []const Value {
     return if (value.kind == .array) document.values[document.firstChild(value)..][0..value.count] else value[0..1];
 }
@@ -332,7 +335,8 @@ pub fn readResponse(context: Context, request: *const Request, status: i64, body
     }
 }
 
-/// True if a complete response leaves out one of the requested ids. The relay notices that too, but may be down.
+/// True if the response `body` is complete, yet leaves out one of the ids that the request has asked for. The relay
+/// detects such gaps too, but the guard must work while the relay is down.
 fn omitsItem(context: Context, request: *const Request, body: []const u8) bool {
     const method = context.method() orelse return false;
     if (!method.omits_unknown or classify.endOfObject(body) == null) return false;

@@ -37,8 +37,8 @@ pub const Sighting = struct {
     /// The greatest height at which a node is known to have lacked the tracked item, such as a transaction receipt.
     /// Retrying on nodes that are no higher is pointless.
     absent_at: u64 = 0,
-    /// The time of the pool's last reorg, as of when a node was last found to lack the item. After another reorg, that
-    /// finding is discarded, since the new branch may contain the item.
+    /// The timestamp of the pool's latest reorg at the moment when a node was last found to lack the item. If the pool
+    /// has had another reorg since, that finding is discarded, because the new branch may contain the item.
     absent_since: block_history.Stamp = 0,
 };
 
@@ -155,8 +155,9 @@ pub const Response = struct {
         return true;
     }
 
-    /// True if the node has not found a requested item, such as a transaction, that may be old enough to be pruned. Any
-    /// item may be, unless it is new, or a client has submitted it through this gateway lately.
+    /// True if the node has not found a requested item, such as a transaction, that may be old enough to be pruned.
+    /// Every item counts as possibly old, unless its hash has just appeared on the chain, or a client has recently
+    /// submitted it through this gateway.
     pub fn lacksOldItem(self: Response) bool {
         for (self.request.all(), self.results) |item, result| {
             if (result == .not_found and item.is_new == 0 and self.sightingOf(item).written_to == 0) return true;
@@ -253,7 +254,8 @@ pub const Response = struct {
         return !self.isAhead(own, other);
     }
 
-    /// Whether `node` is known to have a block that `other` may have lacked when it got the request.
+    /// True if `node` appears to have a block that `other` may have lacked when the request started. A block that
+    /// `node` has only mentioned counts too.
     fn isAhead(self: Response, node: *const Node, other: *const Node) bool {
         if (self.mayBeOnNewestBranch(node) and !self.wasOnNewestBranch(other)) return true;
         const height = node.height(self.now);
@@ -270,7 +272,7 @@ pub const Response = struct {
         return node.height(self.now) >= other.height(self.now) and self.pool.trust.includes(node.id);
     }
 
-    /// Whether `node` may have gone through a reorg that `other` had missed when it got the request.
+    /// True if `node` may have gone through a reorg that `other` had missed when the request started.
     fn mayHaveOtherBranch(self: Response, node: *const Node, other: *const Node) bool {
         if (!self.is_paid and node.mayHaveShownReorg()) return true;
         return self.pool.mayHaveLeftBehind(node, other, block_history.stampAt(self.request.at), self.now);
@@ -280,7 +282,8 @@ pub const Response = struct {
         return self.pool.mayBeOnNewestBranch(node, self.pool.last_stamp);
     }
 
-    /// Whether the node was known to be on the newest branch when it got the request.
+    /// True if the node is known to have gone through the pool's last reorg before the request started, or there was no
+    /// reorg.
     fn wasOnNewestBranch(self: Response, node: *const Node) bool {
         return self.pool.isOnNewestBranch(node, block_history.stampAt(self.request.at));
     }
