@@ -1,4 +1,5 @@
-//! What the fuzz targets share.
+//! Helpers that the fuzz targets share: a validator with fixed block heights, an allocator, and a report of the code
+//! paths reached.
 
 const std = @import("std");
 const json = @import("../validation/json.zig");
