@@ -21,7 +21,8 @@ const Symbols = struct { srv_find_kw: *const fn ([*:0]const u8) callconv(.c) ?*K
 pub fn enable() bool {
     const haproxy = symbols.find(Symbols) orelse return false;
     const keyword = haproxy.srv_find_kw("tcp-ut") orelse return false;
-    // A trial might not notice a write to the wrong field.
+    // Two fields with known values confirm the layout of HAProxy's struct before it is modified. The test that nodegate
+    // runs on each HAProxy build might not notice a write to the wrong field.
     if (keyword.arguments != 1 or keyword.is_allowed_in_defaults != 1) return false;
     keyword.is_allowed_at_run_time = 1;
     return true;

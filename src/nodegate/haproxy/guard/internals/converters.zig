@@ -1,4 +1,5 @@
-//! Native converters: HAProxy's rules call the guard without Lua. HAProxy has no public API for that.
+//! Support for native converters, through which HAProxy's rules call the guard without Lua. HAProxy has no public API
+//! for adding converters, so this file uses its private symbols and structs.
 
 const std = @import("std");
 const Address = @import("../validation/client.zig").Address;
@@ -45,8 +46,8 @@ const Fetch = extern struct {
 };
 const no_arguments: [64]u64 = @splat(0);
 
-/// HAProxy's SMP_F_MAY_CHANGE. A condition on a missing sample with this flag is evaluated again when more data
-/// arrives.
+/// HAProxy's sample flag `SMP_F_MAY_CHANGE`. If a condition's sample is missing but has this flag, HAProxy evaluates
+/// the condition again when more data arrives.
 pub const may_change = 1 << 1;
 
 const Symbols = struct {
@@ -59,7 +60,8 @@ const Symbols = struct {
 var haproxy: Symbols = undefined;
 pub var are_enabled = false;
 
-/// The sample fetches that converters use. The trial of a build checks each for a known value.
+/// The HAProxy sample fetches that the guard's native converters call. Before nodegate relies on an HAProxy build, it
+/// tests that each fetch returns the expected value.
 pub const FetchName = enum {
     method,
     pathq,
@@ -75,7 +77,8 @@ pub const FetchName = enum {
     srv_name,
     /// The client's requests in flight.
     sc1_conn_cur,
-    /// The compute units that the client has spent in the last ten seconds, and in the last minute.
+    /// The compute units that the client has spent in the last ten seconds. `sc2_gpc0_rate` is the same for the last
+    /// minute.
     sc1_gpc0_rate,
     sc2_gpc0_rate,
     /// The id of the server that the client has last used.
@@ -88,14 +91,16 @@ var types: struct { number: c_int, string: c_int, ipv4: c_int, ipv6: c_int } = u
 const verbs = [_][]const u8{ "GET", "POST", "OPTIONS", "HEAD", "PUT", "DELETE", "TRACE", "CONNECT" };
 var verb_numbers: [verbs.len]u8 = undefined;
 
-/// Find all that converters need, and return false if something is missing.
+/// Enable native converters by looking up the HAProxy symbols, sample fetches and type codes that they need. Return
+/// false if one of these is missing.
 pub fn enable() bool {
     haproxy = symbols.find(Symbols) orelse return false;
     for (std.enums.values(FetchName)) |each| {
         const name = @tagName(each);
         fetches.set(each, haproxy.find_sample_fetch(name.ptr, @intCast(name.len)) orelse return false);
     }
-    // HAProxy's converter `length` takes a string and yields a number.
+    // The codes of HAProxy's sample types are read from its built-in converter `length`, which takes a string and
+    // yields a number.
     const length = haproxy.find_sample_conv("length", "length".len) orelse return false;
     const number: c_int = @bitCast(length.out_type);
     types = .{ .number = number, .string = @bitCast(length.in_type), .ipv4 = number +% 2, .ipv6 = number +% 3 };
@@ -105,7 +110,8 @@ pub fn enable() bool {
     return true;
 }
 
-/// Register a converter from a string to a string. It gets `private` as its last argument.
+/// Register `process` as an HAProxy converter from a string to a string. HAProxy passes `private` to `process` as the
+/// last argument.
 pub fn addConverter(keyword: [:0]const u8, process: Process, private: usize) !void {
     return addTypedConverter(keyword, process, .{ .private = private });
 }
@@ -131,7 +137,8 @@ pub fn addTypedConverter(keyword: [:0]const u8, process: Process, signature: Sig
     haproxy.sample_register_convs(list);
 }
 
-/// Run a fetch on the request that `sample` belongs to, and return whether it has a result. That replaces the sample.
+/// Run an HAProxy sample fetch on the request that `sample` belongs to, and return whether the fetch has a result. The
+/// result overwrites `sample`.
 pub inline fn fetch(name: FetchName, sample: *Sample) bool {
     const found = fetches.get(name);
     return found.process(&no_arguments, sample, found.keyword, found.private) != 0;
@@ -144,14 +151,14 @@ pub fn variable(sample: *Sample, name: []const u8) ?[]const u8 {
     return if (haproxy.vars_get_by_name(name.ptr, name.len, sample, null) == 0) null else sample.bytes();
 }
 
-/// Read the result of the fetch `method`.
+/// Return the HTTP method, such as `GET`, in a sample that HAProxy's fetch `method` has produced.
 pub fn verbOf(sample: *const Sample) []const u8 {
     for (verbs, verb_numbers) |verb, known| if (sample.value.method.known == known) return verb;
     const other = sample.value.method.other;
     return if (other.area) |area| area[0..other.data] else "";
 }
 
-/// Read the result of the fetch `src`.
+/// Return the IP address in a sample that HAProxy's fetch `src` has produced; null if the sample is no IP address.
 pub fn addressOf(sample: *const Sample) ?Address {
     if (sample.type == types.ipv4) return .fromV4(sample.value.v4);
     return if (sample.type == types.ipv6) .fromV6(sample.value.v6) else null;
@@ -175,8 +182,9 @@ pub fn setString(sample: *Sample, string: []const u8) void {
 
 threadlocal var description: [1024]u8 = undefined;
 
-/// The converter for the trial of a build: it takes the name of a fetch or variable, and yields what the functions
-/// above read for it. A value that may change ends with `+`.
+/// The converter `nodegate_describe`, with which nodegate tests native converters on an HAProxy build. It takes the
+/// name of a fetch or variable, and yields the value as the guard reads it. A `+` is appended to a fetched string that
+/// may change when more data arrives.
 fn describe(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     var out: std.Io.Writer = .fixed(&description);
     writeValue(&out, sample) catch return 0;

@@ -1,9 +1,9 @@
--- Turns on the uses of HAProxy's internals that have passed their trial (runtime/internals), and lists them in the
--- environment variable NODEGATE_INTERNALS.
+-- Enables the features that depend on HAProxy's private interfaces, if they have passed nodegate's test of this HAProxy
+-- build (runtime/internals). The enabled features are listed in the environment variable NODEGATE_INTERNALS.
 --
--- Loaded with `lua-load enable.lua LIBRARY LIST`, also by gateways without a policy. The file LIST has the version of the
--- tried HAProxy, and then one name per line. Another version gets nothing: somebody else has reloaded HAProxy
--- after an upgrade.
+-- Loaded with `lua-load enable.lua LIBRARY LIST`, also by gateways without a policy. The file LIST has the version of
+-- the tested HAProxy, and then one feature's name per line. If the running version differs, nothing is enabled. That
+-- happens when somebody other than nodegate reloads HAProxy after an upgrade.
 
 local LIBRARY, LIST = ...
 

@@ -138,7 +138,9 @@ const max_descriptors = 1 << 20;
 /// that are not tracked: all but clients' error-free HTTP/1 connections. Also return null if `transport` is only a
 /// lower layer, such as the raw socket under TLS.
 fn inputOf(connection: *const Connection, transport: ?*const Transport) ?*Input {
-    // This comes first, because any connection may reveal the offset. Behind a load balancer, perhaps no client's does.
+    // The descriptor is read before untracked connections are filtered out, because reading it from any connection may
+    // reveal its offset in HAProxy's struct. Behind a load balancer, it may be that no client's connection reveals the
+    // offset.
     const descriptor = connection.descriptor();
     if (connection.transport != transport or connection.flags & has_failed != 0) return null;
     const target_type = connection.target_type orelse return null;

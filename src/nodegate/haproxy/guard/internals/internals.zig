@@ -1,5 +1,6 @@
-//! This folder has all code that depends on HAProxy's private symbols and structs. docs/decisions/haproxy-internals.md
-//! lists the reasons. Each part is off until `enable.lua` turns it on, for a build on which nodegate has tried it.
+//! The entry point to this folder, which has all code that depends on HAProxy's private symbols and structs.
+//! docs/decisions/haproxy-internals.md lists the reasons. Each feature is off until `enable.lua` turns it on, which
+//! happens only if nodegate has tested the feature on the running HAProxy build.
 
 const std = @import("std");
 const ack_timeout = @import("ack_timeout.zig");
@@ -9,11 +10,12 @@ const disconnect = @import("disconnect.zig");
 const half_close = @import("half_close.zig");
 const slots = @import("slots.zig");
 
-/// The members of `Internal` (contract/internals.py) that need a preparation in HAProxy's process.
+/// The features that use HAProxy's private interfaces and must be set up inside HAProxy's process. They are a subset of
+/// `Internal` in contract/internals.py.
 const Part = enum { converters, @"half-close", @"ack-timeout", slots };
 
-/// enable(NAME, HAPROXY_VERSION): turn a part on, and return false if this build lacks what it needs. Must be called
-/// before HAProxy starts its threads.
+/// enable(NAME, HAPROXY_VERSION): turn on a feature that uses HAProxy's private interfaces. Return false if this
+/// HAProxy build lacks what the feature needs. Must be called before HAProxy starts its threads.
 fn luaEnable(lua: *api.Lua) callconv(.c) c_int {
     const part = std.meta.stringToEnum(Part, api.toString(lua, 1)) orelse return api.pushBoolean(lua, true);
     return api.pushBoolean(lua, switch (part) {

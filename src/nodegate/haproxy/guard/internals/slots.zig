@@ -1,7 +1,8 @@
 //! Frees a request's connection slot at its node while the relay checks the complete response.
 //!
 //! HAProxy counts a request against its server's `maxconn` until the response is forwarded. The relay's check makes
-//! further calls to nodes, which need slots too. A lane whose slots all waited for such checks would deadlock.
+//! further calls to nodes, which need slots too. If requests that wait for such checks held all of a lane's slots, the
+//! lane would deadlock.
 
 const api = @import("../lua.zig");
 const symbols = @import("symbols.zig");
@@ -11,7 +12,7 @@ const Proxy = opaque {};
 const Server = opaque {};
 const Name = [*:0]const u8;
 
-/// The start of HAProxy's `struct hlua_txn`.
+/// The leading fields of HAProxy's `struct hlua_txn`, the C object behind a Lua `txn`.
 const Transaction = extern struct { stream: *Stream, backend: *Proxy };
 
 /// HAProxy's flag `PR_CAP_BE`, which restricts a search for a proxy to backends.
@@ -36,8 +37,9 @@ fn nameAt(lua: *api.Lua, index: c_int) Name {
     return @ptrCast(api.toString(lua, index).ptr);
 }
 
-/// release_slot(TXN_USERDATA, BACKEND, SERVER, HAS_QUEUE): stop counting a request against its server's `maxconn`, and
-/// let a queued request take its place. Nothing happens unless this is enabled.
+/// release_slot(TXN_USERDATA, BACKEND, SERVER, HAS_QUEUE): stop counting a request against its server's `maxconn`. If
+/// HAS_QUEUE is true, let a queued request take the freed slot. Does nothing unless `enable` has found the HAProxy
+/// functions that this needs.
 fn luaReleaseSlot(lua: *api.Lua) callconv(.c) c_int {
     const haproxy = found orelse return 0;
     const transaction = haproxy.lua_touserdata(lua, 1) orelse return 0;

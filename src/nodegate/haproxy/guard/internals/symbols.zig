@@ -1,4 +1,5 @@
-//! Finds HAProxy's private symbols at run time. A weak reference would not do: the compiler takes it for non-null.
+//! Finds HAProxy's private symbols at run time with `dlsym`. A weak reference could not detect a missing symbol,
+//! because the compiler assumes that its address is never null.
 
 const std = @import("std");
 
