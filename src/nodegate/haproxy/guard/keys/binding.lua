@@ -1,8 +1,10 @@
 
 ---------------------------------------------------------------------------------------------------------
 -- HAProxy's converters and sample fetches for API keys and billing. This file is appended to guard.lua.
--- config/firewall/api_keys.py has the rules that use them. To bill a request is to add its calls to its key's usage. A
--- receipt is the string that lists these calls from the request's admission until its response.
+-- config/firewall/api_keys.py has the rules that use them.
+--
+-- *Billing* a request means adding its calls to its API key's usage. A *receipt* is a string that lists these calls. It
+-- is created when the request is admitted, and kept until the response.
 --
 --   lua.nodegate_url_key             from TARGET|POOL to the key in the path or query, if any
 --   lua.nodegate_url_without_key     from TARGET|POOL to the path and query with all keys removed

@@ -20,9 +20,9 @@ const hash = std.hash.Wyhash.hash;
 const window_ms = 60_000;
 /// Milliseconds without a request after which the addresses that have used an API key are forgotten.
 const idle_ms = 10 * window_ms;
-/// The client addresses of one API key share a sticky session, unless there are too many. This is how many ms their
-/// number must stay within the limit before they share one again. The time is long, because each switch forgets which
-/// blocks the key's users have seen.
+/// Milliseconds for which an API key with too many client addresses must stay within the limit before its addresses
+/// share one sticky session again. The time is long, because each switch between shared and separate sessions forgets
+/// which blocks the key's users have seen.
 const crowded_ms = 60 * window_ms;
 const max_address_bytes = 45;
 
