@@ -140,7 +140,8 @@ fn startHedge(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
     return 1;
 }
 
-/// A function from a converter's input to its output; empty for no sample.
+/// A function that maps an HAProxy converter's input to its output. An empty output means that the converter yields no
+/// sample.
 const Function = fn ([]const u8) []const u8;
 
 fn locked(comptime operation: Operation) Function {
@@ -192,8 +193,8 @@ fn recordWrite(input: []const u8) []const u8 {
 fn lastWrite(input: []const u8) []const u8 {
     const client, const pool = std.mem.cutScalar(u8, input, '|') orelse return "";
     const server = writes.serverOf(client, pool, clock.monotonic()) orelse return "";
-    // A client is not pinned to a third party that took its transaction, or that node could keep a frequent sender for
-    // ever.
+    // A client is not pinned to a third party that took its transaction. Otherwise a client that sends transactions
+    // often could stay with that node for ever.
     if (!node_heights.isTrusted(pool, server)) return "";
     return std.fmt.bufPrint(&digits, "{d}", .{server}) catch "";
 }

@@ -28,8 +28,9 @@ const long_delay_ms = 2000;
 /// Milliseconds after a client's last measured response from a node during which that client still counts when the
 /// gateway judges whether the node is slow.
 const client_ttl_ms = 30_000;
-/// The period, in ms, for which the response times of third parties that stand in for trusted nodes are collected.
-/// Such calls are rare, so newer ones would not displace them. Only the last two periods count.
+/// The length, in ms, of the periods in which third parties' response times are collected for calls that prefer trusted
+/// nodes. Only the last two periods count. These measurements must expire by time, because they are too rare for new
+/// ones to displace the old.
 const stand_in_period_ms = 120_000;
 /// The most entries in each of two tables: the latency histograms by method, and the clients' slow responses by node. A
 /// full table is cleared.
@@ -83,7 +84,7 @@ const Histogram = struct {
         return @max(min_delay_ms, delay_factor * (self.percentile(90) orelse return null));
     }
 
-    /// The time above which a response counts as slow.
+    /// The response time, in ms, above which a response counts as slow; null while there are too few samples.
     fn slowLimit(self: *const Histogram) ?i64 {
         return slow_factor * (self.percentile(25) orelse return null) + slow_margin_ms;
     }
@@ -99,7 +100,8 @@ pub const Kind = struct {
         return std.hash.Wyhash.hash(std.hash.Wyhash.hash(@clz(self.calls), self.pool), self.method);
     }
 
-    /// The key of the third parties' response times in the period that includes `now`.
+    /// The key of the histogram for third parties' response times to such requests, when they serve in place of a
+    /// trusted node. The key changes every `stand_in_period_ms`, so that old measurements expire.
     fn standInHash(self: Kind, now: i64) u64 {
         return std.hash.Wyhash.hash(self.hash(), std.mem.asBytes(&@divFloor(now, stand_in_period_ms)));
     }
@@ -153,9 +155,9 @@ pub const Tracker = struct {
         (try self.histogramOf(kind.standInHash(now))).add(ms);
     }
 
-    /// The milliseconds after which a trusted node counts as slow with a call of this kind that prefers it; null while
-    /// the latency is unknown. The limit rises quickly if third parties are slow too, as on a congested network. A
-    /// trusted node's own backlog barely raises it.
+    /// Return the milliseconds after which a call that prefers trusted nodes is overdue at such a node; null while the
+    /// latency of such calls is unknown. The limit rises quickly if third parties are slow too, as on a congested
+    /// network. A trusted node's own backlog barely raises the limit.
     pub fn waitLimit(self: *const Tracker, kind: Kind, now: i64) ?i64 {
         var limit = if (self.histograms.getPtr(kind.hash())) |histogram| histogram.slowLimit() else null;
         for ([_]i64{ now, now - stand_in_period_ms }) |time| {
