@@ -1,13 +1,13 @@
 
 ---------------------------------------------------------------------------------------------------------
--- The Lua binding of routing by height and of monotonic reads, appended to guard.lua.
+-- The Lua binding for routing by block height and for monotonic reads. This file is appended to guard.lua.
 --
---   ${NODEGATE_BLOCK_SERVER}       the server of a node that has the newest block the request needs, if some lack it
+--   ${NODEGATE_BLOCK_SERVER}       a sample: a server that has the block which the request needs, if some nodes lack it
 --   lua.nodegate_own_node          a converter from POOL|DECISION to 1 if the request needs its client's usual node
 --   lua.nodegate_floor_route       a converter to the request's route and monotonic-read state, for txn.floor
 --   ${NODEGATE_FLOOR_CHECK}        a sample: present if the response may be older than what the client has seen
 --   lua.nodegate_floor_for_relay   a converter from POOL|DECISION to the greatest height that the client has seen
---   nodegate nodes and others      commands on the runtime socket
+--   nodegate nodes and others      runtime commands that set a pool's node heights, heads and trusted nodes
 
 -- Return "older" if the response may be older than what its client has seen. Otherwise record the response as seen.
 local function is_older(txn)

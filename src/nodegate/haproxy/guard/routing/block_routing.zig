@@ -30,8 +30,8 @@ threadlocal var output: [shortlist.max_nodes * max_line_bytes]u8 = undefined;
 const Request = struct {
     pool: []const u8,
     /// The height of the newest block that the request needs; 0 if it names no recent block. Reserved values mean that
-    /// it reads pending state, or a block of unknown height. A large offset is added if the block ends a range, which a
-    /// node without it would silently cut short. See `Blocks.newest`.
+    /// the request reads pending state, or a block of unknown height. A large offset is added if the block is the end
+    /// of a range, because a node without that block would silently cut the range short. See `Blocks.newest`.
     newest: u64,
     client: []const u8,
     /// The key that load balancing hashes: a sticky client's session, or else a random number.

@@ -46,11 +46,12 @@ const ask_interval_ms = 100;
 /// The longest interval, in ms, between two tries to move a client off a provider whose backends differ in height. Each
 /// try costs a call for the provider's head, to learn what the client may have seen there.
 const max_leave_interval_ms = 10_000;
-/// Milliseconds after a write during which the client's reads wait for its node rather than go to another. After this
-/// long, the write is in a block.
+/// Milliseconds after a write during which the client's reads wait for the node that took the write, instead of going
+/// to another node. After this long, the write is assumed to be in a block.
 const write_hold_ms = 10_000;
-/// Like `write_hold_ms`, for a write that changes no state until it is in a block. After this long, gossip has brought
-/// it to the other nodes, so they see no gap before the client's next nonce.
+/// Milliseconds for which other nodes may not know a client's write, if the write changes no state until it is in a
+/// block. Meanwhile the client's next write waits for the same node, since another would see a gap in the nonces. After
+/// this long, gossip is assumed to have spread the write.
 const gossip_ms = 2000;
 /// Milliseconds for which a client counts as having no sticky session, after one of its requests was balanced at
 /// random. The guard must remember this for the head cache, which treats such clients differently but runs before load
@@ -277,7 +278,8 @@ const Options = packed struct(OptionBits) {
     /// Only a null result is discarded if its node is behind the client. Any other result is accepted, because the
     /// requested item is the same on all nodes that have it.
     checks_null_only: bool = false,
-    /// A pending transaction is accepted even from a node that is behind, because other nodes may not know it.
+    /// A response that shows a transaction as pending is accepted even from a node that is behind the client, because
+    /// other nodes may not know the transaction.
     accepts_pending: bool = false,
     /// Load balancing keeps the client at one node. Only then does the guard track responses that name no block, such
     /// as balances: for a client that keeps changing nodes, each request would cost an extra call for a node's head.
@@ -317,11 +319,11 @@ const Options = packed struct(OptionBits) {
     /// node's older response is accepted, since the third party may have invented the block. See
     /// relay/routing/preference.py.
     leaves_third_party: bool = false,
-    /// The request is a write. Only its error is discarded if its node is behind the client, and it is never refused
-    /// for lack of a node that has caught up.
+    /// The request is a write. If its node is behind the client, an error response may be discarded, but a success
+    /// never is. The write is also never refused just because no node has caught up with the client.
     is_write: bool = false,
-    /// The request does not wait for the node that took the client's last write. That is so for EVM's reads: they see a
-    /// transaction only once it is in a block, or else stay with its node anyway.
+    /// The request does not wait for the node that took the client's last write. This is set for EVM reads. Most of
+    /// them see a transaction only once it is in a block, and the others stay with the transaction's node anyway.
     ignores_writes: bool = false,
     unused: u11 = 0,
 
@@ -348,7 +350,8 @@ fn optionsOfWrite(policy: *const policies.Policy, method: *const policies.Method
         .is_routed = true,
         .is_write = true,
         .is_readable_write = policy.monotonic != null and isAboutChain(policy, method),
-        // A retry or a change of weights may take the write to a node that lags, whose rejection then proves nothing.
+        // The response is checked if the write may be resent. A retry or a change of weights may take the write to a
+        // lagging node, and a rejection from such a node does not prove that the write is invalid.
         .is_checked = is_single and method.resend,
         .is_batch = !is_single,
         .in_partial_lane = isPartialLane(policy, decisions.extract(decision, .lane)),
@@ -445,7 +448,8 @@ fn optionsByTable(
     };
 }
 
-/// False for a REST method that neither names a block nor looks anything up, such as one for the node's version.
+/// True if the method may concern the chain's data. False only for a REST method that neither names a block nor looks
+/// anything up, such as one that returns the node's version.
 fn isAboutChain(policy: *const policies.Policy, method: *const policies.Method) bool {
     return policy.form != .rest or method.height != null or method.block != null or method.lookup;
 }
@@ -506,8 +510,9 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     const newest = decisions.newestOf(decision);
     const is_sticky_write = options.is_write and options.is_sticky;
     const written_to = if (is_sticky_write) writes.serverOf(request.affinity, request.pool, now) else null;
-    // The writes of a burst follow the first one to its node, without waiting for its response. The deferred call runs
-    // after the lock is released.
+    // If this request is a write that gets diverted, its node is recorded at once, so that the client's next writes go
+    // to the same node even before the first response arrives. The call is deferred so that it runs after the shared
+    // memory's lock is released.
     var diverted_to: ?u64 = null;
     defer if (diverted_to) |id| writes.setServer(request.affinity, request.pool, id, now);
 
@@ -579,8 +584,9 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     const home = if (ticket.options().is_sticky) pool.byId(home_id) else null;
     const is_home_known = home != null and home.?.listed;
     if (is_home_known and now < home.?.avoided_until and leaveBackends(ticket, pool, client, home.?, now)) return;
-    // A batch with lookups keeps the node that routing by height has chosen. A node that only suits the client may lack
-    // another client's block, and without the relay nobody would notice a null deep in the response.
+    // A batch that asks about recent blocks or transactions keeps the node that routing by height has chosen. A node
+    // that is merely new enough for this client may lack a block that another client has seen. Its null result could
+    // then lie too deep in the response for the guard to read, and only the relay would notice it.
     if (ticket.options().has_batched_lookups and ticket.heightForBatch(pool, now) > @max(ticket.height, pool.level)) {
         return;
     }
@@ -588,7 +594,8 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
         if (ticket.isOpenElsewhere(home_id)) {
             ticket.route = .ask;
         } else if (ticket.options().is_write and !allHaveFloor(ticket, pool, now)) {
-            // Load balancing may have moved the client since its last request, and not every write can be repeated.
+            // The write is steered explicitly to the client's usual node. Load balancing may have moved the client to a
+            // lagging node since its last request, and not every write can be retried.
             const detour: Detour = .{ .ticket = ticket, .pool = pool, .now = now };
             if (detour.accepts(home.?)) ticket.steerTo(home.?);
         }
@@ -604,7 +611,8 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     // nodes, and these few would end up with all the clients.
     const has_third_party = ticket.options().is_sticky and !pool.trust.includes(home_id);
     const needs_home = ticket.followsWrite(client, now) or has_third_party;
-    // A write does not wait for the relay's probes if a node is known to suit it.
+    // At intervals, a request is handed to the relay, which asks the nodes for their heads. A write is exempt, so that
+    // it is not delayed if some node is already known to be new enough for it.
     const is_probe_due = !ticket.options().is_write and now -| pool.asked_at >= ask_interval_ms;
     const must_ask = all_have_it or needs_home or is_probe_due;
     if (if (must_ask) null else Detour.choose(.{ .ticket = ticket, .pool = pool, .now = now })) |node| {
@@ -857,11 +865,13 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         if (!is_found_beyond and !is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
     }
     if (options.is_write) {
-        // HAProxy sends the client to the node that took its write (config/backend/writers.py).
+        // The node that took the write becomes the client's usual node, because HAProxy sends the client's next
+        // requests there (config/backend/writers.py).
         if (options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
         const held_ms: i64 = if (options.is_readable_write) write_hold_ms else gossip_ms;
         client.writing_until = now +| held_ms;
-        // A transaction that is only pending shows its client nothing of the chain.
+        // If the write has no effect until it is in a block, and the response names no block, the client has learned
+        // nothing about the chain. So no block is recorded as seen.
         if (!options.is_readable_write and shown == null) return true;
     }
     if (is_null) return true;
@@ -884,8 +894,8 @@ fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, respo
     return classify.read(policy.errors, ok_status, response.body).class == .missing;
 }
 
-/// Mark the hashes of the head block in `body`, and of its transactions, as new. Calls for an unknown hash may be sent
-/// to nodes with full history, which may not have this block yet. Calls for a hash that is marked as new are not.
+/// Mark the hashes of the head block in `body`, and of its transactions, as new. This keeps calls for them from being
+/// routed to the nodes with full history, as calls for unknown hashes may be. Those nodes may not have this block yet.
 fn markAsNew(pool: []const u8, body: []const u8, now: i64) void {
     const block_hash = shown_block.valueAt(classify.decompressed(body, .start), "hash") orelse return;
     const prefix = hashPrefix(block_hash) orelse return;
