@@ -1,10 +1,10 @@
-//! Access to restricted methods: those that change a node's state without a signature.
+//! Decides who may call restricted methods, which change a node's state without requiring a signature.
 
 const clients = @import("client.zig");
 const Validator = @import("validator.zig").Validator;
 
-/// Headers that reveal a browser, which sends one of them with every request from a page. Sec-Fetch-Mode is no
-/// evidence: Node.js's fetch sends it too.
+/// Headers that identify a request as coming from a browser, which sends one of them with every request from a page.
+/// Sec-Fetch-Mode is not listed, because Node.js's fetch sends that header too.
 const browser_headers = [_][]const u8{ "origin", "sec-fetch-site" };
 const proxy_headers = [_][]const u8{
     "forwarded",        "via",            "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip",

@@ -78,7 +78,8 @@ pub const Address = struct {
         return value;
     }
 
-    /// The address that is counted as one client. For IPv6 that is the /64, which one household gets.
+    /// Return the address under which limits count a client: an IPv4 address unchanged, or an IPv6 address reduced to
+    /// its /64, because one household gets a whole /64.
     pub fn network(self: Address) Address {
         var found = self;
         if (!self.v4) @memset(found.bytes[8..], 0);

@@ -111,7 +111,8 @@ pub fn decimal(text: []const u8) ?i64 {
     return std.fmt.parseUnsigned(u63, text, 10) catch null;
 }
 
-/// A number that is written as a string of decimal digits, or as a JSON integer.
+/// Parse a JSON integer or a string of decimal digits; null for any other value, or if the number is negative or too
+/// large.
 fn decimalOf(value: *const Value) ?i64 {
     return if (value.kind == .string or value.kind == .integer) decimal(value.text) else null;
 }

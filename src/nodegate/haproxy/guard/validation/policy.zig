@@ -104,7 +104,8 @@ pub const Method = struct {
     /// The arguments that hold ids which an earlier write may have created, such as a transaction hash. After a "not
     /// found", the node that took that write is tried too.
     lookup_ids: []const Path,
-    /// True if a node may leave the ids that it does not know out of its result, instead of marking them.
+    /// True if a node may silently leave unknown ids out of this method's result, instead of reporting them as not
+    /// found.
     omits_unknown: bool,
     /// Strings, such as `"block":null`, that mark an otherwise successful response as "not found", so that it may be
     /// retried on another node.
@@ -253,9 +254,9 @@ pub const Clients = struct {
     allowed: []const Network,
     local: []const Network,
     key_required: bool,
-    /// The pools that need no API key, if the gateway requires one in all others; otherwise null.
+    /// If the gateway's settings require API keys, the pools that are exempt from that; otherwise null.
     keyless_pools: ?[]const []const u8,
-    /// Methods that a stored API key may call only if its allowlist names them explicitly.
+    /// Methods that an API key from `nodegate keys` may call only if the key's allowlist names them without a wildcard.
     reserved: []const []const u8,
     ban_after: i64,
     numbers: AccountLimits,

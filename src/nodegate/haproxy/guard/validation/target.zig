@@ -47,7 +47,8 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
         const method_websocket = if (rest) |method| method.websocket else null;
         if (method_websocket) |accepts| websocket = accepts and json.eqlIgnoreCase(verb, "get");
         if (!websocket) return self.refuse("upgrade", "");
-        // A route's own WebSocket is tunnelled like a call, unless the relay serves its subscriptions.
+        // A REST method that itself accepts WebSockets is validated like an ordinary call to that method, and then
+        // tunnelled, unless the relay serves its subscriptions. All other WebSocket upgrades are decided here.
         if (method_websocket != true or isRelayed(rest.?)) {
             if (self.client.hasMethodAllowlist() and !relaysWebsockets(policy)) {
                 return self.refuse("key-method", "a WebSocket");
