@@ -1,4 +1,5 @@
-//! The HAProxy binding: functions for the guard's Lua program, and the same as native converters, which bypass Lua.
+//! The guard's entry points inside HAProxy. They are exposed as functions for the guard's Lua program, and as native
+//! converters, which HAProxy's rules call without Lua.
 
 const std = @import("std");
 const accounts = @import("accounts.zig");
@@ -31,7 +32,8 @@ const setString = converters.setString;
 
 // ---- Lua
 
-/// register(): register the native converters; false unless they are enabled.
+/// register(): register the guard's native converters with HAProxy. Return false if that fails, or if
+/// `internals/enable.lua` has not enabled them for this HAProxy.
 fn luaRegister(lua: *Lua) callconv(.c) c_int {
     if (converters.are_enabled and !native) native = if (register()) true else |_| false;
     return api.pushBoolean(lua, native);
@@ -173,7 +175,7 @@ fn heights(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c
 /// This thread's last formatted timestamp, cached so that the date is computed only once per second.
 threadlocal var last: struct { second: u64 = 0, text: [24]u8 = "1970-01-01T00:00:00.000Z".* } = .{};
 
-/// Converter: ms since the epoch to a UTC timestamp such as 2026-12-23T19:30:45.123Z.
+/// Converter: format a Unix time in ms as a UTC timestamp, such as 2026-12-23T19:30:45.123Z.
 fn formatTime(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const ms: u64 = @intCast(@max(0, sample.value.number));
     if (ms / 1000 != last.second) formatSecond(ms / 1000);

@@ -5,8 +5,9 @@
 //! is a System V segment that is marked for removal at once, so the kernel frees it when the last worker exits. Until
 //! then Linux lets further processes attach it by its id. Nothing in it may be a pointer.
 //!
-//! An upgrade hands it to the new guard only if `State` keeps its layout (`runtime/guard_memory.py`). Otherwise
-//! clients' reads can go back, so prefer a second segment to a change of that layout.
+//! After an upgrade, the new guard takes over the segment only if `State` has kept its memory layout
+//! (`runtime/guard_memory.py`). Otherwise the new guard starts empty, and may serve clients older data than they have
+//! seen. So add a second segment rather than change that layout.
 
 const std = @import("std");
 const address_limits = @import("keys/address_limits.zig");
@@ -72,9 +73,11 @@ const Segment = extern struct {
     state: [@sizeOf(State)]u8 align(@alignOf(State)),
 };
 
-/// Raise this if a field of `State` gets another meaning, such as a key with another hash, or if `Segment` changes.
+/// The version of the shared memory's format, for changes that the layout of `State` does not reveal. Raise it if a
+/// field gets another meaning, such as a key that is hashed differently, or if `Segment` changes.
 const revision = 1;
-/// The daemon looks for this text in the library's file.
+/// A digest of the shared memory's layout. The daemon searches the library's file for this text, to decide whether an
+/// upgraded guard may take over the previous one's memory.
 export const guard_memory_layout = ("memory layout " ++ layout.digest(State, revision)).*;
 
 var current: ?*Segment = null;

@@ -34,7 +34,7 @@ fn luaSilentMs(lua: *api.Lua) callconv(.c) c_int {
     return api.pushInteger(lua, @min(info.ms_since_data_sent, info.ms_since_data_received));
 }
 
-/// peer_address(DESCRIPTOR): the other end's IP address, in hex.
+/// peer_address(DESCRIPTOR): return the IP address of a socket's peer, in hex; nothing if the socket has no such peer.
 fn luaPeerAddress(lua: *api.Lua) callconv(.c) c_int {
     const descriptor = std.math.cast(c_int, api.toInteger(lua, 1)) orelse return 0;
     var address: c.sockaddr.storage = undefined;
