@@ -130,7 +130,7 @@ class EventStream:
         with budget.reserve(self.client_id) as reservation:
             if decision is None or not reservation.try_spare(REQUEST_BYTES):
                 return
-            decision = decision.admitted(rates_counted=True).as_second_trip()
+            decision = decision.admitted(rates_counted=True).as_already_counted()
             with await self._open(decision, []) as reply:
                 self._start_response(reply)
                 if _is_event_stream(reply):

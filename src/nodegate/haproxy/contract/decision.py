@@ -35,7 +35,7 @@ NO_ID = "*"
 """Stands for the id of a notification: a call without an id, which expects no response."""
 
 
-SECOND_TRIP = 9_999_999_999
+UNLIMITED = 9_999_999_999
 """The concurrency limit that means "unlimited". A request gets it when the relay sends it back to HAProxy, which has
 already counted it. The value equals `unlimited` in the guard's `decision.zig`."""
 
@@ -432,10 +432,10 @@ class Decision(Struct, frozen=True, kw_only=True):
             allowed = replace(allowed, rate_limited=False)
         return replace(self, outcome=Outcome.EXTRA_RULES, allowed=allowed)
 
-    def as_second_trip(self) -> Self:
+    def as_already_counted(self) -> Self:
         """Return a copy that is exempt from the concurrency limit and the per-address limits of a public API key, for a
         request that HAProxy has already counted."""
-        return replace(self, limits=self.limits._replace(concurrent=SECOND_TRIP))
+        return replace(self, limits=self.limits._replace(concurrent=UNLIMITED))
 
     def without_extra_rules(self) -> Self:
         """Return a copy with which HAProxy takes its fast path, and skips the rules for API keys, header removal and
@@ -492,7 +492,7 @@ class Decision(Struct, frozen=True, kw_only=True):
             id=other.id,
             call=call,
         )
-        return follow_up.without_cost().as_second_trip()
+        return follow_up.without_cost().as_already_counted()
 
 
 # The size of the caches for parsed and formatted lines. The first and third lines of most decisions repeat, and the

@@ -197,7 +197,7 @@ async def _hold(sender: Sender, decision: Decision) -> None:
     # Rewrite the guard's decision so that HAProxy now sends the request to a node, and does not count it twice. For a
     # miss of the head cache, which has the header `FILL`, HAProxy has already rewritten the decision.
     if FILL not in sender.request.headers:
-        decision = for_nodes(decision, sender, body).as_second_trip()
+        decision = for_nodes(decision, sender, body).as_already_counted()
     await sender.forward(decision, body, cached=True)
 
 

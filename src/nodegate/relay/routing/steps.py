@@ -18,7 +18,7 @@ from multidict import CIMultiDict
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, format_advice, format_attempts, parse_responder
-from nodegate.haproxy.contract.decision import SECOND_TRIP, AccountLimits
+from nodegate.haproxy.contract.decision import UNLIMITED, AccountLimits
 from nodegate.haproxy.contract.headers import (
     ANSWERED,
     CHARGED,
@@ -45,7 +45,7 @@ from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.record import Node
 
-_UNLIMITED = AccountLimits(SECOND_TRIP, SECOND_TRIP, SECOND_TRIP)
+_NO_LIMITS = AccountLimits(UNLIMITED, UNLIMITED, UNLIMITED)
 """Concurrency limits that mean "unlimited", for a request that the relay sends again. HAProxy has already applied the
 client's real limits to the original request."""
 
@@ -155,7 +155,7 @@ async def execute(
         target=referral.target or "/",
         fields=fields.items(),
         body=referral.body if body is None else body,
-        decision=replace(decision, limits=_UNLIMITED),
+        decision=replace(decision, limits=_NO_LIMITS),
         waited_ms=ctx.waited_ms,
     )
     if response := await ctx.gateway.execute(referral, job, advice):

@@ -98,7 +98,7 @@ def decision_for_part(decision: Decision, count: int) -> Decision:
     # Declare a batch of at least 2, even if only one call is retried. The guard's decision names just one method for
     # the whole batch, and with a size of 1, HAProxy would assume that the retried call has that method.
     allowed = replace(allowed, batch_size=max(2, count), newest_block=newest)
-    return replace(decision, allowed=allowed).uncached().without_cost().as_second_trip()
+    return replace(decision, allowed=allowed).uncached().without_cost().as_already_counted()
 
 
 class _Lacking(NamedTuple):
