@@ -5,7 +5,7 @@ const std = @import("std");
 pub const Lua = opaque {};
 pub const Function = *const fn (*Lua) callconv(.c) c_int;
 
-/// A weak reference to one of HAProxy's symbols. It is null in a process that lacks the symbol, such as Python.
+/// A weak reference to one of HAProxy's symbols, so that a process without it, such as Python, can load the library.
 pub fn symbol(comptime T: type, comptime name: []const u8) ?T {
     return @extern(T, .{ .name = name, .linkage = .weak });
 }
