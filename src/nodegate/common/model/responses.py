@@ -21,7 +21,8 @@ _JSON_START = re.compile(rb'\s*(\{\s*["}]|\[\s*[{\["\]])')
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Responses:
-    """The responses that an API may return. The defaults suit a JSON API. Names are in lower case."""
+    """The HTTP statuses, content types and headers that an API's responses may have. The defaults suit a JSON API.
+    Content types and header names are in lower case."""
 
     statuses: tuple[int, ...] = (200, 204)
     """The HTTP statuses of successful responses."""

@@ -80,7 +80,7 @@ def pool_state(
     trust_providers: bool,
 ) -> PoolState | None:
     """Derive what the cache needs to know about a pool; None until the pool's chain has been identified once.
-    `former_identity` is the chain's last known digest.
+    `former_identity` is the last known id of the chain's finalized history, for use while the current one is unknown.
 
     A provider's quota may be too small for the probes that test old logs and state. With `trust_providers`, a provider
     counts as having passed the probes that were not run."""

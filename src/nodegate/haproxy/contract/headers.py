@@ -186,9 +186,9 @@ HOME_KEY = "x-nodegate-home-key"
 gateway is assigned to the client."""
 
 JUDGES_HOMES = "x-nodegate-judges-homes"
-"""Marks a health check from a gateway that uses heartbeats to detect whether a peer's daemon is dead or cut off from
-the cluster. Release 0.6.0 has no such detection, and omits this header. A gateway whose daemon is dead or cut off must
-therefore fail the health checks that lack it."""
+"""Marks a health check whose sender learns from heartbeats that a peer's daemon is dead or cut off from the cluster.
+A sender of release 0.6.0 omits this header, and learns that only from a failed check. So a gateway in that state fails
+the checks without the header."""
 
 EVENT_STREAM = "x-nodegate-event-stream"
 """To the relay: the request opens an event stream, which the relay must continue from another node if its node

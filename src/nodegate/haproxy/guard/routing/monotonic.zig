@@ -1045,12 +1045,19 @@ const ByFloor = struct {
 
 /// Write, for the relay, which nodes have the newest block that the client has seen. The lines are:
 ///
-/// - The request's serialised state, `text`, updated for an attempt that starts now.
-/// - `HEIGHT HELD WRITING`. HEIGHT is that of the client's block. HELD is 2 while even a healthy node may lack the
-///   block, then 1 while older results are still refused, then 0. WRITING is 1 after a recent write by the client.
-/// - `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` for each selected node. The six flags say that the node is
-///   in normal load balancing, has the client's block, has sent the client a response whose block is still unknown, is
-///   the client's usual node, can take requests, and has gone through the last reorg.
+/// - The request's `Ticket`, which `text` holds, updated for an attempt that starts now.
+/// - `HEIGHT HELD WRITING`:
+///   - HEIGHT is that of the client's block.
+///   - HELD falls with the time since the client saw that block. It is 2 while even a healthy node may lack the block,
+///     1 while older results are still refused, and 0 after that.
+///   - WRITING is 1 after a recent write by the client.
+/// - `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` for each selected node, with these flags:
+///   - PREFERRED: the node is in normal load balancing.
+///   - HAS_FLOOR: it has the client's block.
+///   - OPEN: it has sent the client a response whose block is still unknown.
+///   - HOME: it is the client's usual node.
+///   - USABLE: it can take requests.
+///   - NEWEST: it has gone through the last reorg.
 ///
 /// If `release` is set, the guard first relaxes which block the client requires (`Floor.release`), because no node has
 /// it. In a pool of more than 48 nodes, `query` selects the nodes to list, and nothing is written without it.

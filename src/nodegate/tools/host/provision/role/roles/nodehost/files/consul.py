@@ -7,8 +7,8 @@ The `cluster` argument of the functions has these keys:
 - `rotation`: the current step of a secret rotation, or empty.
 - `server` (on a server): its `name`, the `count` of servers, the `gossip_key`, the management `token` with its
   `accessor`, and the `policies` by name, each with `rules` and its token's `accessor` and `secret`.
-- `gateway` (on a gateway): its `token`, `token_file` and `service`, and the meta key of the `digest` on the services
-  that it registers for nodes.
+- `gateway` (on a gateway): its `token`, `token_file` and `service`. `digest` is the name of a metadata key that marks
+  the Consul services which the gateway has registered for nodes.
 """
 
 from __future__ import annotations
