@@ -18,6 +18,9 @@ from nodegate.common.model import Node, Scalar
 from nodegate.common.model.reach import Reach
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, whole_number
 
+POSTPONED: Final = "postpone_samples"
+"""The node option with which the prober tells one probe to take no samples."""
+
 SAMPLES_PER_PROBE: Final = 4
 MAX_SAMPLES: Final = 64
 MAX_PAID_SAMPLES: Final = 24
@@ -100,6 +103,8 @@ class Search:
         return Reach(kept=progress.kept, lost=progress.lost or None, is_final=progress.is_final)
 
     def is_due(self, options: Mapping[str, Scalar], head: int) -> bool:
+        if POSTPONED in options:
+            return False
         reach = self.reach(options, head)
         return head > 2 * MIN_DEPTH and (reach is None or not reach.is_final)
 

@@ -23,6 +23,7 @@ from nodegate.common.systemfile.pem import client_context
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.core.planner.upstream import at_verified_url, host_header, upstream_of, with_key
 from nodegate.nodes.kinds import adapters, option_faults
+from nodegate.nodes.kinds.sampling import POSTPONED
 from nodegate.nodes.probe.reuse import ReusableResponses
 
 
@@ -173,7 +174,7 @@ class Subject:
     def learn(self, options: Mapping[str, Scalar], now: Instant) -> None:
         if options:
             interval = probe_interval(self.checked_node.provider, Seconds(0.0))
-            self._learned = options
+            self._learned = {name: value for name, value in options.items() if name != POSTPONED}
             self._until = now + max(LEARNED_OPTIONS_TTL, PROBES_PER_FULL_PROBE * interval)
 
     def follow(self, observation: Observation) -> None:

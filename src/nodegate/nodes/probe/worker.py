@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from nodegate.common.errors import Unavailable
@@ -25,6 +25,8 @@ from nodegate.common.model import (
 from nodegate.common.ports import Adapter, Clock
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import PACKAGE, conventions_of
+from nodegate.nodes.kinds.adapter import KindAdapter
+from nodegate.nodes.kinds.sampling import POSTPONED
 from nodegate.nodes.probe.connections import raise_file_limit
 from nodegate.nodes.probe.delegation import DelegatingExchanger
 from nodegate.nodes.probe.exchange import Exchanger
@@ -46,6 +48,9 @@ MAX_STARTS_PER_TICK = 10
 # event loop iteration would take so long that the daemon's reconciliation, which needs dozens of iterations, would
 # starve.
 MAX_DELEGATED_PER_TICK = 60
+# The most probes in flight that may also sample what their node keeps. Samples multiply a probe's requests, and all
+# nodes of a large pool are due at the same time. Together they would delay the detection of failed nodes.
+MAX_SAMPLING_PROBES = 8
 # With more nodes than this, the probes' requests are sent by the separate probe process.
 MAX_NODES_IN_PROCESS = 1000
 # Seconds until a node that has failed a probe, but still serves, is probed again. This applies only with very many
@@ -100,6 +105,7 @@ class Prober:
         self._subjects: dict[str, Subject] = {}
         self._observations: dict[str, Observation] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._sampling_probes = 0
         self._counts: Counter[tuple[str, str]] = Counter()
         self._lateness: deque[Seconds] = deque(maxlen=MAX_SAMPLES)
         self._logged_at: dict[tuple[str, str], float] = {}
@@ -316,17 +322,18 @@ class Prober:
             if (known := self._reusable_reading(subject, began)) is not None:
                 return await self._probe_briefly(subject, subject.adapter, exchanger, known)
             subject.brief_until = began + FULL_PROBE_INTERVAL
-            return await probe_once(
-                subject.adapter,
-                subject.with_learned_options(began),
-                self._settings,
-                self._clock,
-                exchanger=exchanger,
-                target=subject.target,
-                learn=lambda options: subject.learn(options, self._clock.now()),
-                reusable=subject.reusable,
-                grace=self._settings.timeout,
-            )
+            with self._limiting_samples(subject, began) as probed:
+                return await probe_once(
+                    subject.adapter,
+                    probed,
+                    self._settings,
+                    self._clock,
+                    exchanger=exchanger,
+                    target=subject.target,
+                    learn=lambda options: subject.learn(options, self._clock.now()),
+                    reusable=subject.reusable,
+                    grace=self._settings.timeout,
+                )
         except Unavailable:
             raise
         except Exception as error:
@@ -336,6 +343,24 @@ class Prober:
             self._log_internal_error(node, error, trace=True)
             text = f"the package {package} failed: {type(error).__name__}: {error}"
             return failed_observation(node, self._clock, began, text)
+
+    @contextmanager
+    def _limiting_samples(self, subject: Subject, now: Instant) -> Iterator[Node]:
+        """Provide the node with its options for one full probe. They postpone its samples if too many other probes may
+        be taking some, or if its last probe has failed: hung nodes would otherwise occupy all places."""
+        node = subject.with_learned_options(now)
+        last = self._observations.get(node.id)
+        has_failed = last is not None and last.reading is None
+        if not isinstance(subject.adapter, KindAdapter):  # a plug-in's own adapter does not know the option
+            yield node
+        elif has_failed or self._sampling_probes >= MAX_SAMPLING_PROBES:
+            yield replace(node, options={**node.options, POSTPONED: True})
+        else:
+            self._sampling_probes += 1
+            try:
+                yield node
+            finally:
+                self._sampling_probes -= 1
 
     def _reusable_reading(self, subject: Subject, now: Instant) -> Reading | None:
         """Return the node's last successful probe result if its next probe may be shortened, or None if it must be a

@@ -32,7 +32,10 @@ from nodegate.common.model import (
 )
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import adapters
+from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
+from nodegate.nodes.kinds.evm.transaction_index import SEARCH
 from nodegate.nodes.kinds.http import Http
+from nodegate.nodes.kinds.sampling import Finding
 from nodegate.nodes.probe import worker
 from nodegate.nodes.probe.exchange import Exchanger, ExchangeResult
 from nodegate.nodes.probe.once import MAX_REQUESTS
@@ -577,3 +580,67 @@ def test_only_the_newest_shared_observation_of_a_known_node_counts() -> None:
         prober.add_observation(observation)
     assert reported == [at(5.0), at(6.0)]
     assert prober.observations == {"n": at(6.0)}
+
+
+class Sampled(KindAdapter):
+    """A kind whose nodes have all transactions, which one sample at `/sample` shows."""
+
+    kind = "sampled"
+    traffic = Traffic()
+    criteria = Criteria()
+
+    def conversation(self, node: Node) -> Conversation[ProbeResult]:
+        def sample(height: int) -> Conversation[Finding]:
+            yield (Question(path="/sample"),)
+            return Finding.HAS
+
+        yield (Question(),)
+        options = {**node.options, **(yield from SEARCH.advance(node, 1000, sample))}
+        return ProbeResult(Reading(height=1000, transactions=SEARCH.reach(options, 1000)), options)
+
+
+async def test_few_nodes_are_sampled_at_a_time_while_the_others_are_probed_and_all_get_their_turn(
+    serve: Any,
+) -> None:
+    may_respond = asyncio.Event()
+
+    async def holding_samples(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if b"/sample" in server.requests[-1]:
+            await may_respond.wait()
+        writer.write(response(b"", 200, "Connection: close"))
+
+    def sampled() -> list[Observation]:
+        return [each for each in prober.observations.values() if each.reading and each.reading.transactions]
+
+    server = await serve(holding_samples)
+    prober = Prober(QUICK, CLOCK)
+    count = 3 * worker.MAX_SAMPLING_PROBES
+    with installed(Sampled()):
+        prober.update(an_inventory(*(a_node(server.url, f"n{n}", "sampled") for n in range(count))))
+        async with running(prober.run()):
+            await until(lambda: len(server.requests) > 3 * count)
+            assert sum(b"/sample" in each for each in server.requests) == worker.MAX_SAMPLING_PROBES
+            assert len(prober.observations) == count - worker.MAX_SAMPLING_PROBES
+            may_respond.set()
+            await until(lambda: len(sampled()) == count)
+
+
+async def test_hung_nodes_do_not_keep_the_others_from_being_sampled(serve: Any, sending: Any) -> None:
+    async def hanging(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if has_failed:
+            await asyncio.Event().wait()
+
+    has_failed = False
+    broken, healthy = await serve(hanging), await serve(sending(response(b"", 200, "Connection: close")))
+    hung = [a_node(broken.url, f"hung{n}", "sampled") for n in range(worker.MAX_SAMPLING_PROBES)]
+    prober = Prober(QUICK, CLOCK)
+    with installed(Sampled()):
+        prober.update(an_inventory(*hung))
+        async with running(prober.run()):
+            await until(lambda: len(prober.observations) == len(hung))
+            has_failed = True
+            await until(lambda: prober.stats().in_flight == len(hung))
+            prober.update(an_inventory(*hung, a_node(healthy.url, kind="sampled")))
+            first = await until(seen(prober))
+    assert first.reading is not None
+    assert first.reading.transactions is not None
