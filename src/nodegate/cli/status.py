@@ -13,7 +13,7 @@ from typer import Option
 from nodegate.cli.common import output
 from nodegate.cli.common.audit import record_change
 from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_file
-from nodegate.cli.common.fleet import deprioritised_listing, pools_listing
+from nodegate.cli.common.fleet import deprioritised_notes, pools_listing
 from nodegate.cli.common.options import JsonOptions, State
 from nodegate.cli.common.output import Listing
 from nodegate.common.addresses import host_port
@@ -94,9 +94,6 @@ def _show(document: StatusDocument) -> None:
     if document.pools:
         screen.print()
         output.show(pools_listing(document.pools))
-    if any(pool.deprioritised for pool in document.pools):
-        screen.print()
-        output.show(deprioritised_listing(document.pools))
     if document.memberships:
         screen.print()
         output.show(_memberships(document))
@@ -105,7 +102,7 @@ def _show(document: StatusDocument) -> None:
     lacks = (
         f"pool {pool.name} cannot serve {'; '.join(pool.lacks)}" for pool in document.pools if pool.lacks
     )
-    for note in (*document.notes, *document.missing_guarantees, *lacks):
+    for note in (*document.notes, *document.missing_guarantees, *lacks, *deprioritised_notes(document.pools)):
         screen.print(output.cell(f"note: {note}"), style="yellow")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from rich.text import Text
@@ -120,10 +120,12 @@ def pools_listing(rows: Sequence[PoolRow]) -> Listing:
     )
 
 
-def deprioritised_listing(pools: Sequence[PoolRow]) -> Listing:
-    """A table of the deprioritised nodes, with one row per pool and reason."""
-    rows = ((pool.name, row.reason.value, _node_names(row)) for pool in pools for row in pool.deprioritised)
-    return Listing(("POOL", "DEPRIORITISED", "NODES"), rows, below=("NODES",))
+def deprioritised_notes(pools: Sequence[PoolRow]) -> Iterator[str]:
+    """Yield one note per pool and reason that names the deprioritised nodes. They are not a table, because scripts
+    expect only one line that starts with a pool's name."""
+    for pool in pools:
+        for row in pool.deprioritised:
+            yield f"deprioritised in pool {pool.name} ({row.reason.value}): {_node_names(row)}"
 
 
 def _node_names(row: DeprioritisedRow) -> str:

@@ -420,7 +420,7 @@ class PoolRow(View):
     serving: int | None = Field(description="nodes that get new requests now; those on standby do not count")
     standby: int = Field(0, description="healthy backup nodes that get requests only if preferred tiers fail")
     deprioritised: tuple[DeprioritisedRow, ...] = Field(
-        (), description="healthy nodes with the minimum weight, by reason; they still count as serving"
+        (), description="healthy nodes with at most the minimum weight, by reason; `serving` is not reduced"
     )
     height: int | None
     height_age_seconds: float | None = Field(description="time since the height was first reached")

@@ -261,7 +261,7 @@ def test_add_can_wait_until_the_node_serves(daemon: DaemonDouble, command: Comma
 
 def test_status_and_the_list_name_why_nodes_are_deprioritised(daemon: DaemonDouble, command: Command):
     daemon.add(an_iri("near"), a_verdict("near"), a_server("near"))
-    assert "DEPRIORITISED" not in command("status").out
+    assert "deprioritised" not in command("status").out
     reasons = {"busy": DeprioritisedReason.SLOW} | {
         f"far{n:02}": DeprioritisedReason.DISTANT for n in range(12)
     }
@@ -271,7 +271,8 @@ def test_status_and_the_list_name_why_nodes_are_deprioritised(daemon: DaemonDoub
     status = command("status")
     shown = " ".join(status.out.split())
     assert status.code == 0
-    assert "main slow" in shown
+    assert "note: deprioritised in pool main (slow): busy" in shown
+    assert [line.split()[:1] for line in status.out.splitlines()].count(["main"]) == 1
     assert "far09 and 2 more" in shown
     [pool] = json.loads(command("status", "--json").out)["pools"]
     assert (pool["up"], pool["serving"]) == (14, 14)
