@@ -347,14 +347,16 @@ class Prober:
     @contextmanager
     def _limiting_samples(self, subject: Subject, now: Instant) -> Iterator[Node]:
         """Provide the node with its options for one full probe. They postpone its samples if too many other probes may
-        be taking some, or if its last probe has failed: hung nodes would otherwise occupy all places."""
+        be taking some. A node whose last probe has failed is not counted, so that hung nodes cannot take all places."""
         node = subject.with_learned_options(now)
         last = self._observations.get(node.id)
         has_failed = last is not None and last.reading is None
         if not isinstance(subject.adapter, KindAdapter):  # a plug-in's own adapter does not know the option
             yield node
-        elif has_failed or self._sampling_probes >= MAX_SAMPLING_PROBES:
+        elif self._sampling_probes >= MAX_SAMPLING_PROBES:
             yield replace(node, options={**node.options, POSTPONED: True})
+        elif has_failed:
+            yield node
         else:
             self._sampling_probes += 1
             try:
