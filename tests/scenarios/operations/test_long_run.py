@@ -158,6 +158,6 @@ async def test_memory_descriptors_and_files_stay_level() -> None:
     assert {name for name, size in sizes if size > MAX_GROWTH * (limit_of(name) or size)} == set()
     assert len(unlimited(last)) <= MAX_GROWTH * len(unlimited(first))
     assert sum(unlimited(last)) <= MAX_GROWTH * sum(unlimited(first))
-    assert activity.counts["failed calls"] == 0
+    assert activity.failures == {}
     assert activity.counts["reconnects of first"] == 0
     assert activity.counts["messages to first"] > SUBSCRIBERS * ROUNDS

@@ -36,10 +36,12 @@ timeout = 10.0
 
 
 class Activity:
-    """Clients and an operator. The `spare` nodes join and leave under ever new ids. `counts` has all outcomes."""
+    """Clients and an operator. The `spare` nodes join and leave under ever new ids. `counts` has their actions."""
 
     def __init__(self, gateway: Gateway, session: aiohttp.ClientSession, spare: Sequence[LabNode]) -> None:
         self.counts: Counter[str] = Counter()
+        self.failures: Counter[str] = Counter()
+        """The responses to failed calls."""
         self._gateway = gateway
         self._session = session
         self._spare = spare
@@ -81,8 +83,10 @@ class Activity:
                 async with self._session.post(
                     self._gateway.url, json=call, headers=_from(number)
                 ) as response:
-                    is_served = b'"result"' in await response.read()
-                self.counts["calls" if is_served else "failed calls"] += 1
+                    body = await response.read()
+                self.counts["calls"] += 1
+                if b'"result"' not in body:
+                    self.failures[f"{response.status} {body[:200]!r}"] += 1
 
         await asyncio.gather(*(work() for _ in range(CONCURRENT_CLIENTS)))
 
