@@ -351,11 +351,10 @@ class Prober:
         node = subject.with_learned_options(now)
         last = self._observations.get(node.id)
         has_failed = last is not None and last.reading is None
-        if not isinstance(subject.adapter, KindAdapter):  # a plug-in's own adapter does not know the option
-            yield node
-        elif self._sampling_probes >= MAX_SAMPLING_PROBES:
+        knows_option = isinstance(subject.adapter, KindAdapter)  # a plug-in's own adapter does not
+        if knows_option and self._sampling_probes >= MAX_SAMPLING_PROBES:
             yield replace(node, options={**node.options, POSTPONED: True})
-        elif has_failed:
+        elif has_failed or not knows_option:
             yield node
         else:
             self._sampling_probes += 1
