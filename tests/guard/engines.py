@@ -223,6 +223,7 @@ class InHAProxy:
         assert self.process.poll() is None, self.log()
         try:
             socket.create_connection(("127.0.0.1", self.port), 1).close()
+            self.command("show info")  # the runtime socket may be bound after the port
         except OSError:
             return False
         return True
