@@ -35,8 +35,8 @@ NO_ID = "*"
 """Stands for the id of a notification: a call without an id, which expects no response."""
 
 
-UNLIMITED = 9_999_999_999
-"""The concurrency limit that means "unlimited". A request gets it when the relay sends it back to HAProxy, which has
+ALREADY_COUNTED = 9_999_999_999
+"""A concurrency limit that cannot be reached. A request gets it when the relay sends it back to HAProxy, which has
 already counted it. The value equals `unlimited` in the guard's `decision.zig`."""
 
 
@@ -435,7 +435,7 @@ class Decision(Struct, frozen=True, kw_only=True):
     def as_already_counted(self) -> Self:
         """Return a copy that is exempt from the concurrency limit and the per-address limits of a public API key, for a
         request that HAProxy has already counted."""
-        return replace(self, limits=self.limits._replace(concurrent=UNLIMITED))
+        return replace(self, limits=self.limits._replace(concurrent=ALREADY_COUNTED))
 
     def without_extra_rules(self) -> Self:
         """Return a copy with which HAProxy takes its fast path, and skips the rules for API keys, header removal and

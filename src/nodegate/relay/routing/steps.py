@@ -18,7 +18,7 @@ from multidict import CIMultiDict
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, format_advice, format_attempts, parse_responder
-from nodegate.haproxy.contract.decision import UNLIMITED, AccountLimits
+from nodegate.haproxy.contract.decision import ALREADY_COUNTED, AccountLimits
 from nodegate.haproxy.contract.headers import (
     ANSWERED,
     CHARGED,
@@ -45,7 +45,7 @@ from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.record import Node
 
-_NO_LIMITS = AccountLimits(UNLIMITED, UNLIMITED, UNLIMITED)
+_NO_LIMITS = AccountLimits(ALREADY_COUNTED, ALREADY_COUNTED, ALREADY_COUNTED)
 """Concurrency limits that mean "unlimited", for a request that the relay sends again. HAProxy has already applied the
 client's real limits to the original request."""
 
