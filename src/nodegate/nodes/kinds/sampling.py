@@ -19,7 +19,7 @@ from nodegate.common.model.reach import Reach
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, whole_number
 
 POSTPONED: Final = "postpone_samples"
-"""The node option that the prober sets for a probe which must take no samples."""
+"""The internal node option for a probe that must take no samples."""
 
 SAMPLES_PER_PROBE: Final = 4
 MAX_SAMPLES: Final = 64

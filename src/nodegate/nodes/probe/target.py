@@ -184,12 +184,13 @@ class Subject:
             node = at_verified_url(self.node, observation) if observation.reading else self.node
             self.target = replace(self.target, path=upstream_of(node).path)
 
-    def with_learned_options(self, now: Instant) -> Node:
+    def with_learned_options(self, now: Instant, overrides: Mapping[str, Scalar] | None = None) -> Node:
         """The node with the options that earlier probes have found out, unless they have expired. Configured options
-        take precedence."""
-        if self._learned and now < self._until:
-            return replace(self.checked_node, options={**self._learned, **self.node.options})
-        return self.checked_node
+        take precedence, and `overrides` replace both for one probe."""
+        learned = self._learned if now < self._until else {}
+        if not learned and not overrides:
+            return self.checked_node
+        return replace(self.checked_node, options={**learned, **self.node.options, **(overrides or {})})
 
 
 def subject_of(node: Node, upstreams: Mapping[str, Upstream]) -> Subject:

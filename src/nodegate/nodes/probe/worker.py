@@ -348,18 +348,17 @@ class Prober:
     def _limiting_samples(self, subject: Subject, now: Instant) -> Iterator[Node]:
         """Provide the node with its options for one full probe. They postpone its samples if too many other probes may
         be taking some. A node whose last probe has failed is not counted, so that hung nodes cannot take all places."""
-        node = subject.with_learned_options(now)
-        last = self._observations.get(node.id)
+        last = self._observations.get(subject.node.id)
         has_failed = last is not None and last.reading is None
         knows_option = isinstance(subject.adapter, KindAdapter)  # a plug-in's own adapter does not
         if knows_option and self._sampling_probes >= MAX_SAMPLING_PROBES:
-            yield replace(node, options={**node.options, POSTPONED: True})
+            yield subject.with_learned_options(now, {POSTPONED: True})
         elif has_failed or not knows_option:
-            yield node
+            yield subject.with_learned_options(now)
         else:
             self._sampling_probes += 1
             try:
-                yield node
+                yield subject.with_learned_options(now)
             finally:
                 self._sampling_probes -= 1
 
@@ -382,8 +381,7 @@ class Prober:
     async def _probe_briefly(
         self, subject: Subject, adapter: Adapter, exchanger: Exchanger, known: Reading
     ) -> Observation:
-        node = subject.with_learned_options(self._clock.now())
-        node = replace(node, options={**node.options, **conventions_of(node.kind).brief_probe})
+        node = subject.with_learned_options(self._clock.now(), conventions_of(subject.node.kind).brief_probe)
         found = await probe_once(
             adapter,
             node,

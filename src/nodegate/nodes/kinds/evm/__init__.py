@@ -37,6 +37,7 @@ from nodegate.nodes.kinds.evm import history as evm_history
 from nodegate.nodes.kinds.evm.headers import HAS_HEADERS, block_call, header_call, probe_headers
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_hash, optional_quantity, parse, quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
+from nodegate.nodes.kinds.sampling import POSTPONED
 
 _VERSION = re.compile(r"v?(\d+\.\d.*)")
 _PLATFORM = re.compile(r"linux|darwin|osx|macos|windows|bsd", re.IGNORECASE)
@@ -104,7 +105,7 @@ class Evm(KindAdapter):
         policy=("nodegate.nodes.kinds", "evm.toml"),
         guarded=True,
         single_question={"batch": False},  # some nodes refuse batches
-        brief_probe={_BRIEF: True},
+        brief_probe={_BRIEF: True, POSTPONED: True},
         label="EVM (Ethereum and compatible)",
         peers="EVM nodes report only how many peers they have (`nodegate nodes show`). Change them in the node's "
         "own console (admin.peers, admin.addPeer), those of IOTA EVM with `wasp-cli peering`",
@@ -155,9 +156,8 @@ class Evm(KindAdapter):
         # A minimal (brief) probe skips the test of whether the node serves headers.
         if batched and _BRIEF not in options:
             learned |= yield from probe_headers(node, block)
-        if _BRIEF not in options:
-            informed = replace(node, options={**learned, **options}) if learned else node
-            learned |= yield from transaction_index.probe_index(informed, height, block)
+        informed = replace(node, options={**learned, **options}) if learned else node
+        learned |= yield from transaction_index.probe_index(informed, height, block)
         history = {**learned, **options}
         reading = Reading(
             height=height,
