@@ -13,7 +13,7 @@ from typer import Option
 from nodegate.cli.common import output
 from nodegate.cli.common.audit import record_change
 from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_file
-from nodegate.cli.common.fleet import deprioritised_notes, pools_listing
+from nodegate.cli.common.fleet import pool_notes, pools_listing
 from nodegate.cli.common.options import JsonOptions, State
 from nodegate.cli.common.output import Listing
 from nodegate.common.addresses import host_port
@@ -99,10 +99,7 @@ def _show(document: StatusDocument) -> None:
         output.show(_memberships(document))
     for fault in document.faults:
         screen.print(output.cell(f"! {fault}"), style="bold red")
-    lacks = (
-        f"pool {pool.name} cannot serve {'; '.join(pool.lacks)}" for pool in document.pools if pool.lacks
-    )
-    for note in (*document.notes, *document.missing_guarantees, *lacks, *deprioritised_notes(document.pools)):
+    for note in (*document.notes, *document.missing_guarantees, *pool_notes(document.pools)):
         screen.print(output.cell(f"note: {note}"), style="yellow")
 
 

@@ -120,10 +120,12 @@ def pools_listing(rows: Sequence[PoolRow]) -> Listing:
     )
 
 
-def deprioritised_notes(pools: Sequence[PoolRow]) -> Iterator[str]:
-    """Yield one note per pool and reason that names the deprioritised nodes. They are not a table, because scripts
+def pool_notes(pools: Sequence[PoolRow]) -> Iterator[str]:
+    """Yield notes on what each pool cannot serve, and on its deprioritised nodes. They are not a table, because scripts
     expect only one line that starts with a pool's name."""
     for pool in pools:
+        if pool.lacks:
+            yield f"pool {pool.name} cannot serve {'; '.join(pool.lacks)}"
         for row in pool.deprioritised:
             yield f"deprioritised in pool {pool.name} ({row.reason.value}): {_node_names(row)}"
 
