@@ -1,6 +1,6 @@
-"""Tells HAProxy which of its private interfaces (internals) the guard may use.
+"""Passes HAProxy the list of private interfaces (internals) that the guard may use.
 
-The list of internals is a separate file, so that haproxy.cfg is the same for every build of HAProxy.
+The list is a separate file, so that haproxy.cfg is the same for every build of HAProxy.
 """
 
 from __future__ import annotations

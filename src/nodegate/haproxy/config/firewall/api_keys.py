@@ -120,7 +120,7 @@ def settling_lines(*, returned: bool) -> tuple[Words, ...]:
     """Return the rules that count a request's calls in its API key's usage, if the response shows that they were
     served.
 
-    - `returned`: the requests come from the relay, which counts the usage itself. HAProxy only tells it, in a response
+    - `returned`: the requests come from the relay, which counts the usage itself. HAProxy only reports, in a response
       header, what was reserved in the key's quotas.
     """
     has_receipt = cond(f"var({Var.CHARGED})", "-m", "beg", "charged:")

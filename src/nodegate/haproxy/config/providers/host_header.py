@@ -124,8 +124,8 @@ def backend_lines(link: Link) -> Iterator[Words]:
 
 
 def unreached_lines(link: Link, *, http2: bool) -> Iterator[Words]:
-    """Yield the lines with which a backend of the rewriting frontend tells the lane that it could not connect to the
-    node."""
+    """Yield the lines with which a backend of the rewriting frontend reports to the lane that it could not connect to
+    the node."""
     # These backends have no queue, so HAProxy's own 503 means that it could not connect.
     yield words("http-error", "status", 503, "hdr", UNREACHED, 1)
     if http2:
