@@ -192,9 +192,12 @@ async def test_a_node_with_fewer_blocks_serves_what_only_its_index_has_in_every_
             ("null", "found")
         }
 
+        # A batch's calls may have gone to both nodes. Neither can then serve its client until the other's head is known.
+        await posted(clients, evm_call("eth_blockNumber"))
         await cut_off_relay(gateway)
         for depth, outcome in ((3, "found"), (next(uncached_depths), "error")):
-            assert set(map(outcome_of, await posted(clients, receipt_at(head - depth)))) == {outcome}
+            responses = await posted(clients, receipt_at(head - depth))
+            assert set(map(outcome_of, responses)) == {outcome}, responses
 
 
 async def test_a_receipt_from_a_longer_index_is_never_ahead_of_the_clients_next_head() -> None:

@@ -490,6 +490,46 @@ async def test_the_executors_next_node_need_not_catch_up_with_one_that_has_only_
             assert (await socket.receive_json()).get("result") == "5a"
 
 
+async def first_result(pool: Pool, *call: object) -> Any:
+    """Repeat a call for as long as it is refused for the client's block."""
+
+    async def result() -> Any:
+        response = await pool.send(*call)
+        assert "result" in response.json or rule(response) == "block-unavailable"
+        return response.json.get("result")
+
+    return await until(result, what="the client is served again")
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_without_the_relay_the_errors_after_the_death_of_the_only_node_with_the_block_end(
+    binding: str,
+) -> None:
+    async with two_nodes(binding) as pool:
+        pool.own.height = 6
+        before = time.monotonic()
+        await pool.read(*LATEST)
+        await pool.rig.stop_relay()
+        await pool.own_node.stop()
+        assert await first_result(pool, *NONCE) == "5a"
+        assert time.monotonic() - before > 4.9
+        assert [await pool.read(*NONCE) for _ in range(3)] == ["5a"] * 3
+
+
+async def test_without_the_relay_a_block_is_not_given_up_while_a_node_that_is_up_has_it() -> None:
+    future_logs = ("eth_getLogs", {"fromBlock": "0x6", "toBlock": "0x7"})
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.own.height = 6
+        await pool.read(*LATEST)
+        await pool.rig.stop_relay()
+        pool.own_node.answer = lambda _: None
+        end = time.monotonic() + 6
+        while time.monotonic() < end:
+            assert "result" not in (await pool.send(*future_logs)).json
+            assert "result" not in (await pool.send(*NONCE)).json
+
+
 async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a_bounded_time() -> None:
     async with two_nodes() as pool:
         pool.own.height = 6
@@ -868,6 +908,17 @@ async def test_a_null_is_checked_against_all_open_reads() -> None:
         await pool.rig.driver.set_heights({"main": Heights(head=5)})
         await open_a_read_at_each_node(pool)
         assert await pool.read("eth_getBlockByHash", pool.own.hash(6), False) is not None
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_without_the_relay_the_errors_after_overlapping_reads_at_two_nodes_end(binding: str) -> None:
+    async with two_nodes(binding) as pool:
+        before = time.monotonic()
+        await open_a_read_at_each_node(pool)
+        await pool.rig.stop_relay()
+        result = await first_result(pool, *NONCE)
+        assert result == "6b" or time.monotonic() - before > 4.9
+        assert [await pool.read(*NONCE) for _ in range(3)] == [result] * 3
 
 
 async def test_an_open_read_still_counts_if_its_node_reorganises_while_it_is_asked_for_its_head() -> None:

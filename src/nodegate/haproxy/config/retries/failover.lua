@@ -20,6 +20,8 @@ do
   -- so any node may get the next attempt, even a third party's.
   local TRANSPORT = { failed = true, broken = true, invalid = true }
   local CATCHING_UP = { behind = true, older = true }
+  -- The number of steps in which the guard gives up a block that a client has seen (`Floor.release` in floors.zig).
+  local RELEASE_STEPS = 3
   -- The usual media types in an Accept header. If a client asks for another one, such as text/html, the node is not
   -- blamed for an invalid response.
   local USUAL_TYPES = { ["*/*"] = true, ["application/json"] = true, ["text/plain"] = true }
@@ -51,40 +53,70 @@ do
     txn.http:res_set_status(failover.RETRIED_STATUS)
   end
 
-  -- Iterate over the nodes, with the guard's assessment of whether each is recent enough for the request's client. Each
-  -- step gives three flags ("0" or "1") and the server's name. The flags say whether:
+  -- Return the guard's monotonic-read state for the request's client, or "" if monotonic reads do not apply.
+  -- `writeState` in guard/routing/monotonic.zig describes `release` and the format.
+  local function floor_state(txn, release)
+    local ticket = txn:get_var(Var.FLOOR)
+    return ticket and record.floor(txn.f:be_name(), ticket, "", release) or ""
+  end
+
+  -- Iterate over the nodes in `state`, with the guard's assessment of whether each is recent enough for the client.
+  -- Each step gives three flags ("0" or "1") and the server's name. The flags say whether:
   -- - the node is neither a backup nor deprioritised;
   -- - it has the newest block that the client has seen;
   -- - it has just sent the client a result that names no block, such as a balance, which other nodes may be behind.
-  local function floor_lines(txn)
-    local ticket = txn:get_var(Var.FLOOR)
-    local lines = ticket and record.floor(txn.f:be_name(), ticket, "", false) or ""
-    return string.gmatch(lines, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)")
-  end
+  local function floor_lines(state) return string.gmatch(state, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)") end
 
   -- Rank the servers that have the newest block that the client has seen: 2 if the client has just read from the
   -- server, otherwise 1. Return the ranks by name, and whether all servers have that block, apart from backups and
   -- deprioritised ones.
   local function floor_ranks(txn)
     local ranks, all_have_it = {}, true
-    for preferred, has_floor, is_open, name in floor_lines(txn) do
+    for preferred, has_floor, is_open, name in floor_lines(floor_state(txn, false)) do
       if has_floor == "1" then ranks[name] = 1 + tonumber(is_open) end
       all_have_it = all_have_it and (has_floor == "1" or preferred == "0")
     end
     return ranks, all_have_it
   end
 
-  -- Report to the guard which of the nodes that recently served the client are dead. The relay normally does this, so
-  -- it is needed only while the relay is down.
+  -- Report to the guard which of the nodes that recently served the client are dead.
   --
   -- For monotonic reads, the guard accepts another node's response only once it knows how high the client's previous
   -- nodes were. A dead node cannot be asked, so the guard must stop waiting for its height.
-  function failover.close_lost_reads(txn)
+  local function close_lost_reads(txn)
     local _, tried = attempts.of(txn)
-    for _, _, is_open, name in floor_lines(txn) do
+    for _, _, is_open, name in floor_lines(floor_state(txn, false)) do
       local is_lost = is_open == "1" and (TRANSPORT[tried[name]] or not servers.is_up(txn.f, txn.f:be_name(), name))
       if is_lost then guard.report_unreachable(txn:get_var(Var.POOL), name) end
     end
+  end
+
+  -- True if the client saw its newest block over five seconds ago, and no node that is up is known to have it. Nodes
+  -- outside the request's lane count too, because giving the block up also affects the client's calls in other lanes.
+  local function has_floor_expired(txn, state)
+    -- If the request needs a certain block, such as the end of a range, the nodes may lack only that one.
+    if txn:get_var(Var.REQUIRED) or not match(state, "\n[1-9]%d* 0 %d\n") then return false end
+    for _, has_floor, _, name in floor_lines(state) do
+      if has_floor == "1" and servers.is_up(txn.f, "pool_" .. txn:get_var(Var.POOL), name) then return false end
+    end
+    return true
+  end
+
+  -- While the relay is unavailable, stop requiring what the client has seen if no node can prove that it has it. Only
+  -- the relay asks nodes for their blocks, so the client could otherwise get errors until it is back.
+  --
+  -- Return a new value for txn.floor, and whether it requires less than before.
+  function failover.relax_floor(txn)
+    if not txn:get_var(Var.FLOOR) then return end
+    close_lost_reads(txn)
+    local is_relaxed = guard.floor_expire_reads(txn:get_var(Var.FLOOR)) ~= nil
+    local state = floor_state(txn, false)
+    for _ = 1, RELEASE_STEPS do
+      if not has_floor_expired(txn, state) then break end
+      state = floor_state(txn, true)
+      is_relaxed = true
+    end
+    return match(state, "^[^\n]+"), is_relaxed
   end
 
   -- Choose an untried server for a retry, preferably one with the newest block that the client has seen. Return nil if
