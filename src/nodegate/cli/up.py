@@ -273,7 +273,7 @@ def wait_until_healthy(gateway: DaemonOptions) -> bool:
 def _second_gateway_options(settings: Settings, directory: Path) -> str:
     """Suggest options for a second gateway: a free state directory and free ports. Empty if nothing conflicts."""
     args = []
-    if StateDir(directory).owner() is not None:
+    if StateDir(directory).is_locked():
         args = ["--state", f"{directory}-2"]
     admin = (settings.gateway.admin,)
     listen = settings.gateway.listen

@@ -134,6 +134,15 @@ class StateDir:
     def owner(self) -> int | None:
         """The id of the nodegate process that has locked this directory, or None. Raises Refused if the lock file
         belongs to another user, and Unavailable if it is unreadable."""
+        text = self._held_lock_text() or ""
+        return int(text) if text.isdigit() else None
+
+    def is_locked(self) -> bool:
+        """Whether a nodegate runs here, even one that could not record its id on a full disk. Raises as `owner` does."""
+        return self._held_lock_text() is not None
+
+    def _held_lock_text(self) -> str | None:
+        """The content of the lock file, or None if no process holds the lock."""
         try:
             handle = os.open(self.lock, os.O_RDWR | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -145,8 +154,7 @@ class StateDir:
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            text = os.pread(handle, 32, 0).decode("ascii", "replace").strip()
-            return int(text) if text.isdigit() else None
+            return os.pread(handle, 32, 0).decode("ascii", "replace").strip()
         else:
             return None
         finally:

@@ -66,7 +66,7 @@ async def _serve(
 
 async def shut_down(state: Path) -> str:
     """Stop nodegate and its HAProxy on the state directory; return a sentence about what was stopped. Raises
-    Unavailable on a timeout, Refused if it belongs to another user."""
+    Unavailable on a timeout or if its process is unknown, and Refused if it belongs to another user."""
     directory = StateDir(state)
     owner = directory.owner()
     if owner is not None:
@@ -79,6 +79,11 @@ async def shut_down(state: Path) -> str:
                 return "nodegate and its HAProxy are stopped"
             await asyncio.sleep(0.05)
         raise Unavailable(f"process {owner} does not stop within {STOP_TIMEOUT:g} s")
+    if directory.is_locked():
+        raise Unavailable(
+            f"a nodegate runs on {directory.path}, but {directory.lock.name} lacks its process id, as on a full disk: "
+            "free some space and try again, or send SIGINT to that process"
+        )
     driver = HaproxyDriver(Settings(), directory.path)
     await RelayProcess(driver.paths, lambda: False).stop()
     if await driver.stop():

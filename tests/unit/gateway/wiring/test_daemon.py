@@ -95,3 +95,12 @@ async def test_a_gateway_serves_reports_on_all_its_parts_and_stops_with_its_hapr
     assert said[0].partition(": ")[2].startswith("started HAProxy")
     assert said[-1].startswith("stopping HAProxy")
     assert not directory.admin.exists()
+
+
+async def test_a_daemon_that_could_not_record_its_process_id_is_not_taken_for_stopped(tmp_path: Path) -> None:
+    directory = StateDir(tmp_path)
+    with directory.locked():
+        directory.lock.write_text("")
+        with pytest.raises(Unavailable, match=r"a nodegate runs on .* lacks its process id"):
+            await shut_down(tmp_path)
+    assert await shut_down(tmp_path) == f"nothing runs on {tmp_path}"
