@@ -506,9 +506,11 @@ async def test_without_the_relay_the_errors_after_the_death_of_the_only_node_wit
     binding: str,
 ) -> None:
     async with two_nodes(binding) as pool:
+        laggard = Chain(height=2)
+        await pool.probe((laggard, await pool.rig.serve("laggard", laggard.respond)))
         pool.own.height = 6
         before = time.monotonic()
-        await pool.read(*LATEST)
+        assert (await pool.read(*LATEST))["number"] == "0x6"
         await pool.rig.stop_relay()
         await pool.own_node.stop()
         assert await first_result(pool, *NONCE) == "5a"
@@ -910,15 +912,14 @@ async def test_a_null_is_checked_against_all_open_reads() -> None:
         assert await pool.read("eth_getBlockByHash", pool.own.hash(6), False) is not None
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_without_the_relay_the_errors_after_overlapping_reads_at_two_nodes_end(binding: str) -> None:
-    async with two_nodes(binding) as pool:
-        before = time.monotonic()
+async def test_without_the_relay_a_client_of_two_nodes_is_served_once_probes_have_shown_their_heads() -> None:
+    async with two_nodes() as pool:
         await open_a_read_at_each_node(pool)
         await pool.rig.stop_relay()
-        result = await first_result(pool, *NONCE)
-        assert result == "6b" or time.monotonic() - before > 4.9
-        assert [await pool.read(*NONCE) for _ in range(3)] == [result] * 3
+        assert rule(await pool.send(*NONCE)) == "block-unavailable"
+        pool.other.height = 6
+        await pool.reorganise(pool.other, "b")
+        assert await pool.read(*NONCE) == "6b"
 
 
 async def test_an_open_read_still_counts_if_its_node_reorganises_while_it_is_asked_for_its_head() -> None:

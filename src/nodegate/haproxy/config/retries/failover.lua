@@ -53,11 +53,12 @@ do
     txn.http:res_set_status(failover.RETRIED_STATUS)
   end
 
-  -- Return the guard's monotonic-read state for the request's client, or "" if monotonic reads do not apply.
-  -- `writeState` in guard/routing/monotonic.zig describes `release` and the format.
-  local function floor_state(txn, release)
+  -- Return the guard's monotonic-read state for the request's client, or "" if monotonic reads do not apply. In a large
+  -- pool, it lists only some nodes of `backend`. `writeState` in guard/routing/monotonic.zig describes `release` and
+  -- the format.
+  local function floor_state(txn, backend, release)
     local ticket = txn:get_var(Var.FLOOR)
-    return ticket and record.floor(txn.f:be_name(), ticket, "", release) or ""
+    return ticket and record.floor(backend, ticket, "", release) or ""
   end
 
   -- Iterate over the nodes in `state`, with the guard's assessment of whether each is recent enough for the client.
@@ -72,7 +73,7 @@ do
   -- deprioritised ones.
   local function floor_ranks(txn)
     local ranks, all_have_it = {}, true
-    for preferred, has_floor, is_open, name in floor_lines(floor_state(txn, false)) do
+    for preferred, has_floor, is_open, name in floor_lines(floor_state(txn, txn.f:be_name(), false)) do
       if has_floor == "1" then ranks[name] = 1 + tonumber(is_open) end
       all_have_it = all_have_it and (has_floor == "1" or preferred == "0")
     end
@@ -85,38 +86,37 @@ do
   -- nodes were. A dead node cannot be asked, so the guard must stop waiting for its height.
   local function close_lost_reads(txn)
     local _, tried = attempts.of(txn)
-    for _, _, is_open, name in floor_lines(floor_state(txn, false)) do
+    for _, _, is_open, name in floor_lines(floor_state(txn, txn.f:be_name(), false)) do
       local is_lost = is_open == "1" and (TRANSPORT[tried[name]] or not servers.is_up(txn.f, txn.f:be_name(), name))
       if is_lost then guard.report_unreachable(txn:get_var(Var.POOL), name) end
     end
   end
 
-  -- True if the client saw its newest block over five seconds ago, and no node that is up is known to have it. Nodes
-  -- outside the request's lane count too, because giving the block up also affects the client's calls in other lanes.
-  local function has_floor_expired(txn, state)
-    -- If the request needs a certain block, such as the end of a range, the nodes may lack only that one.
-    if txn:get_var(Var.REQUIRED) or not match(state, "\n[1-9]%d* 0 %d\n") then return false end
-    for _, has_floor, _, name in floor_lines(state) do
-      if has_floor == "1" and servers.is_up(txn.f, "pool_" .. txn:get_var(Var.POOL), name) then return false end
+  -- Give up the newest block that the client has seen, if that was over five seconds ago and all nodes that are known
+  -- to have it are down. The client then needs the highest block that the other nodes are known to have. All nodes of
+  -- the pool count, because the client's calls in other lanes are affected too.
+  local function release_lost_floor(txn)
+    local pool = txn:get_var(Var.POOL)
+    local main = "pool_" .. pool
+    local state = floor_state(txn, main, false)
+    for _ = 1, RELEASE_STEPS do
+      local has_expired = match(state, "\n[1-9]%d* 0 %d\n")
+      if not has_expired then return end
+      for _, has_floor, _, name in floor_lines(state) do
+        if has_floor == "1" and servers.is_up(txn.f, main, name) then return end
+        if has_floor == "1" then guard.report_unreachable(pool, name) end
+      end
+      state = floor_state(txn, main, true)
+      txn:set_var(Var.FLOOR, match(state, "^[^\n]+"))
     end
-    return true
   end
 
-  -- While the relay is unavailable, stop requiring what the client has seen if no node can prove that it has it. Only
-  -- the relay asks nodes for their blocks, so the client could otherwise get errors until it is back.
-  --
-  -- Return a new value for txn.floor, and whether it requires less than before.
-  function failover.relax_floor(txn)
-    if not txn:get_var(Var.FLOOR) then return end
+  -- Stop requiring what only dead nodes can prove under monotonic reads. The relay normally does this, so it is needed
+  -- only while the relay is unavailable.
+  function failover.give_up_dead_nodes(txn)
     close_lost_reads(txn)
-    local is_relaxed = guard.floor_expire_reads(txn:get_var(Var.FLOOR)) ~= nil
-    local state = floor_state(txn, false)
-    for _ = 1, RELEASE_STEPS do
-      if not has_floor_expired(txn, state) then break end
-      state = floor_state(txn, true)
-      is_relaxed = true
-    end
-    return match(state, "^[^\n]+"), is_relaxed
+    -- If the request needs a certain block, such as the end of a range, the nodes may lack only that one.
+    if not txn:get_var(Var.REQUIRED) then release_lost_floor(txn) end
   end
 
   -- Choose an untried server for a retry, preferably one with the newest block that the client has seen. Return nil if

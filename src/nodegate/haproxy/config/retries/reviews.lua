@@ -220,9 +220,7 @@ do
     if cause == "lookup" and may_be_unindexed(txn, referral) then return { action = "repeat", refusal = NO_HISTORY } end
     if cause == "lookup" and referral.lacks_old_item then return old_item_without_relay(txn, referral) end
     if cause == "older" then
-      local ticket, is_relaxed = failover.relax_floor(txn)
-      -- Otherwise keep the old value, because the new one includes what the client has seen since the request began.
-      if is_relaxed then txn:set_var(Var.FLOOR, ticket) end
+      failover.give_up_dead_nodes(txn)
       if not is_older(txn) then return { action = "proceed" } end
     end
     local is_miss = cause == "lookup" and not referral.is_usable

@@ -554,36 +554,14 @@ pub const Client = struct {
             }
             if (open.ended < oldest.ended) oldest = open;
         }
-        // The guard tracks at most three responses of unknown block per client, so a fourth evicts the oldest.
-        self.evict(pool, oldest);
+        // The guard tracks at most three responses of unknown block per client, so a fourth evicts the oldest. The
+        // evicted response is assumed to be from the highest block that its node was known to have, which is recorded
+        // as seen.
+        if (pool.byId(oldest.node)) |node| {
+            const block = node.history.highest(oldest.ended);
+            self.floor.advance(pool, .{ .block = block, .node = node.id, .at = oldest.ended });
+        }
         oldest.* = read;
-    }
-
-    /// Stop waiting for the heads of nodes that sent the client a response of unknown block before `cutoff`. The newest
-    /// such response is kept, because its own node can serve the client without reporting its head. Return true if any
-    /// response was dropped.
-    pub fn expireOpenReads(self: *Client, pool: *Pool, cutoff: Stamp) bool {
-        var newest = &self.open[0];
-        for (&self.open) |*open| {
-            if (open.ended > newest.ended) newest = open;
-        }
-        var has_dropped = false;
-        for (&self.open) |*open| {
-            if (open == newest or open.node == 0 or open.ended > cutoff) continue;
-            self.evict(pool, open);
-            has_dropped = true;
-        }
-        return has_dropped;
-    }
-
-    /// Free the slot `open`. Its response is assumed to be from the highest block that its node was known to have,
-    /// which is recorded as seen.
-    fn evict(self: *Client, pool: *Pool, open: *Read) void {
-        if (pool.byId(open.node)) |node| {
-            const block = node.history.highest(open.ended);
-            self.floor.advance(pool, .{ .block = block, .node = node.id, .at = open.ended });
-        }
-        open.* = .{};
     }
 };
 

@@ -1126,20 +1126,6 @@ fn luaIsUnconfirmed(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(writeIfUnconfirmed, .{api.toString(lua, 1)}));
 }
 
-fn writeIfReadsExpired(text: []const u8, now: i64, out: *Writer) !void {
-    const ticket = lines.parseFields(Ticket, text) orelse return;
-    defer node_heights.unlock();
-    const pool = node_heights.lock(ticket.pool) orelse return;
-    const client = node_heights.client(pool, ticket.client, now);
-    if (client.expireOpenReads(pool, history.stampAt(now -| hold_ms))) try out.writeAll("1");
-}
-
-/// floor_expire_reads(TICKET): apply `Client.expireOpenReads` to the request's client, for responses that are older
-/// than `hold_ms`. Return "1" if that has changed anything, and nil otherwise.
-fn luaExpireReads(lua: *Lua) callconv(.c) c_int {
-    return pushFound(lua, protect(writeIfReadsExpired, .{api.toString(lua, 1)}));
-}
-
 /// Write the greatest height that the client is known to have seen. `input` is POOL|DECISION.
 fn writeFloorForRelay(input: []const u8, now: i64, out: *Writer) !void {
     const Input = struct { pool: []const u8, decision: []const u8 };
@@ -1271,7 +1257,6 @@ pub const functions = .{
     .{ "floor_check", luaCheck },
     .{ "floor_state", luaState },
     .{ "floor_is_unconfirmed", luaIsUnconfirmed },
-    .{ "floor_expire_reads", luaExpireReads },
     .{ "floor_for_relay", luaFloorForRelay },
     .{ "stamp", luaStamp },
     .{ "learn_block", luaLearnBlock },
