@@ -96,8 +96,8 @@ class Shortfall:
     lacks: tuple[str, ...] = ()
     """Descriptions of the old data that no node has."""
     lacks_state: bool = False
-    """True if the policy allows a method that needs the indexes of current state, such as an owner's coins, but no node
-    has these indexes complete."""
+    """True if the policy allows a method that reads an account from the indexes of current state, such as an owner's
+    coins, but no node has these indexes complete."""
 
 
 def availability(need: Need, asked: Collection[str], pool: Mapping[str, Holdings]) -> Availability:

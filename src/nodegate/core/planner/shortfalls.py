@@ -95,11 +95,17 @@ def _by_holdings(
         ),
     }
     incomplete = [each for each in best[Data.STATE] if each.has_state_index is False]
-    reads_state = any(lane.state_indexed for lane in lanes.values())
+    is_incomplete = any(INDEXES_FEATURE in (each.features or ()) for each in incomplete)
+    statistics = {name for lane in lanes.values() for name in lane.statistics}
+    reads_accounts = any(not statistics.issuperset(lane.state_indexed) for lane in lanes.values())
+    lacks = list(_describe_missing(starts, head))
+    # A pool whose policy denies all reads of accounts does its job, so incomplete statistics are only noted.
+    if is_incomplete and not reads_accounts:
+        lacks += [f"complete results of {name}" for name in sorted(statistics)]
     return Shortfall(
         down=tuple(sorted(nodes_with_more(Need(tuple(Data)), up, counted))) if up else (),
-        lacks=tuple(_describe_missing(starts, head)),
-        lacks_state=reads_state and any(INDEXES_FEATURE in (each.features or ()) for each in incomplete),
+        lacks=tuple(lacks),
+        lacks_state=is_incomplete and reads_accounts,
     )
 
 

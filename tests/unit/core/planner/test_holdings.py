@@ -240,7 +240,14 @@ def test_a_pool_lacks_what_its_best_nodes_lack() -> None:
 
 def test_incomplete_state_counts_only_if_the_policy_allows_a_method_that_reads_it() -> None:
     restored = pool_of({"a": node(5000, 7000, 5000)})
-    readers = [name for name, method in load_policy("rebased").policy.methods.items() if method.state_index]
-    denials = [f"[methods.{name}]\ndeny = true\n" for name in readers]
-    assert not shortfall_of(restored, "".join(denials)).lacks_state
-    assert shortfall_of(restored, "".join(denials[1:])).lacks_state
+    readers = {name for name, method in load_policy("rebased").policy.methods.items() if method.state_index}
+
+    def allowing(*names: str) -> Shortfall:
+        denials = (f"[methods.{name}]\ndeny = true\n" for name in readers.difference(names))
+        return shortfall_of(restored, "".join(denials))
+
+    apys = "iotax_getValidatorsApy"
+    denying_all = allowing()
+    assert not denying_all.lacks_state
+    assert allowing(apys) == Shortfall(lacks=(*denying_all.lacks, f"complete results of {apys}"))
+    assert all(allowing(name).lacks_state for name in readers - {apys})
