@@ -148,11 +148,16 @@ class SqliteBackend:
         self._nowait_deadline = 0.0
         self._slow_until = 0.0
         self._threads_in_wal_mode: set[int] = set()
+        self._busy_threads: set[int] = set()
+        """The ids of the threads that are using their connections."""
+        self._is_closed = False
+        self._closing_lock = threading.Lock()
+        """Guards `_busy_threads` and `_is_closed`."""
 
     def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
         with self._connection() as db:
             found = self._timed_read(db, keys, max_bytes)
-            if threading.get_ident() not in self._threads_in_wal_mode:
+            if threading.get_ident() not in self._threads_in_wal_mode and not self._is_closed:
                 self._connect_nowait()
             return found
 
@@ -251,9 +256,13 @@ class SqliteBackend:
                     return
 
     def close(self) -> None:
+        """Close the idle connections. A thread that is using its connection closes it afterwards, because closing it
+        from here could crash the process. Cancelling a task does not stop its thread."""
+        with self._closing_lock:
+            self._is_closed = True
+            for thread in set(self._connections) - self._busy_threads:
+                self._disconnect(thread)
         self._close_nowait()
-        while self._connections:
-            self._connections.popitem()[1][0].close()
 
     def _timed_read(self, db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
         start = time.monotonic()
@@ -298,6 +307,8 @@ class SqliteBackend:
     @contextmanager
     def _connection(self) -> Iterator[sqlite3.Connection]:
         thread = threading.get_ident()
+        with self._closing_lock:
+            self._busy_threads.add(thread)
         try:
             if not self._is_current(thread):
                 self._connect(thread)
@@ -311,10 +322,12 @@ class SqliteBackend:
             self._disconnect(thread)
             raise Unavailable(f"{self._path}: {error}") from error
         finally:
-            if thread in self._threads_in_wal_mode:
-                # The file is still in an older release's WAL mode, which it cannot leave while other connections are
-                # open. So this thread disconnects after each use.
-                self._disconnect(thread)
+            with self._closing_lock:
+                self._busy_threads.discard(thread)
+                # A file cannot leave an older release's WAL mode while other connections are open. So while it is in
+                # that mode, this thread disconnects after each use.
+                if self._is_closed or thread in self._threads_in_wal_mode:
+                    self._disconnect(thread)
 
     def _is_current(self, thread: int) -> bool:
         """Whether the thread has a connection to the current database file, not to one that was deleted or replaced."""

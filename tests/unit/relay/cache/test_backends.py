@@ -8,11 +8,14 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import psutil
 import pytest
 import redis
 
@@ -392,3 +395,27 @@ def test_after_a_failover_behind_one_address_the_next_operation_reaches_the_new_
         daemon.shrink()
         reader.record({"main": Counts(1, 0)}, ["old"], 5.0)
         assert [keys(backend) for backend in (relay, daemon, reader)] == [["new"]] * 3
+
+
+def test_closing_the_embedded_cache_lets_another_thread_finish_its_query(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backend = SqliteBackend(tmp_path / "cache", MIB)
+    backend.put([entry("a")])
+    has_begun = threading.Event()
+    is_closed = threading.Event()
+    typed_rows = sqlite._typed_rows
+
+    def paused(*arguments):
+        has_begun.set()
+        is_closed.wait()
+        return typed_rows(*arguments)
+
+    monkeypatch.setattr(sqlite, "_typed_rows", paused)
+    with ThreadPoolExecutor() as pool:
+        found = pool.submit(keys, backend)
+        has_begun.wait()
+        backend.close()
+        is_closed.set()
+        assert found.result() == ["a"]
+    assert not [each for each in psutil.Process().open_files() if Path(each.path).is_relative_to(tmp_path)]
