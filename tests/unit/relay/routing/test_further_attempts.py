@@ -54,6 +54,13 @@ async def test_a_fault_is_retried_on_a_node_that_has_the_clients_block() -> None
     assert (await lane.refer(Cause.FAULT, server="n0", fault="internal")).server_id == lane.id_of("n3")
 
 
+async def test_without_sticky_sessions_only_the_first_retry_is_left_to_haproxy() -> None:
+    lane = lane_of(3)
+    first = await lane.refer(Cause.FAULT, server="n0", fault="elsewhere", is_sticky=False)
+    second = await lane.refer(Cause.FAULT, server="n1", fault="elsewhere", is_sticky=False, tried=first.tried)
+    assert (first.action, second.action, lane.executed) == (Action.RETRY, Action.RESPOND, ["n2"])
+
+
 async def test_a_node_that_a_retry_has_missed_is_not_chosen_again() -> None:
     lane = lane_of(3)
     instruction = await lane.refer(
