@@ -242,12 +242,14 @@ def test_incomplete_state_counts_only_if_the_policy_allows_a_method_that_reads_i
     restored = pool_of({"a": node(5000, 7000, 5000)})
     readers = {name for name, method in load_policy("rebased").policy.methods.items() if method.state_index}
 
-    def allowing(*names: str) -> Shortfall:
+    def allowing(*names: str, rest: str = "") -> Shortfall:
         denials = (f"[methods.{name}]\ndeny = true\n" for name in readers.difference(names))
-        return shortfall_of(restored, "".join(denials))
+        return shortfall_of(restored, "".join(denials) + rest)
 
     apys = "iotax_getValidatorsApy"
     denying_all = allowing()
     assert not denying_all.lacks_state
     assert allowing(apys) == Shortfall(lacks=(*denying_all.lacks, f"complete results of {apys}"))
+    for caching in ("cache = 60", "epoch_cache = 0"):
+        assert allowing(apys, rest=f"[methods.{apys}]\n{caching}\n") == allowing(apys)
     assert all(allowing(name).lacks_state for name in readers - {apys})
