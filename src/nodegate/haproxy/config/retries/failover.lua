@@ -20,8 +20,6 @@ do
   -- so any node may get the next attempt, even a third party's.
   local TRANSPORT = { failed = true, broken = true, invalid = true }
   local CATCHING_UP = { behind = true, older = true }
-  -- The number of steps in which the guard gives up a block that a client has seen (`Floor.release` in floors.zig).
-  local RELEASE_STEPS = 3
   -- The usual media types in an Accept header. If a client asks for another one, such as text/html, the node is not
   -- blamed for an invalid response.
   local USUAL_TYPES = { ["*/*"] = true, ["application/json"] = true, ["text/plain"] = true }
