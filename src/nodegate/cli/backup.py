@@ -62,7 +62,7 @@ def backup(
     read it.
     """
     directory = StateDir(state or default_state_dir(os.environ))
-    directory.owner()  # raises for another user's directory
+    directory.check_access()
     if file.absolute().is_relative_to(directory.path):
         raise BadDocument.at("FILE", f"choose a place outside the state directory {directory.path}")
     if config is None and (recorded := (read_private(directory.config) or "").strip()):

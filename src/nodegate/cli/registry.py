@@ -85,7 +85,7 @@ def move(
     The current registry is not changed.
     """
     directory = StateDir(state or default_state_dir(os.environ))
-    directory.owner()  # raises for another user's directory
+    directory.check_access()
     if config is None and (recorded := read_token(directory.config)):
         config = Path(recorded)
     old = load_settings(config, os.environ, try_files=False)

@@ -84,7 +84,7 @@ def create(state: StateDir, file: Path, extra: Mapping[str, bytes], *, created: 
 
     Raises NotFound if the directory has no state, Refused if it belongs to another user, and Unavailable on an I/O
     error."""
-    state.owner()
+    state.check_access()
     try:
         if not state.path.is_dir() or not _state_files(state.path):
             raise NotFound(f"{state.path} has no state: {state.service_advice() or 'name it with --state'}")

@@ -141,6 +141,10 @@ class StateDir:
         """Whether a nodegate runs here, even one that could not record its id on a full disk. Raises as `owner` does."""
         return self._held_lock_text() is not None
 
+    def check_access(self) -> None:
+        """Raise as `owner` does if this user cannot open the lock file."""
+        self._held_lock_text()
+
     def _held_lock_text(self) -> str | None:
         """The content of the lock file, or None if no process holds the lock."""
         try:

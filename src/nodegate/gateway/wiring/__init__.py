@@ -75,7 +75,7 @@ async def shut_down(state: Path) -> str:
         except PermissionError as error:
             raise Refused(f"process {owner} belongs to another user; stop it as that user") from error
         for _ in range(round(STOP_TIMEOUT / 0.05)):
-            if directory.owner() is None:
+            if not directory.is_locked():
                 return "nodegate and its HAProxy are stopped"
             await asyncio.sleep(0.05)
         raise Unavailable(f"process {owner} does not stop within {STOP_TIMEOUT:g} s")
