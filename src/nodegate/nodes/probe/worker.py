@@ -351,16 +351,13 @@ class Prober:
         last = self._observations.get(subject.node.id)
         has_failed = last is not None and last.reading is None
         knows_option = isinstance(subject.adapter, KindAdapter)  # a plug-in's own adapter does not
-        if knows_option and self._sampling_probes >= MAX_SAMPLING_PROBES:
-            yield subject.with_learned_options(now, {POSTPONED: True})
-        elif has_failed or not knows_option:
-            yield subject.with_learned_options(now)
-        else:
-            self._sampling_probes += 1
-            try:
-                yield subject.with_learned_options(now)
-            finally:
-                self._sampling_probes -= 1
+        is_postponed = knows_option and self._sampling_probes >= MAX_SAMPLING_PROBES
+        places = 1 if knows_option and not (is_postponed or has_failed) else 0
+        self._sampling_probes += places
+        try:
+            yield subject.with_learned_options(now, {POSTPONED: True} if is_postponed else None)
+        finally:
+            self._sampling_probes -= places
 
     def _reusable_reading(self, subject: Subject, now: Instant) -> Reading | None:
         """Return the node's last successful probe result if its next probe may be shortened, or None if it must be a
