@@ -83,7 +83,6 @@ def lua() -> str:
         f"local PENDING_BLOCK = {decision.PENDING_BLOCK}",
         f"local FULL_BUFFER_FREE_BYTES = {limits.FULL_BUFFER_FREE_BYTES}",
         f"local MAX_INDEXING_BLOCKS = {limits.MAX_INDEXING_BLOCKS}",
-        f"local RELEASE_STEPS = {limits.RELEASE_STEPS}",
         _lua_table("DECISION_PARTS", (f'"{each}"' for each in Part)),
         _lua_table("Var", (f'{each.name} = "{each}"' for each in Var)),
         _lua_table(

@@ -490,34 +490,21 @@ async def test_the_executors_next_node_need_not_catch_up_with_one_that_has_only_
             assert (await socket.receive_json()).get("result") == "5a"
 
 
-async def first_nonce(pool: Pool, refusal: str = "") -> Any:
-    """Repeat a read for as long as it is refused for the client's block, with `refusal` in the error's message."""
-
-    async def result() -> Any:
-        response = await pool.send(*NONCE)
-        if "result" not in response.json:
-            assert (rule(response), response.json["id"]) == ("block-unavailable", 7)
-            assert refusal in response.json["error"]["message"]
-        return response.json.get("result")
-
-    return await until(result, what="the client is served again")
-
-
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_without_the_relay_the_errors_after_the_death_of_the_only_node_with_the_block_end(
-    binding: str,
-) -> None:
-    async with two_nodes(binding) as pool:
-        laggard = Chain(height=2)
-        await pool.probe((laggard, await pool.rig.serve("laggard", laggard.respond)))
+async def test_without_the_relay_a_dead_nodes_block_is_not_given_up_while_another_node_may_have_it() -> None:
+    async with two_nodes() as pool:
+        unprobed = Chain()
+        third = await pool.rig.serve("third", unprobed.respond)
+        await pool.probe((unprobed, third))
         pool.own.height = 6
-        before = time.monotonic()
         assert (await pool.read(*LATEST))["number"] == "0x6"
         await pool.rig.stop_relay()
         await pool.own_node.stop()
-        assert await first_nonce(pool) == "5a"
-        assert time.monotonic() - before > 4.9
-        assert [await pool.read(*NONCE) for _ in range(3)] == ["5a"] * 3
+        unprobed.height = 6
+        end = time.monotonic() + 6
+        while time.monotonic() < end:
+            assert rule(await pool.send(*NONCE)) == "block-unavailable"
+        await pool.probe((unprobed, third))
+        assert await pool.read(*NONCE) == "6a"
 
 
 async def test_without_the_relay_a_block_is_not_given_up_while_a_node_that_is_up_has_it() -> None:
@@ -541,7 +528,15 @@ async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a
         before = time.monotonic()
         await pool.send(*RECEIPT)
         await pool.own_node.stop()
-        assert await first_nonce(pool, refusal="block 6") == "5a"
+
+        async def is_served() -> bool:
+            response = await pool.send(*NONCE)
+            if "error" in response.json:
+                assert (rule(response), response.json["id"]) == ("block-unavailable", 7)
+                assert "block 6" in response.json["error"]["message"]
+            return "result" in response.json
+
+        await until(is_served, what="the client is served again")
         assert time.monotonic() - before > 4.9  # a slow machine only makes this longer
 
 

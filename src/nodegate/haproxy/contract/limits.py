@@ -17,10 +17,6 @@ MAX_INDEXING_BLOCKS = 128
 """Number of blocks below the head whose logs a node may still be indexing. The logs of older blocks count as
 indexed."""
 
-RELEASE_STEPS = 3
-"""Number of steps in which the guard relaxes monotonic reads if no node has the newest block that the client has seen:
-it ignores that block's hash, then accepts the highest available block, then any. See `Floor.release` in floors.zig."""
-
 MAX_PART_CALLS = 100
 """Number of calls in a batch that nearly every node accepts. A longer batch goes through the relay, which splits it if
 the node refuses."""

@@ -9,8 +9,6 @@ local FULL_BUFFER_FREE_BYTES = 1536
 
 local MAX_INDEXING_BLOCKS = 128
 
-local RELEASE_STEPS = 3
-
 local DECISION_PARTS = {
   "concurrent",
   "budget_10s",

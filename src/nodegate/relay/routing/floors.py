@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from nodegate.haproxy.contract.limits import RELEASE_STEPS
 from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext
 from nodegate.relay.routing.record import Node
 
@@ -28,6 +27,10 @@ MAX_ASKS = 3
 CLOSE_ROUNDS = 2
 """The most rounds of asking a client's recent nodes for their heads, to find the newest block that the client may have
 seen. A second round is needed if the first reveals a reorg, or a newer block that changes the choice of node."""
+
+RELEASE_STEPS = 3
+"""Number of steps in which the guard relaxes monotonic reads if no node has the newest block that the client has seen:
+it ignores that block's hash, then accepts the highest available block, then any. See `Floor.release` in floors.zig."""
 
 _PATIENT_LOOKS = 2
 """The number of initial polls that ask nodes only for the newest block that the client has seen, while a request waits

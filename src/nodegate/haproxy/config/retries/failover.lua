@@ -51,70 +51,40 @@ do
     txn.http:res_set_status(failover.RETRIED_STATUS)
   end
 
-  -- Return the guard's monotonic-read state for the request's client, or "" if monotonic reads do not apply. In a large
-  -- pool, it lists only some nodes of `backend`. `writeState` in guard/routing/monotonic.zig describes `release` and
-  -- the format.
-  local function floor_state(txn, backend, release)
-    local ticket = txn:get_var(Var.FLOOR)
-    return ticket and record.floor(backend, ticket, "", release) or ""
-  end
-
-  -- Iterate over the nodes in `state`, with the guard's assessment of whether each is recent enough for the client.
-  -- Each step gives three flags ("0" or "1") and the server's name. The flags say whether:
+  -- Iterate over the nodes, with the guard's assessment of whether each is recent enough for the request's client. Each
+  -- step gives three flags ("0" or "1") and the server's name. The flags say whether:
   -- - the node is neither a backup nor deprioritised;
   -- - it has the newest block that the client has seen;
   -- - it has just sent the client a result that names no block, such as a balance, which other nodes may be behind.
-  local function floor_lines(state) return string.gmatch(state, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)") end
+  local function floor_lines(txn)
+    local ticket = txn:get_var(Var.FLOOR)
+    local lines = ticket and record.floor(txn.f:be_name(), ticket, "", false) or ""
+    return string.gmatch(lines, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)")
+  end
 
   -- Rank the servers that have the newest block that the client has seen: 2 if the client has just read from the
   -- server, otherwise 1. Return the ranks by name, and whether all servers have that block, apart from backups and
   -- deprioritised ones.
   local function floor_ranks(txn)
     local ranks, all_have_it = {}, true
-    for preferred, has_floor, is_open, name in floor_lines(floor_state(txn, txn.f:be_name(), false)) do
+    for preferred, has_floor, is_open, name in floor_lines(txn) do
       if has_floor == "1" then ranks[name] = 1 + tonumber(is_open) end
       all_have_it = all_have_it and (has_floor == "1" or preferred == "0")
     end
     return ranks, all_have_it
   end
 
-  -- Report to the guard which of the nodes that recently served the client are dead.
+  -- Report to the guard which of the nodes that recently served the client are dead. The relay normally does this, so
+  -- it is needed only while the relay is down.
   --
   -- For monotonic reads, the guard accepts another node's response only once it knows how high the client's previous
   -- nodes were. A dead node cannot be asked, so the guard must stop waiting for its height.
-  local function close_lost_reads(txn)
+  function failover.close_lost_reads(txn)
     local _, tried = attempts.of(txn)
-    for _, _, is_open, name in floor_lines(floor_state(txn, txn.f:be_name(), false)) do
+    for _, _, is_open, name in floor_lines(txn) do
       local is_lost = is_open == "1" and (TRANSPORT[tried[name]] or not servers.is_up(txn.f, txn.f:be_name(), name))
       if is_lost then guard.report_unreachable(txn:get_var(Var.POOL), name) end
     end
-  end
-
-  -- Give up the newest block that the client has seen, if that was over five seconds ago and all nodes that are known
-  -- to have it are down. The client then needs the highest block that the other nodes are known to have. All nodes of
-  -- the pool count, because the client's calls in other lanes are affected too.
-  local function release_lost_floor(txn)
-    local pool = txn:get_var(Var.POOL)
-    local main = "pool_" .. pool
-    local state = floor_state(txn, main, false)
-    for _ = 1, RELEASE_STEPS do
-      local has_expired = match(state, "\n[1-9]%d* 0 %d\n")
-      if not has_expired then return end
-      for _, has_floor, _, name in floor_lines(state) do
-        if has_floor == "1" and servers.is_up(txn.f, main, name) then return end
-        if has_floor == "1" then guard.report_unreachable(pool, name) end
-      end
-      state = floor_state(txn, main, true)
-      txn:set_var(Var.FLOOR, match(state, "^[^\n]+"))
-    end
-  end
-
-  -- Stop requiring what only dead nodes can prove under monotonic reads. The relay normally does this, so it is needed
-  -- only while the relay is unavailable.
-  function failover.give_up_dead_nodes(txn)
-    close_lost_reads(txn)
-    -- If the request needs a certain block, such as the end of a range, the nodes may lack only that one.
-    if not txn:get_var(Var.REQUIRED) then release_lost_floor(txn) end
   end
 
   -- Choose an untried server for a retry, preferably one with the newest block that the client has seen. Return nil if

@@ -165,7 +165,7 @@ do
   local function select_without_relay(txn, logs_method)
     local has_late_nodes, has_checked_logs = guard.log_checks(txn:get_var(Var.POOL))
     if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = referrals.NOT_INDEXED } end
-    failover.give_up_dead_nodes(txn)
+    failover.close_lost_reads(txn)
     for _, oldest in ipairs(txn:get_var(Var.MAY_HIDE_GAP) and servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":history") or {}) do
       if servers.is_up(txn.f, txn.f:be_name(), oldest.name) then return { ahead = oldest.name } end
     end

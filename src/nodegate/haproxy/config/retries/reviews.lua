@@ -220,7 +220,7 @@ do
     if cause == "lookup" and may_be_unindexed(txn, referral) then return { action = "repeat", refusal = NO_HISTORY } end
     if cause == "lookup" and referral.lacks_old_item then return old_item_without_relay(txn, referral) end
     if cause == "older" then
-      failover.give_up_dead_nodes(txn)
+      failover.close_lost_reads(txn)
       if not is_older(txn) then return { action = "proceed" } end
     end
     local is_miss = cause == "lookup" and not referral.is_usable
