@@ -134,7 +134,6 @@ def _history_lane(policy: Policy, others: Mapping[str, LaneConfig]) -> LaneConfi
         paged=(),
         dated=(),
         state_indexed=(),
-        statistics=(),
         oldest_first=(),
         methods=(),
         retry_statuses=(),
@@ -166,9 +165,6 @@ def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
         methods=() if UNLISTED in methods else tuple(methods),
         historic=tuple(name for name, method in methods.items() if method.history or method.state_index),
         state_indexed=tuple(name for name, method in methods.items() if method.state_index),
-        statistics=tuple(
-            name for name, each in methods.items() if each.state_index and not (each.params or each.args)
-        ),
         dated=tuple((name, methods[name].height or "") for name, each in partial.items() if each.dated),
         partial=tuple(partial),
         paged=tuple(name for name, each in partial.items() if each.cursor),

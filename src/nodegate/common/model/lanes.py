@@ -95,9 +95,6 @@ class LaneConfig:
     state_indexed: tuple[str, ...] = ()
     """The methods, among those in `historic`, that read the node's indexes of current state, such as the list of an
     owner's coins."""
-    statistics: tuple[str, ...] = ()
-    """The methods, among those in `state_indexed`, that declare no parameters. Their results describe the network
-    instead of an account, such as the validators' APYs."""
     oldest_first: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """Pairs of a method and words that mark a query for old data. A request whose body contains one of its method's
     words goes to the least-pruned nodes first."""

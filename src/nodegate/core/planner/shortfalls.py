@@ -22,6 +22,9 @@ from nodegate.core.planner.holdings import (
     is_up,
 )
 
+STATISTICS = frozenset({"iotax_getValidatorsApy"})
+"""The methods that need the indexes of current state, but describe the network instead of an account."""
+
 
 def shortfalls_of_pools(
     facts: ReconcileFacts,
@@ -96,12 +99,12 @@ def _by_holdings(
     }
     incomplete = [each for each in best[Data.STATE] if each.has_state_index is False]
     is_incomplete = any(INDEXES_FEATURE in (each.features or ()) for each in incomplete)
-    statistics = {name for lane in lanes.values() for name in lane.statistics}
-    reads_accounts = any(not statistics.issuperset(lane.state_indexed) for lane in lanes.values())
+    readers = {name for lane in lanes.values() for name in lane.state_indexed}
+    reads_accounts = not readers <= STATISTICS
     lacks = list(_describe_missing(starts, head))
     # A pool whose policy denies all reads of accounts does its job, so incomplete statistics are only noted.
     if is_incomplete and not reads_accounts:
-        lacks += [f"complete results of {name}" for name in sorted(statistics)]
+        lacks += [f"complete results of {name}" for name in sorted(readers)]
     return Shortfall(
         down=tuple(sorted(nodes_with_more(Need(tuple(Data)), up, counted))) if up else (),
         lacks=tuple(lacks),

@@ -252,4 +252,5 @@ def test_incomplete_state_counts_only_if_the_policy_allows_a_method_that_reads_i
     assert allowing(apys) == Shortfall(lacks=(*denying_all.lacks, f"complete results of {apys}"))
     for caching in ("cache = 60", "epoch_cache = 0"):
         assert allowing(apys, rest=f"[methods.{apys}]\n{caching}\n") == allowing(apys)
+    assert allowing(rest="[methods.own_balance]\nstate_index = true\n").lacks_state
     assert all(allowing(name).lacks_state for name in readers - {apys})
