@@ -354,7 +354,9 @@ do
 
   local function node_reply(txn, instruction)
     local text = instruction.text or ""
-    local reply = txn:reply({ status = tonumber(instruction.status), body = text })
+    local reply = txn:reply({ status = tonumber(instruction.status) })
+    -- `txn:reply` and `set_body` would cut a compressed or binary body off at its first zero byte.
+    reply.body = text
     for name, value in string.gmatch(instruction.headers or "", "([^:\n]+): ([^\n]*)") do reply:add_header(name, value) end
     local id, server = match(instruction.responder or "", "^(%d+) (%S+)")
     if id then txn:set_var(Var.RESPONDER, id .. " " .. server) end
