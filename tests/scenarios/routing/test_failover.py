@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import zlib
+from collections.abc import Callable
 from contextlib import suppress
 
 import aiohttp
@@ -14,7 +15,8 @@ from nodegate.common.model import ChangeKind, Heights
 from nodegate.core.policy.values import key_hash
 from nodegate.relay.routing import handler
 from support import until
-from support.dataplane.dataplane_support import CutOff, http, read_request, resting
+from support.dataplane.dataplane_support import CutOff, http, read_request, resting, server
+from support.dataplane.policy_rig import PolicyRig
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, gzipped, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
@@ -74,6 +76,29 @@ async def test_the_second_response_may_have_any_size() -> None:
     async with rpc_pool() as pool:
         pool.reset(responding(MISSING), *[responding({"result": logs})] * 2)
         assert (await pool.call(LOGS))["result"] == logs
+
+
+async def test_without_sticky_sessions_the_third_response_may_have_any_size() -> None:
+    code = "0x" + "ab" * 100_000
+    async with PolicyRig(kind="evm", balance="roundrobin") as rig:
+        for name, fields in (("a", MISSING), ("b", MISSING), ("c", {"result": code})):
+            good = await rig.serve(name, responding(fields))
+        for count in range(1, 7):
+            assert (await rig.ask(encoded(NONCE))).json.get("result") == code
+            assert len(good.requests) == count
+
+
+@pytest.mark.parametrize("send", [http, gzipped])
+async def test_a_node_that_haproxys_retries_keep_missing_gets_the_call_and_its_result_arrives_whole(
+    send: Callable[[bytes], bytes],
+) -> None:
+    async with PolicyRig(kind="evm", balance="roundrobin") as rig:
+        failing = [await rig.serve(name, responding(MISSING)) for name in "ab"]
+        seldom_chosen = await rig.node("c", responding({"result": "0x1"}, send))
+        await rig.add(server(seldom_chosen, weight=1))
+        for _ in range(3):
+            assert (await rig.ask(encoded(NONCE), Accept_Encoding="gzip")).json.get("result") == "0x1"
+        assert sum(len(node.requests) for node in failing) >= 12  # two calls have used up HAProxy's retries
 
 
 async def test_each_attempt_goes_to_a_new_node_and_the_last_error_reaches_the_client() -> None:

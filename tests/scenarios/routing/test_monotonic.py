@@ -493,8 +493,8 @@ async def test_the_executors_next_node_need_not_catch_up_with_one_that_has_only_
 async def test_without_the_relay_a_dead_nodes_block_is_not_given_up_while_another_node_may_have_it() -> None:
     async with two_nodes() as pool:
         unprobed = Chain()
-        third = await pool.rig.serve("third", unprobed.respond)
-        await pool.probe((unprobed, third))
+        laggard = await pool.rig.serve("laggard", unprobed.respond)
+        await pool.probe((unprobed, laggard))
         pool.own.height = 6
         assert (await pool.read(*LATEST))["number"] == "0x6"
         await pool.rig.stop_relay()
@@ -503,7 +503,7 @@ async def test_without_the_relay_a_dead_nodes_block_is_not_given_up_while_anothe
         end = time.monotonic() + 6
         while time.monotonic() < end:
             assert rule(await pool.send(*NONCE)) == "block-unavailable"
-        await pool.probe((unprobed, third))
+        await pool.probe((unprobed, laggard))
         assert await pool.read(*NONCE) == "6a"
 
 

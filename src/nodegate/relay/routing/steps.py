@@ -70,7 +70,10 @@ async def take(ctx: RoutingContext, step: Step) -> Instruction:
     if ctx.is_repeated_by_executor:
         return _repeat(ctx, step)
     node = ctx.members.get(step.advice.server)
-    is_exact = referral.is_sticky or _suits_any_other_node(ctx, step)
+    # Without sticky sessions, HAProxy's retry cannot be steered to a particular node. It is still used after a node's
+    # error, where any other node will do, but not after a stale response or a "not found", where only the chosen node
+    # helps.
+    is_exact = referral.is_sticky or step.reason not in {RetryReason.BEHIND, RetryReason.OLDER}
     if node and node.server != referral.server and is_exact and _can_retry_at(ctx, node):
         return _retry(ctx, step, node)
     # If this response exceeds HAProxy's buffer, another node's would too, and only HAProxy's own retry can stream it.
@@ -79,16 +82,6 @@ async def take(ctx: RoutingContext, step: Step) -> Instruction:
     if response and response.body is not None and not step.refusal and not is_result(response):
         return Instruction()
     return deliver(ctx, step, response)
-
-
-def _suits_any_other_node(ctx: RoutingContext, step: Step) -> bool:
-    """Whether the retry may go to any node but the one that has just responded. Without sticky sessions, HAProxy's
-    retry guarantees no more than that, and may alternate between two nodes.
-
-    After a stale response or a "not found", only the chosen node helps. Nor may a retry return to an earlier node."""
-    if step.reason in {RetryReason.BEHIND, RetryReason.OLDER}:
-        return False
-    return all(attempt.server == ctx.referral.server for attempt in ctx.attempts)
 
 
 async def hand_over(ctx: RoutingContext, reason: RetryReason, server: str = "") -> Instruction | None:
