@@ -10,6 +10,7 @@ import pytest
 
 import nodegate
 from nodegate.haproxy.runtime.driver import HaproxyDriver
+from support import free_port
 from support.daemon import preloaded
 
 REASON = "it configures HAProxy with the release's own code"
@@ -25,5 +26,7 @@ def pytest_configure() -> None:
     nodegate.__version__ = version("nodegate")  # scenarios look for it in the output of commands
     HaproxyDriver.__init__ = _skip
     skips.EXPECTED += (REASON,)
+    # Claim a block of ports now. If a scenario did so in a private network namespace, two workers would share the block.
+    free_port()
     # The release's own fork server names internal modules, which may have moved.
     preloaded.__file__ = os.environ["FORK_SERVER"]

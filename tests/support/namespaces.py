@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO
 
+from support import free_port
+
 _CLONE_NEWNET = 0x40000000
 _OWN = "/proc/thread-self/ns/net"
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -32,6 +34,8 @@ def enter_network(descriptor: int) -> None:
 @contextmanager
 def private_network() -> Iterator[None]:
     """Run in a new namespace, and return afterwards. Raises OSError without root."""
+    # Claim this process's block of ports first. Other test processes would not see a claim in the new namespace.
+    free_port()
     with open_network() as original:
         enter_new_network()
         try:
