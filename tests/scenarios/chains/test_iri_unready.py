@@ -11,7 +11,7 @@ import pytest
 from nodegate.common.model import Instant
 from nodegate.tools.lab.http1 import Request
 from nodegate.tools.lab.iri.node import error
-from support.gateway import QUICK, ROUND_ROBIN, Gateway, calm_lab, ids
+from support.gateway import QUICK, Gateway, calm_lab, ids
 
 pytestmark = pytest.mark.scenario
 
@@ -22,6 +22,8 @@ MESSAGES = (
 )
 TIPS = {"command": "getTransactionsToApprove", "depth": 3}
 POLICY = 'kind = "iri"\n[methods.getTransactionsToApprove]\nrate = "1000/10s"\ncost = 1\n'
+ROUND_ROBIN = QUICK + 'balance = "roundrobin"\n'
+"""The algorithm by which HAProxy's retries of a lone call reach every node. By least connections, they may not."""
 
 
 def refuse(node: Any, messages: dict[str, str]) -> None:
@@ -46,13 +48,16 @@ async def test_the_one_synchronised_node_serves_and_a_bad_request_is_sent_once(t
             refuse(node, messages)
         async with Gateway(nodes, toml=toml, policy=POLICY) as gateway:
 
-            async def send(body: dict[str, Any]) -> tuple[int, str | None, list[int]]:
-                """The status, the error, and how often each node has received the command."""
-                for node in nodes:
-                    node.requests.clear()
+            async def send(body: dict[str, Any]) -> tuple[int, str | None, int]:
+                """The status, the error, and the number of nodes that have received the command."""
+                before = sum(node.requests[body["command"]] for node in nodes)
                 async with session.post(gateway.url, json=body) as response:
                     message = (await response.json()).get("error")
-                return response.status, message, [node.requests[body["command"]] for node in nodes]
+                return (
+                    response.status,
+                    message,
+                    sum(node.requests[body["command"]] for node in nodes) - before,
+                )
 
             await gateway.until_serving(*ids(nodes))
             async with session.post(gateway.url, json=TIPS) as response:
@@ -66,15 +71,11 @@ async def test_the_one_synchronised_node_serves_and_a_bad_request_is_sent_once(t
             for good, message in zip(nodes, MESSAGES, strict=True):
                 messages.update(dict.fromkeys(ids(nodes), message))
                 for body in commands:
-                    status, found, counts = await send(body)
-                    assert (status, found, min(counts)) == (400, message, 1)
-                    # Without sticky sessions, HAProxy's five retries may return to a node.
-                    assert sum(counts) <= (7 if toml == ROUND_ROBIN else 3)
+                    assert await send(body) == (400, message, 3)
                 del messages[good.id]
                 for body in commands * 3:
                     assert (await send(body))[:2] == (200, None), body
             messages.update(dict.fromkeys(ids(nodes), "reference transaction is too old"))
             for body in commands:
-                status, found, counts = await send(body)
-                assert (status, found, sum(counts)) == (400, "reference transaction is too old", 1)
+                assert await send(body) == (400, "reference transaction is too old", 1)
             assert {row["status"] for row in (await gateway.nodes()).values()} == {"up"}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import zlib
-from collections.abc import Callable
 from contextlib import suppress
 
 import aiohttp
@@ -15,7 +14,7 @@ from nodegate.common.model import ChangeKind, Heights
 from nodegate.core.policy.values import key_hash
 from nodegate.relay.routing import handler
 from support import until
-from support.dataplane.dataplane_support import CutOff, http, read_request, resting, server
+from support.dataplane.dataplane_support import CutOff, http, read_request, resting
 from support.dataplane.policy_rig import PolicyRig
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, gzipped, responding, rpc, rpc_pool
 
@@ -88,17 +87,12 @@ async def test_without_sticky_sessions_the_third_response_may_have_any_size() ->
             assert len(good.requests) == count
 
 
-@pytest.mark.parametrize("send", [http, gzipped])
-async def test_a_node_that_haproxys_retries_keep_missing_gets_the_call_and_its_result_arrives_whole(
-    send: Callable[[bytes], bytes],
-) -> None:
-    async with PolicyRig(kind="evm", balance="roundrobin") as rig:
-        failing = [await rig.serve(name, responding(MISSING)) for name in "ab"]
-        seldom_chosen = await rig.node("c", responding({"result": "0x1"}, send))
-        await rig.add(server(seldom_chosen, weight=1))
-        for _ in range(3):
-            assert (await rig.ask(encoded(NONCE), Accept_Encoding="gzip")).json.get("result") == "0x1"
-        assert sum(len(node.requests) for node in failing) >= 12  # two calls have used up HAProxy's retries
+async def test_a_compressed_result_arrives_whole_after_an_error_that_is_too_late_for_haproxys_retry() -> None:
+    async with rpc_pool(size=2) as pool:
+        pool.reset(responding(MISSING), responding({"result": "0x1"}, gzipped))
+        pool.nodes[0].gate = asyncio.Event()
+        asyncio.get_running_loop().call_later(2.3, pool.nodes[0].gate.set)
+        assert (await pool.call(NONCE, Accept_Encoding="gzip"))["result"] == "0x1"
 
 
 async def test_each_attempt_goes_to_a_new_node_and_the_last_error_reaches_the_client() -> None:

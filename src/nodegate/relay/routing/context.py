@@ -61,11 +61,10 @@ MAX_REMEMBERED = 4096
 """Maximum entries in the cache of recent probes, and in each pool's cache of which nodes have indexed a block's
 logs."""
 
-CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
-"""Retry reasons for a node that only lags behind, and so may serve the same request later."""
+_CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
 
 _NODE_ERRORS = (
-    frozenset(RetryReason) - CATCHING_UP - {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID}
+    frozenset(RetryReason) - _CATCHING_UP - {RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INVALID}
 )
 
 _LACKING = frozenset({RetryReason.MISSING, RetryReason.PRUNED})
@@ -273,7 +272,7 @@ class RoutingContext:
     def has_failed(self, server: str) -> bool:
         """True if the server's latest attempt at the request was discarded for another reason than lagging behind."""
         reasons = [each.reason for each in self.attempts if each.server == server]
-        return bool(reasons) and reasons[-1] not in CATCHING_UP
+        return bool(reasons) and reasons[-1] not in _CATCHING_UP
 
     def may_detour_to(self, node: Node) -> bool:
         """True if the request may be diverted from the client's sticky node to `node`.

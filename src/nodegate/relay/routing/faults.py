@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Attempt
-from nodegate.haproxy.contract.referrals import Flag, Referral
+from nodegate.haproxy.contract.referrals import Flag
 from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
-from nodegate.relay.routing.context import CATCHING_UP, RoutingContext
+from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.record import Node
 
 MAX_NODES = {
@@ -47,8 +47,8 @@ BLAMELESS = frozenset(
 """Retry reasons that do not count as an error of the node."""
 
 
-def allows_another(attempts: Sequence[Attempt], referral: Referral) -> bool:
-    """True if the retry limits of the request's lane allow another attempt after the discarded `attempts`."""
+def allows_another(attempts: Sequence[Attempt], retries: int) -> bool:
+    """True if the retry limits allow another attempt after the discarded `attempts`. `retries` is the lane's limit."""
     reason = attempts[-1].reason
     older = sum(each.reason is RetryReason.OLDER for each in attempts)
     if reason is RetryReason.OLDER:
@@ -56,25 +56,12 @@ def allows_another(attempts: Sequence[Attempt], referral: Referral) -> bool:
     # Count the distinct servers that have failed for this reason, not the attempts. One server can fail twice, because
     # HAProxy may return to it if a retry's target is dead.
     alike = {each.server for each in attempts if each.reason is reason}
-    counted = len(attempts) - older - _wasted_retries(attempts, referral)
-    return counted <= referral.retries and len(alike) < MAX_NODES.get(reason, len(alike) + 1)
-
-
-def _wasted_retries(attempts: Sequence[Attempt], referral: Referral) -> int:
-    """Count HAProxy's own retries that have returned to a node which had already failed the request.
-
-    Without sticky sessions, HAProxy picks the node for a retry, and may alternate between two failing ones. The relay
-    makes up for those retries afterwards. It does not replace them, because only HAProxy can pass on a large result."""
-    if referral.is_sticky:
-        return 0
-    by_haproxy = attempts[: referral.retries + 1]
-    failed = [each.server for each in by_haproxy if each.reason not in CATCHING_UP]
-    return len(failed) - len(set(failed))
+    return len(attempts) - older <= retries and len(alike) < MAX_NODES.get(reason, len(alike) + 1)
 
 
 def may_retry(ctx: RoutingContext, reason: RetryReason) -> bool:
     """True if the retry limits would allow another attempt after discarding the current response for `reason`."""
-    return allows_another([*ctx.attempts, Attempt(ctx.referral.server, reason)], ctx.referral)
+    return allows_another([*ctx.attempts, Attempt(ctx.referral.server, reason)], ctx.referral.retries)
 
 
 def has_discarded_response(attempts: Iterable[Attempt]) -> bool:

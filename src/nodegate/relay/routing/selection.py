@@ -32,7 +32,7 @@ async def select(ctx: RoutingContext) -> None:
         and (await _select_by_gaps(ctx) or await logs.leave_to_balancing(ctx))
     ):
         return
-    if is_repeat and not advised and not faults.allows_another(ctx.attempts, referral):
+    if is_repeat and not advised and not faults.allows_another(ctx.attempts, referral.retries):
         raise Exhausted
     if advised:
         ctx.keep_in_record([advised])

@@ -54,34 +54,6 @@ async def test_a_fault_is_retried_on_a_node_that_has_the_clients_block() -> None
     assert (await lane.refer(Cause.FAULT, server="n0", fault="internal")).server_id == lane.id_of("n3")
 
 
-@given(st.integers(0, 10), st.integers(2, 8))
-async def test_without_sticky_sessions_the_relay_asks_the_nodes_that_haproxys_retries_have_missed(
-    retries: int, size: int
-) -> None:
-    """HAProxy alternates between two nodes. Then the executor follows the relay's advice, and all nodes fail."""
-    lane = lane_of(size)
-    reached, tried = ["n0"], ""
-    while True:
-        can_retry = len(reached) <= retries
-        instruction = await lane.refer(
-            Cause.FAULT,
-            server=reached[-1],
-            fault="elsewhere",
-            tried=tried,
-            retries=retries,
-            is_sticky=False,
-            can_retry=can_retry,
-            has_executor=not can_retry,
-        )
-        if instruction.action is Action.PROCEED:
-            break
-        assert instruction.action is (Action.RETRY if can_retry else Action.REPEAT)
-        reached.append(f"n{len(reached) % 2}" if can_retry else parse_advice(instruction.advice).server)
-        tried = instruction.tried
-    assert len(set(reached)) == min(size, 1 + retries, faults.MAX_NODES[RetryReason.ELSEWHERE])
-    assert all(reached.count(server) == 1 for server in reached[1 + retries :])
-
-
 async def test_a_node_that_a_retry_has_missed_is_not_chosen_again() -> None:
     lane = lane_of(3)
     instruction = await lane.refer(
