@@ -169,6 +169,9 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
         # Record the responding third party as the client's sticky node. No earlier response was discarded, so load
         # balancing itself must have chosen this node.
         ctx.own = OwnNode(ctx.responder.id, 0, referral.server)
+    elif not ctx.responder.is_trusted and referral.ahead == referral.server:
+        # The relay has chosen this third party, for example as the only node with an index. So it may get the retry too.
+        ctx.invited = referral.server
     if instruction := await lagging_archive.review(ctx):
         return instruction
     if lookups.has_found_more(ctx):

@@ -100,6 +100,18 @@ async def test_haproxy_never_retries_a_rejected_attempt_of_the_executor(
     assert (instruction.action, parse_advice(instruction.advice).server) == (Action.REPEAT, "n1")
 
 
+@pytest.mark.parametrize(("ahead", "expected"), [("n1", "n1"), ("", "n0")])
+async def test_a_third_partys_older_response_is_retried_there_only_if_the_relay_had_chosen_it(
+    ahead: str, expected: str
+) -> None:
+    lane = lane_of(2, floor=HEAD)
+    lane.node("n1").is_trusted = False
+    instruction = await lane.refer(
+        Cause.OLDER, server="n1", ahead=ahead, tried="n0=pruned", has_executor=True
+    )
+    assert parse_advice(instruction.advice).server == expected
+
+
 async def test_an_older_response_is_checked_again_once_the_clients_other_reads_are_closed() -> None:
     lane = lane_of(2, open_reads={"n0"})
     assert (await lane.refer(Cause.OLDER, server="n1")).action is Action.RECHECK
