@@ -22,7 +22,7 @@ MESSAGES = (
 )
 TIPS = {"command": "getTransactionsToApprove", "depth": 3}
 POLICY = 'kind = "iri"\n[methods.getTransactionsToApprove]\nrate = "1000/10s"\ncost = 1\n'
-ROUND_ROBIN = QUICK + 'balance = "roundrobin"\n'
+IN_TURN = QUICK + 'balance = "roundrobin"\n'
 """The algorithm by which HAProxy's retries of a lone call reach every node. By least connections, they may not."""
 
 
@@ -39,7 +39,7 @@ def refuse(node: Any, messages: dict[str, str]) -> None:
     node.simulated.dispatch = changed
 
 
-@pytest.mark.parametrize("toml", [QUICK, ROUND_ROBIN], ids=["sticky", "round-robin"])
+@pytest.mark.parametrize("toml", [QUICK, IN_TURN], ids=["sticky", "round-robin"])
 async def test_the_one_synchronised_node_serves_and_a_bad_request_is_sent_once(toml: str) -> None:
     async with calm_lab() as lab, aiohttp.ClientSession(headers={"X-IOTA-API-Version": "1"}) as session:
         nodes = await lab.start(3)
