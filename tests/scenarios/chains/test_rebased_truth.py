@@ -209,6 +209,11 @@ class Pool:
         )
         return list(filter(None, found))
 
+    async def faults_of_both(self, archives_client: Client, client: Client) -> list[str]:
+        """What is wrong for a client of the working archive node, and for one of an ordinary node."""
+        own = [f"own {each}" for each in await self.faults(archives_client, "up")]
+        return own + await self.faults(client, "up")
+
 
 async def pool_of(lab: Lab, keeps: str, feature: str) -> Pool:
     complete, archive, *ordinary = await lab.start(4, "rebased")
@@ -231,12 +236,12 @@ async def test_every_read_gets_the_truth_or_an_error_where_no_node_could_serve(
             pool.ordinary, toml=PATIENT + declared([archive]) + VOLUNTEER_ARCHIVE, policy=policy
         ) as gateway:
             await until_known(gateway, nodes)
-            async with clients_of(gateway, pool.ordinary[:1]) as (client,):
-                faults = [f"a volunteer's {each}" for each in await pool.faults(client, "up")]
+            async with clients_of(gateway, nodes[:2]) as clients:
+                faults = [f"a volunteer's {each}" for each in await pool.faults_of_both(*clients)]
         async with Gateway(nodes, toml=PATIENT, policy=policy) as gateway:
             await until_known(gateway, nodes)
-            async with clients_of(gateway, pool.ordinary[:1]) as (client,):
-                faults += await pool.faults(client, "up")
+            async with clients_of(gateway, nodes[:2]) as (archives_client, client):
+                faults += await pool.faults_of_both(archives_client, client)
                 await lab.fault(archive.id, "frozen")
                 await asyncio.sleep(0.01)  # the next checkpoint must be later
                 extend(pool.complete)

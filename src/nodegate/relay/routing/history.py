@@ -21,7 +21,7 @@ from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
-from nodegate.haproxy.contract.headers import PICK, SERVER
+from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.relay.jsonrpc import is_error
 from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
@@ -126,7 +126,7 @@ async def _fetch_from(ctx: RoutingContext, server: str) -> Response | None:
     HAProxy does not enforce monotonic reads there, so even a lagging archive node responds at once."""
     if _is_in_history_lane(ctx, server):
         return await steps.execute(ctx, Advice(lane=HISTORY_LANE))
-    return await steps.execute(ctx, Advice(), None, **{PICK: named_pick(server)})
+    return await steps.execute(ctx, Advice(), pick=named_pick(server))
 
 
 def _is_in_history_lane(ctx: RoutingContext, server: str) -> bool:

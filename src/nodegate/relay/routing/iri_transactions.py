@@ -7,7 +7,7 @@ from http import HTTPStatus
 
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.contract.attempts import Advice
-from nodegate.haproxy.contract.headers import PICK, SOURCE
+from nodegate.haproxy.contract.headers import SOURCE
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
 from nodegate.relay.jsonrpc import json_object, to_bytes
 from nodegate.relay.requests.fan_out.iri_transactions import Fetched, completed
@@ -22,7 +22,7 @@ async def complete(ctx: RoutingContext) -> Instruction | None:
     referral = ctx.referral
 
     async def fetch(body: bytes, pick: str) -> Fetched | None:
-        response = await steps.execute(ctx, Advice(lane=HISTORY_LANE), body, **{PICK: pick})
+        response = await steps.execute(ctx, Advice(lane=HISTORY_LANE), body, pick=pick)
         return response and (response.headers.get(SOURCE, ""), response.body or b"")
 
     others = (node for node in ctx.members.values() if node.server != referral.server)

@@ -27,6 +27,7 @@ from nodegate.haproxy.contract.headers import (
     ID,
     NODE,
     PEER,
+    PICK,
     PREFIX,
     REFERRAL,
     RESENT,
@@ -37,6 +38,7 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
 from nodegate.haproxy.guard import receipts
 from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
+from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.requests.sending.job import Job, tried_header
 from nodegate.relay.requests.sending.sender import HOP_HEADERS, call_headers
 from nodegate.relay.routing import faults
@@ -136,18 +138,27 @@ def deliver(ctx: RoutingContext, step: Step, response: Response | None) -> Instr
 
 
 async def execute(
-    ctx: RoutingContext, advice: Advice, body: bytes | None = None, **headers: str
+    ctx: RoutingContext, advice: Advice, body: bytes | None = None, *, pick: str = ""
 ) -> Response | None:
     """Send the request again through the executor (the relay's retry loop), free of charge and optionally with another
     `body`. The earlier attempts count towards the retry limit. Return None if it cannot be resent, or no node
-    responds."""
+    responds.
+
+    - `pick`: pins the request to one node, as the header `PICK` does."""
     referral = ctx.referral
     if referral.body is None or not referral.is_repeatable:
         return None
     decision = ctx.decision.admitted(rates_counted=True).without_cost()
     if advice.lane:
         decision = decision.in_lane(advice.lane)
-    fields = _request_headers(ctx) | tried_header(ctx.attempts, advice) | headers
+    # HAProxy does not pin a request to a node that it has tried. But a node that has only missed an item may be the one
+    # with the most data, and its response is gone. So its attempt is left out.
+    attempts = [
+        each for each in ctx.attempts if named_pick(each.server) != pick or ctx.has_failed(each.server)
+    ]
+    fields = _request_headers(ctx) | tried_header(attempts, advice)
+    if pick:
+        fields[PICK] = pick
     if referral.transaction and (referral.doubtful or referral.resent):
         fields[RESENT] = referral.transaction
     job = Job(
