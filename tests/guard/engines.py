@@ -69,20 +69,20 @@ class Native:
             assert isinstance(policy, Policy)
             entries = guard_entries(policy)
         version, count = entries[name].split()
-        self._guard = Guard(name, [entries[f"{name}/{version}/{number}"] for number in range(int(count))])
+        self.guard = Guard(name, [entries[f"{name}/{version}/{number}"] for number in range(int(count))])
 
     def body(self, body: bytes, heights: Heights = UNKNOWN) -> str:
         """As that of the reference."""
-        return line_of(self._guard.validate_body(body, heights=heights))
+        return line_of(self.guard.validate_body(body, heights=heights))
 
     def whole(
         self, method: str, target: bytes, headers: Headers, body: bytes, heights: Heights = UNKNOWN
     ) -> str:
         """As that of the reference."""
-        return line_of(self._guard.validate(method, target, headers, body, heights=heights))
+        return line_of(self.guard.validate(method, target, headers, body, heights=heights))
 
     def decision(self, method: str, target: bytes, headers: Headers, body: bytes) -> Decision:
-        return self._guard.validate(method, target, headers, body)
+        return self.guard.validate(method, target, headers, body)
 
 
 def as_in_haproxy(line: str, body: bytes) -> str:

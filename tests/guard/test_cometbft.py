@@ -89,6 +89,29 @@ def test_a_search_goes_to_the_least_pruned_nodes_unless_all_have_its_blocks(
 
 
 @pytest.mark.parametrize(
+    ("query", "needed"),
+    [
+        ("tx.height=990", 990),
+        ("tx.height=1001", 1001),
+        ("tx.height=5", 0),
+        ("tx.height>=990", 0),
+        ("tx.height >= 5 AND tx.height <= 1000 AND a.b='c'", 1000),
+        ("tx.height<1000", 999),
+        ("tx.height<=1000 AND tx.height<=995", 995),
+        ("tx.height<0", 0),
+        ("tx.height<=9223372036854775807", 0),
+        ("a.b=' tx.height<=1000 '", 0),
+    ],
+)
+@pytest.mark.parametrize("less_than", ["<", r"\u003c"])
+def test_a_search_needs_its_last_block_if_that_is_recent(query: str, needed: int, less_than: str) -> None:
+    body = call("tx_search", {"query": query}).replace(b"<", less_than.encode())
+    decision = Native(POLICY).guard.validate_body(body, heights=Heights(head=1000))
+    assert decision.allowed is not None
+    assert decision.allowed.newest_block == needed
+
+
+@pytest.mark.parametrize(
     ("verb", "target", "expected"),
     [
         ("GET", "/status", "large"),

@@ -49,6 +49,7 @@ class CometbftWorkload(PrunedPoolWorkload):
                 self._status,
                 self._latest_block,
                 *recent,
+                at(self.recent_height, self._search_by_height),
                 at(self.old_height, self._search_by_height),
             ),
         }

@@ -302,7 +302,7 @@ def _routing(policy: Policy) -> Iterable[RawFinding]:
     for name, method in policy.methods.items():
         if method.retry_statuses and not method.idempotent:
             yield _error(("methods", name, "retry_statuses"), "only idempotent calls are retried")
-        if method.not_found and method.lookup is False:
+        if method.not_found and method.lookup is False and not method.search_height:
             yield _warning(("methods", name, "not_found"), "has no effect without lookup")
         if method.registrations and policy.kind != "beacon":
             yield _error(("methods", name, "registrations"), "only beacon nodes have validator registrations")

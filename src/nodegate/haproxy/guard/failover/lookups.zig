@@ -119,10 +119,17 @@ pub const Context = struct {
     /// or an old one, which every node can serve. Also false for block ranges, because they are only routed to nodes
     /// that have the whole range.
     fn isLookup(self: Context, called: *const policies.Method) bool {
-        if (!called.lookup) return false;
+        if (!called.lookup) return called.search_height != null and self.namesRecentHeight();
         if (called.blockArgument() == null or self.policy.form == .rest) return true;
         const newest = decisions.newestOf(self.decision);
         return newest != 0 and (called.range == null or newest < blocks.required);
+    }
+
+    /// True if the request names a recent block by its height. Only then is an empty search retried: one without a last
+    /// block may scan the whole index, and no client can expect a particular block of it.
+    fn namesRecentHeight(self: Context) bool {
+        const newest = decisions.newestOf(self.decision);
+        return newest != 0 and newest < decisions.any_block;
     }
 
     /// Determine from the guard's decision whether the request asks for an item that a lagging node may lack, such as a

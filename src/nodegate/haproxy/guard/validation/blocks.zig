@@ -171,15 +171,18 @@ pub fn stateHeight(self: *const Validator, needed: Blocks) ?i64 {
 noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
     const query = try self.lookup(root, method.receipts orelse method.blocks orelse return .{}) orelse return .{};
     const past = if (method.receipts != null) self.heights.receipts else self.heights.blocks;
-    const bound = search.heightBound(query.text, method.search_height.?);
-    const is_recent = self.heights.head >= 0 and bound.lowest > self.heights.head - recent_blocks;
-    const named = if (bound.is_exact and is_recent) @min(bound.lowest, max_block) else 0;
+    const text = if (query.kind == .escaped) query.text[1 .. query.text.len - 1] else query.text;
+    const bound = search.heightBound(text, method.search_height.?);
+    const head = self.heights.head;
+    // A last block far beyond the head only says that the search has no end.
+    const is_recent = head >= 0 and @abs(bound.highest -| head) < recent_blocks;
+    const named = if (is_recent) std.math.clamp(bound.highest, 0, max_block) else 0;
     // Any node may serve a search that starts in the newer half of the blocks that all nodes had at their last probe.
     // The older half is a safety margin, because nodes keep pruning between probes.
-    const safe = past.old + @divFloor(@max(0, self.heights.head - past.old), 2);
+    const safe = past.old + @divFloor(@max(0, head - past.old), 2);
     if (past.old <= past.first or bound.lowest >= safe) return .{ .newest = named };
     const lane = if (method.receipts != null) self.policy.receipts_lane else self.policy.blocks_lane;
-    const reaches_head = self.heights.head >= 0 and !bound.is_exact;
+    const reaches_head = head >= 0 and named == 0 and bound.highest != bound.lowest;
     return .{ .lane = method.old_lane orelse lane, .newest = if (reaches_head) any_block else named };
 }
 

@@ -1,18 +1,31 @@
-//! Finds the lowest block that a CometBFT event query can match, such as 5 for `tx.height>=5 AND transfer.sender='a'`.
+//! Finds the blocks that a CometBFT event query can match, such as 5 and up for `tx.height>=5 AND transfer.sender='a'`.
 //! Conditions are joined only by AND, so a single one on the height limits the whole search. Pure.
 
 const std = @import("std");
 const compare = @import("compare.zig");
 
-/// The operators of an event query that set a lower bound on the height, longest first so that `>=` is not read as `>`.
-/// `\u003e` is how Go's JSON encoder writes `>`.
-const operators = [_][]const u8{ "\\u003e=", "\\u003e", ">=", ">", "=" };
+/// The heights that a query can match: none below `lowest`, and none above `highest`.
+pub const Bound = struct {
+    lowest: i64 = 0,
+    highest: i64 = std.math.maxInt(i64),
+};
 
-/// The heights that a query can match: none below `lowest`, and if `is_exact` is set, none above it either.
-pub const Bound = struct { lowest: i64 = 0, is_exact: bool = false };
+/// The operators of an event query, each before those that are its prefix. `\u003e` and `\u003c` are how Go's JSON
+/// encoder writes `>` and `<`.
+const operators = [_]struct { []const u8, enum { from, equal, up_to, below } }{
+    .{ "\\u003e=", .from },
+    .{ "\\u003e", .from },
+    .{ ">=", .from },
+    .{ ">", .from },
+    .{ "=", .equal },
+    .{ "\\u003c=", .up_to },
+    .{ "\\u003c", .below },
+    .{ "<=", .up_to },
+    .{ "<", .below },
+};
 
-/// Derive the lowest height that a query can match from its conditions on the field `name`. `query` is the source text
-/// of a JSON string.
+/// Derive the heights that a query can match from its conditions on the field `name`. `query` is the source text of a
+/// JSON string, without its quotes.
 pub fn heightBound(query: []const u8, name: []const u8) Bound {
     // A query with a JSON-escaped single quote is assumed to match any height. The scan below would miss that quote,
     // and could take part of a quoted string for a condition.
@@ -24,17 +37,24 @@ pub fn heightBound(query: []const u8, name: []const u8) Bound {
         if (is_quoted or (at > 0 and query[at - 1] != ' ')) continue;
         const rest = std.mem.cutPrefix(u8, query[at..], name) orelse continue;
         const found = boundOf(rest) orelse continue;
-        bound = .{ .lowest = @max(bound.lowest, found.lowest), .is_exact = bound.is_exact or found.is_exact };
+        bound = .{ .lowest = @max(bound.lowest, found.lowest), .highest = @min(bound.highest, found.highest) };
     }
     return bound;
 }
 
-/// Parse the operator and number that follow a field's name, such as `>=5`; null if they give no lower bound.
+/// Parse the operator and number that follow a field's name, such as `>=5`; null if they give no bound.
 fn boundOf(condition: []const u8) ?Bound {
-    for (operators) |operator| {
+    for (operators) |entry| {
+        const operator, const meaning = entry;
         const operand = std.mem.cutPrefix(u8, std.mem.trimStart(u8, condition, " "), operator) orelse continue;
         const digits = std.mem.sliceTo(std.mem.trimStart(u8, operand, " "), ' ');
-        return .{ .lowest = compare.decimal(digits) orelse return null, .is_exact = std.mem.eql(u8, operator, "=") };
+        const height = compare.decimal(digits) orelse return null;
+        return switch (meaning) {
+            .from => .{ .lowest = height },
+            .equal => .{ .lowest = height, .highest = height },
+            .up_to => .{ .highest = height },
+            .below => .{ .highest = height - 1 },
+        };
     }
     return null;
 }

@@ -28,7 +28,12 @@ MAX_BLOCK_METAS: Final = 20
 MAX_MEMPOOL: Final = 1_000
 
 _INTEGER: Final = re.compile(r"-?(0|[1-9][0-9]{0,17})")
-_SEARCH: Final = re.compile(r"tx\.hash ?= ?'(?P<hash>\w+)'|tx\.height ?= ?(?P<height>[0-9]{1,18})")
+_SEARCH: Final = re.compile(
+    r"tx\.hash ?= ?'(?P<hash>\w+)'"
+    r"|tx\.height ?= ?(?P<height>[0-9]{1,18})"
+    r"|tx\.height ?>= ?(?P<first>[0-9]{1,18}) AND tx\.height ?<= ?(?P<last>[0-9]{1,18})"
+)
+_SEARCH_PAGE: Final = 30
 _NOT_FOUND: Final = Reply(status=404, document=b"404 page not found\n")
 
 Arguments = Mapping[str, Any]
@@ -304,15 +309,17 @@ def _tx(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _tx_search(node: CometNode, arguments: Arguments, now: Instant) -> Any:
-    """The `tx_search` method, only by hash or by a single height. Pruned transactions are silently omitted."""
+    """The first page of `tx_search`, only by hash, by height or by a range of heights. Transactions that the node has
+    pruned, or does not have yet, are silently omitted."""
     query = _SEARCH.fullmatch(str(arguments.get("query")))
     if query is None:
         raise internal_error("failed to parse query")
-    height = int(query["height"]) if query["height"] else _height_of_tx(node, query["hash"].upper(), now)
-    found = []
-    if height is not None and node.earliest(now) <= height <= node.height(now):
-        found.append(_tx_at(height))
-    return {"txs": found, "total_count": str(len(found))}
+    if query["hash"]:
+        first = last = _height_of_tx(node, query["hash"].upper(), now) or 0
+    else:
+        first, last = (int(query["height"] or query[end]) for end in ("first", "last"))
+    heights = range(max(first, node.earliest(now)), min(last, node.height(now)) + 1)
+    return {"txs": [_tx_at(height) for height in heights[:_SEARCH_PAGE]], "total_count": str(len(heights))}
 
 
 def _abci_query(node: CometNode, arguments: Arguments, now: Instant) -> Any:
