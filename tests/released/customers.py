@@ -105,11 +105,7 @@ async def _use(gateway: Gateway, secret: str) -> None:
 
         await until(is_counted, what="the calls are counted")
         await gateway.api("DELETE", "/api/v1/nodes/lab")
-
-        async def is_removed() -> bool:
-            return "lab" not in await gateway.nodes()
-
-        await until(is_removed, what="the node is removed")
+        await gateway.until_removed("lab")
 
 
 async def shared_state(gateway: Gateway, secrets: dict[str, str]) -> dict[str, Any]:

@@ -381,6 +381,14 @@ class Gateway:
 
         return await self.until_node(node, is_out, f"is down and out: {why}", within)
 
+    async def until_removed(self, node: str, within: float = TEST_TIMEOUT) -> None:
+        """The node is no longer in the gateway's list."""
+
+        async def holds() -> bool:
+            return node not in await self.nodes()
+
+        await until(holds, within=within, what=f"{node} is removed", every=POLL_INTERVAL)
+
     async def until_status(
         self, condition: Callable[[dict[str, Any]], object], what: str, within: float = TEST_TIMEOUT
     ) -> dict[str, Any]:

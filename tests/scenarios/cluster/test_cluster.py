@@ -162,11 +162,7 @@ async def remove_n4(cluster: Cluster, through: HostGateway) -> None:
     """Remove the node, and wait until no gateway has it: another test adds one of that name."""
     await through.api("DELETE", "/api/v1/nodes/n4")
     for gateway in cluster.gateways:
-
-        async def gone(gateway: HostGateway = gateway) -> bool:
-            return "n4" not in await gateway.nodes()
-
-        await until(gone, within=CLUSTER_TIMEOUT, what="n4 is gone everywhere", every=0.1)
+        await gateway.until_removed("n4", within=CLUSTER_TIMEOUT)
 
 
 async def test_a_gateway_that_loses_its_way_to_a_node_takes_it_out_for_itself_alone(cluster: Cluster) -> None:

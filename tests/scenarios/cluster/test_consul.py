@@ -105,7 +105,7 @@ async def test_a_node_added_by_command_is_a_service_with_a_check_until_it_is_rem
             said = await gateway.cli("nodes", "remove", "n1")
             assert said.code == 0, said.err
             await until(lambda: not agent.instances("nodegate-iri"), what="the service is gone")
-            await until(lambda: _lacks(gateway, "n1"), what="the node is gone")
+            await gateway.until_removed("n1")
 
 
 async def test_a_script_check_of_consul_is_nodegate_check(passing_agent: ConsulAgent) -> None:
@@ -157,7 +157,7 @@ async def test_a_service_that_others_registered_serves_obeys_its_check_and_takes
             assert refused.code == 5, refused
             assert "deregister it there" in refused.err
             agent.deregister("their/1")
-            await until(lambda: _lacks(gateway, "their-1"), what="the service is gone")
+            await gateway.until_removed("their-1")
 
 
 async def test_a_service_of_another_kind_does_not_take_the_firewall_from_the_pool_that_it_names(
@@ -181,10 +181,6 @@ async def test_a_service_of_another_kind_does_not_take_the_firewall_from_the_poo
             ) as response:
                 assert response.status == 403
                 assert "method-denied" in await response.text()
-
-
-async def _lacks(gateway: Gateway, node: str) -> bool:
-    return node not in await gateway.nodes()
 
 
 async def test_consul_dies_and_returns_while_gateways_restart_and_no_request_is_lost(

@@ -320,11 +320,7 @@ async def test_strict_takes_a_failing_instance_out_although_it_is_the_last(
     async with gateway_on(agent, "strict = true\nno_route_status = 404") as gateway:
         await until_served(gateway, "/web", "web-1")
         agent.say("ttl-web-1", "critical")
-
-        async def gone() -> bool:
-            return "web-1" not in await gateway.nodes()
-
-        await until(gone, what="the instance is out of the inventory")
+        await gateway.until_removed("web-1")
         assert await text_of(gateway, "/api/routes") == "null"
 
 

@@ -113,11 +113,7 @@ async def test_a_removed_node_finishes_its_requests_before_it_is_forgotten() -> 
                 report = await stream.wait()
             unharmed(report)
             assert report.by_node == {"leaving": 1}
-            await until(lambda: _gone(gateway, "leaving"), what="the record is gone")
-
-
-async def _gone(gateway: Gateway, node: str) -> bool:
-    return node not in await gateway.nodes()
+            await gateway.until_removed("leaving")
 
 
 async def test_intents_survive_a_kill_of_nodegate_and_of_haproxy() -> None:

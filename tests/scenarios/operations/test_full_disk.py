@@ -129,13 +129,9 @@ async def test_on_a_full_disk_a_gateway_restarts_and_keeps_revocations_drains_an
                 assert {nodes[f"evm-{each}"]["intent"] for each in changed} == {"drain"}
                 assert await rig.banned() == {rig.BANNED, *(f"192.0.2.{each}" for each in changed)}
             await gateway.api("DELETE", "/api/v1/nodes/evm-2")
-
-            async def is_removed() -> bool:
-                return "evm-2" not in await gateway.nodes()
-
-            await until(is_removed, what="the drained node is deleted")
+            await gateway.until_removed("evm-2")
             await gateway.restart()
-            assert await is_removed()
+            assert "evm-2" not in await gateway.nodes()
 
         shutil.rmtree(node)
         spares = gateway.state / reserve.FOLDER / "inodes"

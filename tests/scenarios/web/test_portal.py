@@ -120,11 +120,7 @@ async def test_the_whole_way_from_the_form_to_traffic_and_out_again(
         await window.screenshots("portal-leave")
         await press(page, "Remove")
         await mails.mail(OWNER, "has left the fleet")
-
-        async def gone() -> bool:
-            return name not in await gateway.nodes()
-
-        await until(gone, what="the node is gone from the registry")
+        await gateway.until_removed(name)
 
 
 async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_badge(
@@ -177,11 +173,7 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
         assert (await gateway.cli("registrations", "ban", "@example.org", "--reason", "spam")).code == 0
         rejection = await mails.mail(OWNER, "was not accepted", after=before)
         assert "spam" in rejection.text
-
-        async def gone() -> bool:
-            return name not in await gateway.nodes()
-
-        await until(gone, what="the banned owner's node is gone")
+        await gateway.until_removed(name)
         said = await gateway.cli("events", "--kind", "registered", "--kind", "registration", "--json")
         assert [(event["kind"], event["data"]["state"]) for event in said.json["events"]] == [
             ("registered", "waiting"),
