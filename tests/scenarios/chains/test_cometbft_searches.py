@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64encode
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -13,10 +13,11 @@ import pytest
 from aiohttp import ClientSession, TCPConnector
 
 from nodegate.tools.lab.cometbft.node import transaction_hash, transaction_of
+from nodegate.tools.lab.outcomes import Reply
 from nodegate.tools.lab.server import NodeServer
 from support.gateway import Gateway, ids
 from support.nodes.cometbft import call
-from support.nodes.rebased_pool import Client, extend, still_lab
+from support.nodes.rebased_pool import Client, extend, intercept, still_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -26,28 +27,34 @@ RARELY_PROBED = "[probe]\ninterval = 600\ntimeout = 60\n[health]\nmax_age = 3600
 
 @dataclass
 class Pool:
-    """One node has the block `head`, and the two others are one block behind."""
+    """The first node has the block `head`. The others are one block behind, unless they are pruned."""
 
     nodes: Sequence[NodeServer]
     head: int
     leader: Client
-    """The client of the node that is ahead."""
+    """A client of the first node."""
     follower: Client
+    """A client of the second node."""
 
 
 @asynccontextmanager
-async def lagging_pool() -> AsyncIterator[Pool]:
+async def lagging_pool(*, pruned: Collection[int] = ()) -> AsyncIterator[Pool]:
     async with still_lab() as lab, AsyncExitStack() as stack:
         ahead, *behind = nodes = await lab.start(3, "cometbft")
+        for index in pruned:
+            await lab.fault(nodes[index].id, "pruned", milestones=300)
+        archives = [node for index, node in enumerate(nodes) if index not in pruned]
         gateway = await stack.enter_async_context(Gateway(nodes, toml=RARELY_PROBED))
         await gateway.until_serving(*ids(nodes))
+        if pruned:
+            await gateway.until_history(*ids(archives), lane="receipts")
         clients: dict[str, Client] = {}
         for number in range(2, 40):
             session = ClientSession(connector=TCPConnector(local_addr=(f"127.0.9.{number}", 0)))
             client = Client(await stack.enter_async_context(session), gateway.url)
             await client.send(call("health"))
             clients[client.node] = client
-        for node in behind:
+        for node in set(behind) & set(archives):
             await lab.fault(node.id, "frozen")
         await asyncio.sleep(0.01)  # the next block must be later
         extend(ahead)
@@ -57,6 +64,13 @@ async def lagging_pool() -> AsyncIterator[Pool]:
 def search(first: int, last: int) -> dict[str, object]:
     query = f"tx.height={last}" if first == last else f"tx.height>={first} AND tx.height<={last}"
     return call("tx_search", query=query)
+
+
+def reply_to_search(sent: Any, heights: Sequence[int]) -> Any:
+    """A node's response with matches at these heights, or None if `sent` has no search."""
+    result = {"txs": [{"height": str(height)} for height in heights], "total_count": str(len(heights))}
+    is_search = isinstance(sent, dict) and sent["method"] == "tx_search"
+    return {"jsonrpc": "2.0", "id": sent["id"], "result": result} if is_search else None
 
 
 def heights_in(response: Any) -> list[int]:
@@ -86,3 +100,50 @@ async def test_a_search_beyond_every_node_is_neither_an_error_nor_repeated() -> 
         assert heights_in(await pool.follower.send(search(future, future))) == []
         assert heights_in(await pool.leader.send(search(pool.head, future))) == [pool.head]
         assert sum(node.requests["tx_search"] for node in pool.nodes) == 2
+
+
+async def test_an_empty_search_is_not_repeated_if_its_node_has_all_its_blocks() -> None:
+    async with lagging_pool() as pool:
+        await pool.leader.send(call("status"))
+        for node in pool.nodes:
+            intercept(node, lambda sent: reply_to_search(sent, []))
+        body = search(pool.head - 5, pool.head - 1)
+        assert heights_in(await pool.follower.send(body)) == []
+        assert pool.nodes[0].requests["tx_search"] == pool.nodes[2].requests["tx_search"] == 0
+
+
+async def test_a_match_beyond_the_last_block_does_not_hold_up_the_clients_next_call() -> None:
+    async with lagging_pool() as pool:
+        false_heights: list[int] = []
+        intercept(pool.nodes[1], lambda sent: reply_to_search(sent, false_heights))
+        for height in (pool.head, pool.head + 1_000_000):
+            false_heights[:] = [height]
+            await pool.follower.send(search(pool.head - 5, pool.head - 1))
+            assert "result" in await pool.follower.send(call("status"))
+            assert pool.follower.node == pool.nodes[1].id
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+async def test_a_search_of_all_blocks_does_not_go_back_at_a_lagging_archive_node(has_written: bool) -> None:
+    async with lagging_pool(pruned=[0, 2]) as pool:
+        await pool.leader.send(call("status"))
+        if has_written:
+            assert "result" in await pool.leader.send(
+                call("broadcast_tx_sync", tx=b64encode(b"a=b").decode())
+            )
+        response = await pool.leader.send(search(1, 10**12))
+        assert f"block {pool.head}, which you have seen" in response["error"]["message"]
+
+
+async def test_a_search_of_all_blocks_does_not_go_back_after_a_failover() -> None:
+    async with lagging_pool(pruned=[2]) as pool:
+        await pool.leader.send(call("status"))
+        dispatch, failures = (
+            pool.nodes[0].simulated.dispatch,
+            [("tx_search", Reply(status=503, document=b"busy"))],
+        )
+        pool.nodes[0].simulated.dispatch = lambda request, now: (
+            failures.pop() if failures and b"tx_search" in request.body else dispatch(request, now)
+        )
+        response = await pool.leader.send(search(1, 10**12))
+        assert (response["result"]["total_count"], failures) == (str(pool.head), [])

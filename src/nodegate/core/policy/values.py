@@ -410,7 +410,8 @@ class Method(Section):
     search_height: Text | None = None
     """For a method that searches by an event query, the name under which the query refers to the block height, such as
     `tx.height`. The call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have.
-    A search that ends at a recent block goes to a node with that block, and counts as a `lookup`. `blocks` or
+    A search that ends at a recent block goes to a node with that block. If it is empty (`not_found`) at a node without
+    that block, it is retried. Its matches state their blocks in a field named like the part after the dot. `blocks` or
     `receipts` must name the argument with the query."""
     variant: MethodName | None = None
     """Another method of the policy that describes a special case of this one, such as a search by hash. A call that

@@ -103,6 +103,7 @@ const ResponseReader = struct {
             .is_paid = is_paid,
             .now = clock.monotonic(),
         };
+        self.acceptEmptySearches(response);
         response.record();
         if (self.grades) |grades| {
             for (grades[0..request.count], own_results) |*grade, result| grade.* = response.gradeOf(result);
@@ -115,6 +116,17 @@ const ResponseReader = struct {
         self.needs_heads = self.comparesHeads() and !is_paid and response.pool.nodes().len > 1;
         self.has_usable_results = response.hasUsableResults();
         return response.alternatives(&server_ids);
+    }
+
+    /// Leave a search without matches out of the retry, unless the node's lag may explain it. Unlike other misses, such
+    /// a result is usually right, and a search is expensive.
+    fn acceptEmptySearches(self: *const ResponseReader, response: sightings.Response) void {
+        for (request.all(), results[0..request.count]) |item, *result| {
+            if (result.* != .not_found) continue;
+            const method = self.context.methodOf(&request, item) orelse continue;
+            if (method.lookup or method.search_height == null) continue;
+            if (!response.isBehindAt(decisions.newestOf(self.context.decision))) result.* = .unknown;
+        }
     }
 
     /// True if a call's result is missing or unconfirmed, and the policy (`compare_heads`) says to handle that by

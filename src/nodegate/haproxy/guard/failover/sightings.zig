@@ -155,6 +155,16 @@ pub const Response = struct {
         return true;
     }
 
+    /// True if the responding node may have lacked the block at `height`, and another trusted node may have it.
+    pub fn isBehindAt(self: Response, height: u64) bool {
+        const own = self.ownNode() orelse return false;
+        if (self.heightAtRequest(own) >= height) return false;
+        for (self.pool.nodes()) |*node| {
+            if (node != own and node.mayHave(self.now) >= height and self.pool.trust.includes(node.id)) return true;
+        }
+        return false;
+    }
+
     /// True if the node has not found a requested item, such as a transaction, that may be old enough to be pruned.
     /// Every item counts as possibly old, unless its hash has just appeared on the chain, or a client has recently
     /// submitted it through this gateway.
