@@ -67,7 +67,7 @@ def search(first: int, last: int) -> dict[str, object]:
 
 
 def reply_to_search(sent: Any, heights: Sequence[int]) -> Any:
-    """A node's response with matches at these heights, or None if `sent` has no search."""
+    """A node's response with matches at these heights, or None if `sent` is no search."""
     result = {"txs": [{"height": str(height)} for height in heights], "total_count": str(len(heights))}
     is_search = isinstance(sent, dict) and sent["method"] == "tx_search"
     return {"jsonrpc": "2.0", "id": sent["id"], "result": result} if is_search else None
@@ -128,9 +128,8 @@ async def test_a_search_of_all_blocks_does_not_go_back_at_a_lagging_archive_node
     async with lagging_pool(pruned=[0, 2]) as pool:
         await pool.leader.send(call("status"))
         if has_written:
-            assert "result" in await pool.leader.send(
-                call("broadcast_tx_sync", tx=b64encode(b"a=b").decode())
-            )
+            broadcast = call("broadcast_tx_sync", tx=b64encode(b"a=b").decode())
+            assert "result" in await pool.leader.send(broadcast)
         response = await pool.leader.send(search(1, 10**12))
         assert f"block {pool.head}, which you have seen" in response["error"]["message"]
 
@@ -138,10 +137,8 @@ async def test_a_search_of_all_blocks_does_not_go_back_at_a_lagging_archive_node
 async def test_a_search_of_all_blocks_does_not_go_back_after_a_failover() -> None:
     async with lagging_pool(pruned=[2]) as pool:
         await pool.leader.send(call("status"))
-        dispatch, failures = (
-            pool.nodes[0].simulated.dispatch,
-            [("tx_search", Reply(status=503, document=b"busy"))],
-        )
+        dispatch = pool.nodes[0].simulated.dispatch
+        failures = [("tx_search", Reply(status=503, document=b"busy"))]
         pool.nodes[0].simulated.dispatch = lambda request, now: (
             failures.pop() if failures and b"tx_search" in request.body else dispatch(request, now)
         )
