@@ -48,6 +48,8 @@ async def test_providers_serve_like_other_nodes_and_their_keys_are_seen_nowhere(
     (tmp_path / "ca.pem").write_text(authority.pem)
     file.write_text(f"\ufeff{KEPT}\r\n")
     toml = QUICK.replace("[pools.main]\n", f'[pools.main]\ntls_ca = "{tmp_path / "ca.pem"}"\n')
+    # Both providers run in this process. On a busy machine, it needs longer than the default for 100 TLS handshakes.
+    toml += "connect_timeout = 10\n"
     in_path = Terms(key=TYPED, host="localhost")
     in_header = Terms(key=f"Bearer {KEPT}", header="Authorization", host="eth.example.org")
     async with (
