@@ -34,6 +34,7 @@ from nodegate.gateway.cluster.link import Link
 from nodegate.gateway.cluster.lost_changes import LostChanges, subject_of
 from nodegate.gateway.cluster.members import (
     GONE,
+    HeldComparison,
     Member,
     NodeStatuses,
     admin_url,
@@ -110,6 +111,7 @@ class Cluster:
         self.me = self._settings.name or default_name(socket.gethostname(), context.directory)
         self._started_at = Instant(round(context.clock.now(), 3))
         self._gateways = self._known_gateways(MEMBERS_FILE)
+        self._held = HeldComparison()
         self.first_sync = FirstSync(context.directory, context.settings.registry)
         self._joining: Joining | None = None
         if self.shared is not None:
@@ -342,6 +344,7 @@ class Cluster:
             return Sharing()
         members = self._gateways.members.values()
         others = [known for known in members if known.id != self.me and is_ip_and_port(known.peers)]
+        self._held = self._held.updated(comparison_with(self._describe(), others), self.context.clock.now())
         return Sharing(
             me=self.me,
             listen=self._settings.peers,
@@ -355,7 +358,7 @@ class Cluster:
             certificate=str(certificate),
             ca_file=str(ca),
             forwards=self._settings.forward_clients,
-            comparison=comparison_with(self._describe(), others),
+            comparison=self._held.comparison,
         )
 
     def document(self) -> GatewaysDocument:

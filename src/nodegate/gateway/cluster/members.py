@@ -32,6 +32,10 @@ PASSING = "passing"
 MAX_META_BYTES = 512
 """Maximum size of a service Meta value (Consul's `structs.MetaValueMaxLength`)."""
 
+OLD_WORKER_SECONDS = 60.0
+"""Seconds after a gateway's upgrade for which forwarded requests may still reach its old HAProxy worker. The daemon
+announces itself before it reloads HAProxy, and the other gateways keep idle connections to the old worker."""
+
 _POLICY = "policy-"
 _FAULT = "fault"
 _EPOCH = Instant(0.0)
@@ -215,6 +219,20 @@ def comparison_with(own: Member, others: Collection[Member]) -> Comparison:
         return other.version != own.version or compiles_differently
 
     return Comparison.DOCUMENT if any(map(has_other_code, others)) else Comparison.VERSION
+
+
+@dataclass(frozen=True, slots=True)
+class HeldComparison:
+    """How this gateway compares policies, and when another gateway's release last needed that."""
+
+    comparison: Comparison = Comparison.VERSION
+    needed_at: Instant = _EPOCH
+
+    def updated(self, needed: Comparison, now: Instant) -> HeldComparison:
+        """Change to the `needed` comparison, but keep one for older code while an old HAProxy worker may need it. That
+        worker would decline requests with a checksum that it does not know, and its clients' reads could go back."""
+        is_held = needed < self.comparison and now - self.needed_at < OLD_WORKER_SECONDS
+        return self if is_held else HeldComparison(needed, now)
 
 
 def expand_endpoint(endpoint: str, address: str) -> str:

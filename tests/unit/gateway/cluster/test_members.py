@@ -249,6 +249,23 @@ def test_the_same_document_is_the_same_policy_in_every_release(
     assert members.comparison_with(own, [other]) is comparison
 
 
+@pytest.mark.parametrize("during_upgrade", [Comparison.EARLIER_VERSION, Comparison.DOCUMENT])
+def test_the_comparison_of_an_upgrade_begins_at_once_and_outlasts_the_last_old_worker(
+    during_upgrade: Comparison,
+) -> None:
+    held = members.HeldComparison()
+    for now, needed, used in [
+        (1000, Comparison.VERSION, Comparison.VERSION),
+        (1001, during_upgrade, during_upgrade),
+        (2000, during_upgrade, during_upgrade),
+        (2001, Comparison.VERSION, during_upgrade),
+        (2059, Comparison.VERSION, during_upgrade),
+        (2060, Comparison.VERSION, Comparison.VERSION),
+    ]:
+        held = held.updated(needed, Instant(now))
+        assert held.comparison is used
+
+
 def test_a_members_documents_are_published_and_remembered_where_older_releases_ignore_them() -> None:
     member = with_policy("now", "same")
     assert members.member_of(members.meta_of(member), address="", port=1, why="") == member

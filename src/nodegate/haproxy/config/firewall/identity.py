@@ -13,7 +13,7 @@ import json
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from enum import Enum, auto
+from enum import IntEnum, auto
 from typing import Any
 
 SENT = "/checksum"
@@ -25,8 +25,8 @@ _DOCUMENT = "/document"
 _EARLIER = "/earlier"
 
 
-class Comparison(Enum):
-    """The basis on which the gateways of a cluster compare their policies."""
+class Comparison(IntEnum):
+    """The basis on which the gateways of a cluster compare their policies. A greater value works with older code."""
 
     VERSION = auto()
     """Compare the compiled policies. This is used if all gateways run the same code. Different policy documents match
