@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 import signal
+import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -25,6 +26,7 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 from released.sources import last_release, program_of
 from support import free_port, until
 from support.cluster.haproxy_peers import reachable_homes, show_peers, until_learned
+from support.daemon.starting import start
 
 GATEWAYS = 3
 
@@ -142,6 +144,15 @@ class RollingUpgrade(Cluster):
         run.has_last_release = True
         self._outdated = list(self._members)
         self._lock = asyncio.Lock()
+
+    @asynccontextmanager
+    async def serve(self, pool: Pool) -> AsyncIterator[str]:
+        # The first start of this checkout imports all its modules. Under load, that could outlast the grace period for
+        # a daemon's restart.
+        with tempfile.TemporaryFile() as output:
+            await (await start("--version", stdout=output, stderr=output)).wait()
+        async with super().serve(pool) as url:
+            yield url
 
     def faults(self) -> Sequence[Fault]:
         return [Fault("upgrade", self._upgrade_next, seconds=(0.0, 0.0), episodes=GATEWAYS, is_certain=True)]
