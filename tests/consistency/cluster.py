@@ -6,7 +6,6 @@ import asyncio
 import json
 import re
 import signal
-import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -26,7 +25,7 @@ from nodegate.haproxy.runtime.socket import RuntimeSocket
 from released.sources import last_release, program_of
 from support import free_port, until
 from support.cluster.haproxy_peers import reachable_homes, show_peers, until_learned
-from support.daemon.starting import start
+from support.gateway import run as run_command
 
 GATEWAYS = 3
 
@@ -149,8 +148,7 @@ class RollingUpgrade(Cluster):
     async def serve(self, pool: Pool) -> AsyncIterator[str]:
         # The first start of this checkout imports all its modules. Under load, that could outlast the grace period for
         # a daemon's restart.
-        with tempfile.TemporaryFile() as output:
-            await (await start("--version", stdout=output, stderr=output)).wait()
+        await run_command("--version")
         async with super().serve(pool) as url:
             yield url
 
