@@ -3,4 +3,4 @@
 docs/architecture.md follows a request, and describes the main loop and the layers.
 """
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
