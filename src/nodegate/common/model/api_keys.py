@@ -92,8 +92,7 @@ class UsagePart:
     day: date
     source: str
     """The record's name, unique in the cluster: `[notifications-]FILE-NUMBER[@POOL]`, where FILE is the id of the
-    gateway's counter file. The pool is in this name and not in `counts`, so that gateways of release 0.4.0 can store
-    and share every record of calls."""
+    gateway's counter file."""
     counts: Sequence[UsageCount]
 
     @property

@@ -38,7 +38,7 @@ class UsageRow(_View):
 
     day: date | None = None
     key: str | None = None
-    pool: str | None = Field(None, description="also null for what release 0.4.0 or earlier has counted")
+    pool: str | None = Field(None, description="also null for usage that was counted without its pool")
     method: str | None = None
     calls: int
     units: int

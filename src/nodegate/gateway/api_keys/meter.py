@@ -110,8 +110,8 @@ class UsageMeter:
         if self.shared is not None and not self.shared.has_copied(since):
             reasons.append("this gateway has not yet copied the usage of other gateways from the registry")
         if self._peers is not None:
-            # Gateways of release 0.5.0 and earlier do not publish up to which day they have shared their usage. If one
-            # is down, use the day of its failure instead.
+            # A gateway that is down may never have published up to which day it has shared its usage. Use the day of
+            # its failure instead.
             failed = {name: day_of(at) for name, at in self._peers.failed_gateways().items()}
             days = {**failed, **self._peer_days}
             reasons += missing_usage(days, self._peers.live_gateways(), since, until, today)

@@ -106,11 +106,7 @@ class PlanService:
             raise BadDocument.at("request", str(error), key="plan") from error
 
     async def keep_up(self, peers: Peers | None) -> None:
-        """Keep API keys consistent with their plans, until cancelled.
-
-        A plan that was deleted while another gateway assigned it to a key is restored. Each key's stored copy of its
-        plan's limits is refreshed. In a cluster, refreshing costs one write per key, so it is done only while a gateway
-        runs release 0.4.0, which needs the copies."""
+        """Restore each plan that was deleted while another gateway assigned it to a key, until cancelled."""
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL)
             # Ignore a failure: the key and plan stores report their own faults, and the next round tries again.
@@ -118,9 +114,6 @@ class PlanService:
                 if self._deleted_in_use():
                     await wait_for_turn(peers, "plans")
                     await self._restore_used()
-                if (peers is None or peers.has_gateway_without_plans()) and self._keys.outdated():
-                    await wait_for_turn(peers, "plans")
-                    await self._keys.refresh_copies()
 
     async def _restore_used(self) -> None:
         def restore(old: PlanRecord | None) -> PlanRecord:

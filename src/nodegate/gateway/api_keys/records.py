@@ -22,7 +22,6 @@ from nodegate.common.model import Seconds
 from nodegate.common.model.actor import peer
 from nodegate.common.ports import Clock, Entry, KeyValues, retention_time
 from nodegate.core.api_keys import KeyRecord, PlanRecord, day_of
-from nodegate.gateway.api_keys.formats import with_dropped_fields
 from nodegate.monitoring.telemetry.audit import acting
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
@@ -87,11 +86,7 @@ class RecordStore(ABC, Generic[R]):
         event."""
 
     def _newest(self, own: R | None, stored: R) -> R:
-        if own is None or own is stored:
-            return stored
-        if own.supersedes(stored):
-            return own
-        return with_dropped_fields(own, stored)
+        return own if own is not None and own.supersedes(stored) else stored
 
     @property
     def backing(self) -> KeyValues:
@@ -210,17 +205,14 @@ class RecordStore(ABC, Generic[R]):
         new = {name: record for name, record in records.items() if self._copied.get(name) is not record}
         try:
             if new:
-                await self._put_local(new)
+                await self._local.put_all(
+                    [(self.prefix + name, self._encode(record), None) for name, record in new.items()]
+                )
         except NodegateError as error:
             self.faults["copy"] = f"the cluster's {self.noun}s cannot be copied to this gateway: {error}"
         else:
             self._copied |= new
             self.faults.pop("copy", None)
-
-    async def _put_local(self, records: Mapping[str, R]) -> None:
-        await self._local.put_all(
-            [(self.prefix + name, self._encode(record), None) for name, record in records.items()]
-        )
 
     def _read(self, entries: Mapping[str, Entry]) -> dict[str, R]:
         """The valid records, by name. The first invalid one is reported."""

@@ -43,8 +43,7 @@ MONTH_VALUES = 16
 """The number of stored values into which one month's usage totals are split, by a hash of the API key's name. It is
 part of the stored format."""
 
-# The format numbers of stored usage values. A value is the compressed JSON array `[format, counts]`. Release 0.4.0
-# reads only format 1.
+# The format numbers of stored usage values. A value is the compressed JSON array `[format, counts]`.
 _CALLS = 1
 _NOTIFICATIONS = 2
 _MONTH = 3

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
-from nodegate.common.errors import Conflict, Malformed
 from nodegate.common.model.api_keys import CallTotals
 from nodegate.common.ports import Clock, KeyValues
 from nodegate.core.api_keys import KeyRecord, PlanRecord
@@ -105,30 +103,6 @@ class KeyStore(RecordStore[KeyRecord]):
 
         return await super().change(name, action, with_current_copy)
 
-    def outdated(self) -> list[str]:
-        """The keys whose copy of their plan's limits is outdated."""
-        return [name for name, record in self.records.items() if self.effective(record) is not record]
-
-    async def refresh_copies(self) -> None:
-        """Copy each plan's current limits into the records of its API keys, for gateways of release 0.4.0, which know
-        no plans. The keys' revision numbers are not raised, so this never supersedes an operator's change. Raises
-        Unavailable."""
-        if self._shared is None:
-            async with self._lock:
-                refreshed = {name: self.effective(self.records[name]) for name in self.outdated()}
-                await self._put_local(refreshed)
-                self.records |= refreshed
-            return
-        for name in self.outdated():
-            entry = await self._shared.get(PREFIX + name)
-            if entry is None:
-                continue
-            # Skip a key that was just changed or is invalid. The `follow` task reads the change, or reports the error.
-            with suppress(Conflict, Malformed):
-                stored = self._parse(entry)
-                if (current := self.effective(stored)) is not stored:
-                    await self._shared.put(entry.key, encode(current), version=entry.version)
-
     async def load(self) -> None:
         await self.plans.load()
         await super().load()
@@ -160,7 +134,6 @@ class KeyStore(RecordStore[KeyRecord]):
             return "revoked"
         if new.hash != old.hash:
             return "rotated"
-        if self._values(old) == self._values(new):
-            # The key's effective settings are the same: only its stored copy of its plan's limits was refreshed.
+        if self._values(old) == self._values(new):  # only the stored copy of its plan's limits differs
             return None
         return "changed"

@@ -24,9 +24,6 @@ class Peers(Protocol):
     def rank(self, task: str) -> int:
         """The number of live gateways that are ahead of this one in the failover order for `task`."""
 
-    def has_gateway_without_plans(self) -> bool:
-        """True if another live gateway runs release 0.4.0, which has API keys but does not know their plans."""
-
 
 async def wait_for_turn(peers: Peers | None, task: str) -> None:
     """Sleep long enough for the gateways that rank ahead of this one to do `task`. Leaving it to a single leader would

@@ -26,11 +26,6 @@ from nodegate.monitoring.telemetry.events import Event, Kind
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from support import until
 
-OLD_SETTINGS = {
-    "note", "per_10s", "per_1m", "calls_per_day", "calls_per_month", "pools", "methods", "origins", "expires_at", "quorum",
-}  # fmt: skip
-"""Those that 0.4.0 knows."""
-
 
 @dataclass
 class Clock:
@@ -81,21 +76,6 @@ class Cluster:
         self.stack.push_async_callback(gateway.keys.close)
         await gateway.sync()
         return gateway
-
-    async def seen_by_old_gateway(self) -> dict[str, Any]:
-        """The key `acme` without the fields that 0.4.0 ignores."""
-        entry = await self.shared.get(PREFIX + "acme")
-        record = json.loads(entry.value)
-        record["settings"] = {
-            name: value for name, value in record["settings"].items() if name in OLD_SETTINGS
-        }
-        return {name: value for name, value in record.items() if name not in {"overrides", "implied"}}
-
-    async def change_on_old_gateway(self, settings: dict[str, Any], **fields: Any) -> None:
-        record = await self.seen_by_old_gateway()
-        record["settings"] |= settings
-        record |= fields | {"revision": record.get("revision", 1) + 1}
-        await self.shared.put(PREFIX + "acme", json.dumps(record).encode())
 
     def notices(self) -> list[tuple[str, object]]:
         """The kind and the period of the events about quotas and expiry since the last call."""
@@ -176,65 +156,18 @@ async def test_a_deleted_plan_is_restored_for_a_key_that_another_gateway_was_abo
     assert (await a.plans.row("basic")).keys == 1
 
 
-async def test_an_old_gateway_gets_the_current_limits_of_a_plan_and_a_bound_for_a_quota_in_units(
-    cluster: Cluster,
-) -> None:
-    a = await cluster.start("a")
-    await a.plans.add("basic", PlanSettings(per_10s=10, units_per_month=1000))
-    await a.add_key(plan="basic")
-    assert (await cluster.seen_by_old_gateway())["settings"] == {"per_10s": 10, "calls_per_month": 1000}
-    await a.plans.update("basic", {"methods": ["eth_*"], "per_10s": None})
-    cluster.events.clear()
-    await a.keys.refresh_copies()
-    await a.sync()
-    assert (await cluster.seen_by_old_gateway())["settings"] == {
-        "methods": ["eth_*"],
-        "calls_per_month": 1000,
-    }
-    assert (a.keys.outdated(), cluster.events, a.acme.settings.calls_per_month) == ([], [], None)
-
-
-async def test_the_fields_that_an_old_gateway_drops_are_written_back_with_its_change(
-    cluster: Cluster,
-) -> None:
-    a = await cluster.start("a")
-    await a.plans.add("basic", PlanSettings(per_10s=10, units_per_month=1000))
-    await a.add_key(plan="basic")
-    await a.set_key(address_per_1m=5)
-    await cluster.change_on_old_gateway({"per_10s": 7, "note": "changed"}, revoked_at=cluster.clock.now())
-    await a.sync()
-    for gateway in (a, await cluster.start("b")):
-        assert gateway.acme.settings == KeySettings(
-            plan="basic", per_10s=7, address_per_1m=5, units_per_month=1000, note="changed"
-        )
-        assert gateway.acme.overrides == ("per_10s", "address_per_1m")
-        assert gateway.acme.revoked_at
-
-
 @pytest.mark.parametrize("name", [PREFIX + "acme", PLANS_PREFIX + "basic"])
-async def test_only_a_gateway_that_knows_trusted_only_can_remove_it(cluster: Cluster, name: str) -> None:
+async def test_a_lifted_restriction_is_stored_with_the_markers_that_0_9_0_needs(
+    cluster: Cluster, name: str
+) -> None:
     a = await cluster.start("a")
-    await a.plans.add("basic", PlanSettings())
-    await a.add_key(plan="basic")
-
-    async def set_option(value: bool) -> None:
-        if name.startswith(PREFIX):
-            await a.set_key(trusted_only=value)
-        else:
-            await a.plans.update("basic", {"trusted_only": value})
-
-    await set_option(True)
+    await a.plans.add("basic", PlanSettings(trusted_only=True))
+    await a.add_key(trusted_only=True)
+    await a.plans.update("basic", {"trusted_only": False})
+    await a.set_key(trusted_only=False)
     record = json.loads((await cluster.shared.get(name)).value)
-    del record["settings"]["trusted_only"]
-    record |= {"revision": record["revision"] + 1, "overrides": []}
-    await cluster.shared.put(name, json.dumps(record).encode())
-    await a.sync()
-    b = await cluster.start("b")
-    assert b.acme.settings.trusted_only
-
-    await set_option(False)
-    await b.sync()
-    assert not b.acme.settings.trusted_only
+    assert (record["keeps_unknown"], record["settings"]) == (True, {"trusted_only": False})
+    assert ("overrides" in record) == name.startswith(PREFIX)
 
 
 async def test_a_key_that_has_left_its_plan_does_not_get_it_back(cluster: Cluster) -> None:
@@ -257,6 +190,15 @@ def test_a_key_is_read_as_it_was_written(settings: dict[str, Any]) -> None:
         name="acme", settings=KeySettings(**settings), hash="0" * 64, ends_with="abcd", created_at=1
     )
     assert decode_key(encode(record)) == record
+
+
+def test_a_stored_quota_that_was_only_implied_is_no_quota() -> None:
+    record = KeyRecord(
+        name="acme", settings=KeySettings(units_per_day=5), hash="0" * 64, ends_with="abcd", created_at=1
+    )
+    stored = json.loads(encode(record))
+    stored["settings"]["calls_per_day"] = 5
+    assert encode(decode_key(json.dumps(stored | {"implied": ["calls_per_day"]}).encode())) == encode(record)
 
 
 @pytest.mark.parametrize("alone", [False, True], ids=["cluster", "single gateway"])

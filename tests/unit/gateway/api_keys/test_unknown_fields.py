@@ -21,7 +21,6 @@ from nodegate.gateway.api_keys.formats import (
     encode,
     parse_record,
     restricts,
-    with_dropped_fields,
 )
 from nodegate.gateway.api_keys.plans import PlanService
 from nodegate.gateway.api_keys.store import KeyStore
@@ -39,17 +38,6 @@ def from_newer_release(record: KeyRecord | PlanRecord, settings: dict[str, Any],
     document = json.loads(encode(record.changed()))
     document["settings"] |= settings
     return json.dumps(document | fields).encode()
-
-
-def as_edited_by_0_8(value: bytes, **settings: Any) -> bytes:
-    document = json.loads(value)
-    del document["keeps_unknown"]
-    document.pop("tenant", None)
-    document["settings"].pop("contracts", None)
-    document["settings"] |= settings
-    if "overrides" in document:
-        document["overrides"] = [name for name in document["overrides"] if name != "contracts"]
-    return json.dumps(document | {"revision": document["revision"] + 1}).encode()
 
 
 @pytest.fixture
@@ -127,23 +115,6 @@ def test_every_declared_list_and_flag_is_a_restriction(name: str) -> None:
     narrowed = ACME.changed(settings=KeySettings().model_copy(update={name: value}))
     assert narrowed.restricts(ACME)
     assert not narrowed.updated({name: DEFAULTS[name]}).restricts(narrowed)
-
-
-@pytest.mark.parametrize("settings", [{}, {"units_per_day": 9}, {"plan": "basic"}])
-def test_they_are_put_back_after_an_edit_by_a_release_that_drops_them(settings: dict[str, Any]) -> None:
-    overrides = ["contracts"] if "plan" in settings else []
-    value = from_newer_release(ACME.updated(settings), CONTRACTS, tenant="a", overrides=overrides)
-    known = decode_key(value)
-    edited = decode_key(as_edited_by_0_8(value, note="edited"))
-    repaired = with_dropped_fields(known, edited)
-    assert repaired == known.updated({"note": "edited"}).changed()
-    assert repaired.supersedes(edited)
-
-
-def test_one_that_a_newer_release_has_lifted_stays_lifted() -> None:
-    known = decode_key(from_newer_release(ACME, CONTRACTS))
-    lifted = decode_key(from_newer_release(ACME.changed(), {}))
-    assert with_dropped_fields(known, lifted) is lifted
 
 
 def test_they_stay_out_of_the_admin_api_but_status_names_them() -> None:
