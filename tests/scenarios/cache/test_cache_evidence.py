@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from nodegate.common.migrations import migrate_files
 from nodegate.common.model import BlockParameter, Check, Instant, Intent, Mismatch, Provider
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.relay.announcements import announce_block
@@ -433,22 +434,21 @@ async def test_a_checkpoint_needs_a_second_node_and_outlives_a_restart() -> None
 
 
 @pytest.mark.parametrize("combine", [False, True])
-async def test_a_file_of_release_0_4_0_opens_but_its_entries_are_not_served(combine: bool) -> None:
+async def test_the_unconfirmed_entries_of_release_0_4_0_are_deleted(combine: bool) -> None:
     async with CacheRig(combine_log_ranges=combine) as rig:
         directory = rig.state / "cache"
         directory.mkdir()
-        (directory / state.FORMER_STATE_FILE).touch()
+        (directory / "state-1.json").touch()
         with closing(sqlite3.connect(directory / sqlite.FILE_NAME)) as db:
             db.executescript(f"PRAGMA journal_mode = WAL; {FORMER_CACHE}")
+        migrate_files(rig.state)
         nodes = await pool_of(rig, "one", "two")
-        assert await entries(rig) == 2
+        assert await entries(rig) == 0
         for call in (BALANCE, get_logs(1, 9)):
             assert (await rig.post(call)).json == nodes[0].respond(call)
             assert await is_cached(rig, call)
-        assert await entries(rig) == 4
-        await rig.cache.maintain()
+        migrate_files(rig.state)
         assert await entries(rig) == 2
-        assert await is_cached(rig, BALANCE)
 
 
 async def test_a_node_does_not_confirm_its_own_result_that_has_replaced_an_older_one() -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -32,6 +32,30 @@ _DISK_FULL = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN
 """Errors that SQLite reports when it cannot create its files."""
 
 
+class Migration:
+    """A numbered change of a database (see `common.migrations`). If the query `is_needed` returns a row, the
+    `statements` run in one transaction."""
+
+    def __init__(self, number: int, is_needed: str, *statements: str) -> None:
+        self.number = number
+        self._is_needed = is_needed
+        self._statements = statements
+
+    def apply(self, db: sqlite3.Connection) -> None:
+        """Raises sqlite3.Error, and then leaves the database unchanged."""
+        if not db.execute(self._is_needed).fetchall():
+            return
+        try:
+            with db:
+                db.execute("BEGIN IMMEDIATE")
+                if db.execute(self._is_needed).fetchall():  # another process may have been faster
+                    for statement in self._statements:
+                        db.execute(statement)
+        except sqlite3.Error as error:
+            error.args = (f"migration {self.number}: {error}",)
+            raise
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseSpec:
     """The identity, schema and durability settings of one SQLite database."""
@@ -41,7 +65,9 @@ class DatabaseSpec:
     """The application id in the database file's header, which tells this database from foreign ones."""
     schema: int
     tables: str
-    """The SQL statements that create the schema."""
+    """The SQL statements that create the first schema."""
+    migrations: Sequence[Migration] = ()
+    """The later changes, which are applied in this order to new and old files alike."""
     synchronous: Literal["FULL", "NORMAL"] = "FULL"
     """With FULL, commits survive a power cut. NORMAL may lose the last commits, but is as safe against corruption."""
     has_reserve: bool = False
@@ -249,7 +275,7 @@ class SqliteStore:
 def open_database(
     database: str, form: DatabaseSpec, *, uri: bool = False, make: bool = True
 ) -> sqlite3.Connection:
-    """Open a database, and verify that it matches `form`. With `make`, an empty database gets its tables instead.
+    """Open a database, verify that it matches `form`, and migrate it. With `make`, an empty one gets its tables.
 
     Raises sqlite3.DatabaseError if the file is corrupt or belongs to another application, and sqlite3.Error for other
     failures."""
@@ -261,6 +287,8 @@ def open_database(
             _verify(db, form)
         sqlite_journal.configure(db, has_reserve=form.has_reserve)
         db.execute(f"PRAGMA synchronous = {form.synchronous}")
+        for migration in form.migrations:
+            migration.apply(db)
     except BaseException:
         db.close()
         raise

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Self
 
 from pydantic import TypeAdapter
 
+from nodegate.common import migrations
 from nodegate.common.errors import Unsafe
 from nodegate.common.model.api_keys import (
     NOTIFICATIONS,
@@ -30,6 +31,10 @@ MAX_ROWS = 400_000
 
 # In `counts`, a row with the method '' is an API key's total over all methods. `parts.calls` is the sum of all counts
 # with the same day and source. Counts only grow, so a higher sum means newer data.
+#
+# A migration adds the tables `notifications` and `months`. Triggers keep the plain columns of `months` equal to the
+# sums of the local daily counts. Its `shared_` columns hold the cluster's totals, which are higher if this gateway
+# lacks some days.
 _TABLES = """
     CREATE TABLE counts (
         day TEXT NOT NULL, source TEXT NOT NULL, key TEXT NOT NULL, method TEXT NOT NULL,
@@ -43,45 +48,8 @@ _TABLES = """
 """
 # The application id is "nodu" in ASCII. Commits stay fully synchronous (the default), because the guard's counter files
 # are deleted once their counts are in this database.
-_FORM = DatabaseSpec(name="API key usage", application=0x6E6F6475, schema=1, tables=_TABLES)
-
-_POOL = "iif(instr({0}, '@'), substr({0}, instr({0}, '@') + 1), '')"
-"""An SQL expression that extracts POOL from a `source` column of the form `ID@POOL`, or gives '' if there is no `@`.
-`{0}` stands for the column."""
-
-# The table `months` holds monthly usage. Triggers keep its plain columns equal to the sums of the local daily counts.
-# Its `shared_` columns hold the cluster's totals, which are higher if this gateway lacks some days.
-_MONTHS = f"""
-    CREATE TABLE notifications (
-        day TEXT NOT NULL, source TEXT NOT NULL, key TEXT NOT NULL, method TEXT NOT NULL,
-        calls INTEGER NOT NULL, units INTEGER NOT NULL,
-        PRIMARY KEY (day, source, key, method)
-    ) WITHOUT ROWID;
-    CREATE TABLE months (
-        month TEXT NOT NULL, key TEXT NOT NULL, pool TEXT NOT NULL, method TEXT NOT NULL,
-        calls INTEGER DEFAULT 0, units INTEGER DEFAULT 0, notifications INTEGER DEFAULT 0,
-        shared_calls INTEGER DEFAULT 0, shared_units INTEGER DEFAULT 0, shared_notifications INTEGER DEFAULT 0,
-        PRIMARY KEY (month, key, pool, method)
-    ) WITHOUT ROWID;
-    INSERT INTO months (month, key, pool, method, calls, units)
-    SELECT substr(day, 1, 7), key, {_POOL.format("source")}, method, sum(calls), sum(units)
-    FROM counts WHERE method != '' GROUP BY 1, 2, 3, 4;
-"""
-_TRIGGER = """
-    CREATE TRIGGER {table}_{event} AFTER {event} ON {table} WHEN new.method != '' BEGIN
-        INSERT INTO months (month, key, pool, method, {column}, units)
-        VALUES (substr(new.day, 1, 7), new.key, {pool}, new.method, {calls}, {units})
-        ON CONFLICT DO UPDATE SET {column} = {column} + excluded.{column}, units = units + excluded.units;
-    END;
-"""
-_CHANGES = {
-    "insert": {"calls": "new.calls", "units": "new.units"},
-    "update": {"calls": "new.calls - old.calls", "units": "new.units - old.units"},
-}
-_TRIGGERS = "".join(
-    _TRIGGER.format(table=table, column=column, event=event, pool=_POOL.format("new.source"), **change)
-    for table, column in (("counts", "calls"), ("notifications", "notifications"))
-    for event, change in _CHANGES.items()
+_FORM = DatabaseSpec(
+    name="API key usage", application=0x6E6F6475, schema=1, tables=_TABLES, migrations=migrations.KEY_USAGE
 )
 
 _MERGE_COUNT = """
@@ -107,8 +75,10 @@ _OF_MONTHS = """
         max(notifications, shared_notifications) AS notifications
     FROM months WHERE month BETWEEN ? AND ?
 """
-_OF_DAYS = f"""
-    SELECT {{day}} key, {_POOL.format("source")} AS pool, method, {{numbers}} FROM {{table}} WHERE day BETWEEN ? AND ?
+# A source has the form `ID@POOL`, or only `ID`.
+_OF_DAYS = """
+    SELECT {day} key, iif(instr(source, '@'), substr(source, instr(source, '@') + 1), '') AS pool, method, {numbers}
+    FROM {table} WHERE day BETWEEN ? AND ?
 """
 _WITHOUT_DAY = """
     SELECT month, sum(shared_calls - calls) FROM months
@@ -145,26 +115,12 @@ class Period(NamedTuple):
         return cls([(first, end - timedelta(1))], days)
 
 
-class _UsageFile(SqliteFile):
-    def _connect(self) -> sqlite3.Connection:
-        """Open the database, and add the table of monthly totals if it is missing. The schema version is not raised, so
-        that release 0.4.0 can still use the file after a downgrade. Triggers keep the totals correct even then."""
-        db = super()._connect()
-        try:
-            if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'months'").fetchone():
-                db.executescript(f"BEGIN IMMEDIATE; {_MONTHS} {_TRIGGERS} COMMIT;")
-        except BaseException:
-            db.close()
-            raise
-        return db
-
-
 class UsageStore(SqliteStore):
     """The SQLite database of API key usage. Its file is created when the first usage is stored. A `month` argument is
     any date in that month. All methods raise Unavailable if the database fails."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(_UsageFile(path, _FORM), "key-usage")
+        super().__init__(SqliteFile(path, _FORM), "key-usage")
         self._path = path
         # A cache: a day, and each key's calls and units in that month before that day.
         self._earlier: tuple[date, Mapping[str, tuple[int, int]]] | None = None

@@ -9,7 +9,6 @@ import math
 import socket
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -27,7 +26,6 @@ from nodegate.monitoring.telemetry.events import Event, Kind, event
 from nodegate.relay.cache import logs, reports
 from nodegate.relay.cache.backend import Backend, Selection, Usage, node_id_of
 from nodegate.relay.cache.state import (
-    FORMER_STATE_FILE,
     CacheState,
     Location,
     PoolState,
@@ -288,14 +286,6 @@ class CacheService:
             self._file_fault = f"{self._directory} cannot be written: {error.strerror}"
 
     async def _delete_untrusted(self) -> None:
-        former = self._directory / FORMER_STATE_FILE
-        if former.exists():
-            # Delete the entries of release 0.4.0 only from a local cache. In a shared cache server, gateways of that
-            # release may still use them.
-            if self._location.url is None:
-                await self._delete(Selection(anchor=""), "release 0.4.0 stored results without evidence")
-            with suppress(OSError):
-                former.unlink()
         for selection, reason in list(self._deletions.items()):
             await self._delete(selection, reason)
             del self._deletions[selection]

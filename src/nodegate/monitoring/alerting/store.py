@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
+from nodegate.common import migrations
 from nodegate.common.model import Instant, Seconds, Status
 from nodegate.common.model.actor import Actor, ActorType
 from nodegate.common.ports import Clock, retention_time
@@ -51,26 +52,19 @@ _TABLES = """
     CREATE INDEX outbox_by_channel ON outbox (channel, id);
 """
 # With `synchronous="NORMAL"`, a power failure may lose the last events, but cannot damage the file.
-_FORM = DatabaseSpec(name="event log", application=0x6E6F6465, schema=1, tables=_TABLES, synchronous="NORMAL")
+_FORM = DatabaseSpec(
+    name="event log",
+    application=0x6E6F6465,
+    schema=1,
+    tables=_TABLES,
+    migrations=migrations.EVENTS,
+    synchronous="NORMAL",
+)
 
-# The columns and the index that record who made a change. They are added to existing files without raising the schema
-# number, so that older releases can still use the file after a downgrade.
 _ACTOR_COLUMNS = ("actor", "actor_name", "actor_via", "actor_address")
-_ACTOR_INDEX = "CREATE INDEX events_by_actor ON events (actor, id);"
+"""The columns of `events` that record who made a change. A migration adds them."""
 ANY_ACTOR = "any"
 """The `Query.actor` that matches every audit entry."""
-
-
-def _migrate(db: sqlite3.Connection) -> sqlite3.Connection:
-    """Add the actor's columns atomically, unless the file has them. Closes `db` on failure."""
-    try:
-        if all(column[1] != "actor" for column in db.execute("PRAGMA table_info(events)").fetchall()):
-            columns = "".join(f"ALTER TABLE events ADD COLUMN {name} TEXT;" for name in _ACTOR_COLUMNS)
-            db.executescript(f"BEGIN IMMEDIATE; {columns} {_ACTOR_INDEX} COMMIT;")
-    except BaseException:
-        db.close()
-        raise
-    return db
 
 
 class EventFile(SqliteFile):
@@ -84,13 +78,13 @@ class EventFile(SqliteFile):
 
     def _connect(self) -> sqlite3.Connection:
         try:
-            return _migrate(super()._connect())
+            return super()._connect()
         except sqlite3.DatabaseError as error:
             # A locked, full or unwritable file is not damaged.
             if isinstance(error, sqlite3.OperationalError):
                 raise
             self._set_aside(str(error))
-            return _migrate(super()._connect())
+            return super()._connect()
 
     def _set_aside(self, why: str) -> None:
         aside = set_aside(self._path)

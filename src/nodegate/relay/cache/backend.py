@@ -23,13 +23,12 @@ class Origin(Struct, frozen=True, kw_only=True, gc=False):
     request: str
     """The call's arguments as a lower-case string, which a purge can search; empty if they are too long to store."""
     node: str
-    """The nodes that returned the value, separated by spaces, each as its id and a hash of its URL (`ID@DIGEST`).
-    Release 0.4.0 wrote a plain id."""
+    """The nodes that returned the value, separated by spaces, each as its id and a hash of its URL (`ID@DIGEST`)."""
     stored_at: float
     """The Unix time at which the entry was queued for writing."""
     anchor: str = ""
     """`HEIGHT:HASH` of a finalized block at or above the block that the entry is about. A gateway serves the entry only
-    if its own chain has this block. Empty in entries from release 0.4.0."""
+    if its own chain has this block."""
 
 
 class Stored(Struct, frozen=True, gc=False):
@@ -50,14 +49,13 @@ class Selection:
     pool: str | None = None
     identity: str | None = None
     method: str | None = None
-    anchor: str | None = None
     nodes: frozenset[str] | None = None
     """Node ids or labels (`ID@DIGEST`). An entry matches if any of these nodes has returned its value."""
     text: str | None = None
     """A substring to search for in the arguments of an entry's call, ignoring case."""
 
     def matches(self, origin: Origin) -> bool:
-        for name in ("pool", "identity", "method", "anchor"):
+        for name in ("pool", "identity", "method"):
             if getattr(self, name) not in {None, getattr(origin, name)}:
                 return False
         labels = origin.node.split()

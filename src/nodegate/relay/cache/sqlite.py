@@ -68,8 +68,7 @@ _PROGRESS_INSTRUCTIONS = 200
 """A read on the event loop checks its deadline after this many of SQLite's instructions: every few keys."""
 
 # The cached results have their own table, so that searching entries, or marking one as used, reads no large rows.
-# The column `identity` holds the chain's identity, a space, and `HEIGHT:HASH` of a finalized block on that chain. The
-# block has no column of its own, so that release 0.4.0 can still write to the file.
+# The column `identity` holds the chain's identity, a space, and `HEIGHT:HASH` of a finalized block on that chain.
 _SCHEMA = """
 PRAGMA auto_vacuum = INCREMENTAL;
 BEGIN IMMEDIATE;
@@ -147,7 +146,6 @@ class SqliteBackend:
         self._nowait_lock = threading.Lock()
         self._nowait_deadline = 0.0
         self._slow_until = 0.0
-        self._threads_in_wal_mode: set[int] = set()
         self._busy_threads: set[int] = set()
         """The ids of the threads that are using their connections."""
         self._is_closed = False
@@ -157,7 +155,7 @@ class SqliteBackend:
     def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
         with self._connection() as db:
             found = self._timed_read(db, keys, max_bytes)
-            if threading.get_ident() not in self._threads_in_wal_mode and not self._is_closed:
+            if not self._is_closed:
                 self._connect_nowait()
             return found
 
@@ -324,9 +322,7 @@ class SqliteBackend:
         finally:
             with self._closing_lock:
                 self._busy_threads.discard(thread)
-                # A file cannot leave an older release's WAL mode while other connections are open. So while it is in
-                # that mode, this thread disconnects after each use.
-                if self._is_closed or thread in self._threads_in_wal_mode:
+                if self._is_closed:
                     self._disconnect(thread)
 
     def _is_current(self, thread: int) -> bool:
@@ -344,8 +340,6 @@ class SqliteBackend:
             self._discard()
         db = sqlite3.connect(self._path, timeout=LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
         self._connections[thread] = db, self._inode() or 0
-        if not _leave_wal_mode(db):
-            self._threads_in_wal_mode.add(thread)
         # Commits skip fsync, because they block readers. A power failure may therefore destroy the cache.
         db.execute("PRAGMA synchronous = OFF")
         if not pragma(db, "user_version"):
@@ -354,7 +348,6 @@ class SqliteBackend:
         db.execute("PRAGMA secure_delete = OFF")
 
     def _disconnect(self, thread: int) -> None:
-        self._threads_in_wal_mode.discard(thread)
         if thread in self._connections:
             self._connections.pop(thread)[0].close()
 
@@ -374,19 +367,6 @@ class SqliteBackend:
         for suffix in ("-journal", "-wal", "-shm", ""):
             with suppress(OSError):
                 self._path.with_name(FILE_NAME + suffix).unlink()
-
-
-def _leave_wal_mode(db: sqlite3.Connection) -> bool:
-    """Switch the database from WAL mode, which releases up to 0.5.0 used, to a rollback journal. Return False if
-    another connection prevents the switch, as during an upgrade."""
-    if db.execute("PRAGMA journal_mode").fetchall() != [("wal",)]:
-        return True
-    try:
-        return db.execute("PRAGMA journal_mode = DELETE").fetchall() == [("delete",)]
-    except sqlite3.OperationalError as error:
-        if code_of(error) != sqlite3.SQLITE_BUSY:
-            raise
-        return False
 
 
 def _is_damage(error: Exception) -> bool:

@@ -21,10 +21,6 @@ MAX_AGE = 15.0
 """The age in seconds at which the cache's state file expires. The daemon renews the file at each reconciliation. Once
 it has expired, the relay bypasses the cache, because no daemon is checking the nodes."""
 
-FORMER_STATE_FILE = "state-1.json"
-"""The name of the cache's state file in release 0.4.0. If the daemon finds this file, it deletes that release's entries
-from the local cache, because no second node has confirmed them."""
-
 _TAG = b"Signature: 8a477f597d28d172789f06886806bc55\n# nodegate's cache. It can be deleted at any time.\n"
 """The content of `CACHEDIR.TAG`, which makes backup tools skip the directory (Cache Directory Tagging
 Specification)."""

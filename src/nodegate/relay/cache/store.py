@@ -95,7 +95,7 @@ class Store:
         if pool is None or pool.finalized is None:
             return None
         # Every cache key starts with a hash of these values. So entries are not found if they were stored for another
-        # chain, under other settings, or by release 0.4.0.
+        # chain or under other settings.
         namespace = f"{name} {pool.identity} {state.trust_single_node} {state.combine_log_ranges}"
         prefix = blake2b(namespace.encode(), digest_size=8).hexdigest()
         if state.location not in self._opened:

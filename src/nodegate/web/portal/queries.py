@@ -9,6 +9,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from nodegate.common import migrations
 from nodegate.common.errors import NotFound
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
@@ -41,7 +42,8 @@ MAX_CLOCK_SKEW = Seconds(60.0)
 
 def save(db: DB, registration: Registration) -> None:
     """Insert or replace a registration. If it has ended, the secret of its API key is erased."""
-    values = {**asdict(registration), "mailbox": registration.mailbox}
+    # The column `paused` is required, but only a migration reads it.
+    values = {**asdict(registration), "mailbox": registration.mailbox, "paused": False}
     del values["grant"]
     if (grant := registration.grant) is not None:
         secret = grant.secret if registration.state in NOT_ENDED else ""
@@ -360,7 +362,7 @@ def _registration(row: sqlite3.Row) -> Registration:
     values = {name: row[name] for name in _COLUMNS}
     if row["key_name"] is not None:
         values["grant"] = Grant(name=row["key_name"], secret=row["secret"], capacity=row["capacity"])
-    return Registration(**{**values, "state": State(values["state"]), "paused": bool(row["paused"])})
+    return Registration(**{**values, "state": State(values["state"])})
 
 
 def _mail(row: sqlite3.Row) -> Mail:
@@ -388,30 +390,6 @@ _TABLES = """
     CREATE TABLE hits (subject TEXT NOT NULL, at REAL NOT NULL);
     CREATE INDEX by_subject ON hits (subject, at);
 """
-_HELD_TABLE = """
-    BEGIN;
-    CREATE TABLE held (url TEXT, counted_as TEXT, why TEXT NOT NULL, at REAL NOT NULL, PRIMARY KEY (url, counted_as));
-    INSERT OR IGNORE INTO held SELECT url, counted_as, 'an operator has rejected or removed this node', ended_at
-        FROM registrations WHERE state = 'rejected' OR state = 'removed' AND reason = 'removed by the operator';
-    COMMIT;
-"""
-"""SQL for the table of nodes that need an operator's approval to return. Releases without this table ignore it."""
-_DONE_TABLE = (
-    "CREATE TABLE IF NOT EXISTS done (registration TEXT, step TEXT, PRIMARY KEY (registration, step))"
-)
-_GRANTS_TABLE = """
-    CREATE TABLE IF NOT EXISTS grants (
-        registration TEXT PRIMARY KEY, key_name TEXT NOT NULL, secret TEXT NOT NULL, capacity INTEGER NOT NULL
-    )
-"""
-_PREDECESSORS_TABLE = """
-    CREATE TABLE IF NOT EXISTS predecessors (
-        successor TEXT, predecessor TEXT, is_proven INTEGER NOT NULL, owner TEXT NOT NULL,
-        PRIMARY KEY (successor, predecessor)
-    )
-"""
-"""SQL for the table that links a volunteer gateway's new registration to its earlier ones. Older releases ignore the
-table."""
 # synchronous=FULL, because a used link or a ban must survive a power cut. The application id ("nodp") distinguishes the
 # file from the registry's.
 _FORM = DatabaseSpec(
@@ -419,6 +397,7 @@ _FORM = DatabaseSpec(
     application=0x6E6F6470,
     schema=1,
     tables=_TABLES,
+    migrations=migrations.PORTAL,
     synchronous="FULL",
     has_reserve=True,
     busy=5.0,
@@ -428,11 +407,6 @@ _FORM = DatabaseSpec(
 class _PortalFile(SqliteFile):
     def _connect(self) -> sqlite3.Connection:
         db = super()._connect()
-        if db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'held'").fetchone() is None:
-            db.executescript(_HELD_TABLE)
-        db.execute(_DONE_TABLE)
-        db.execute(_GRANTS_TABLE)
-        db.execute(_PREDECESSORS_TABLE)
         db.row_factory = sqlite3.Row
         return db
 

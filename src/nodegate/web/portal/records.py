@@ -43,7 +43,6 @@ class Registration:
     - `counted_as`: the IP `address` as the per-address limits count it; for IPv6, its /64 network.
     - `node_id`, `joined_at`: set once the node is in the registry.
     - `weight`: the weight that the portal last wrote to the registry.
-    - `paused`: set only by older releases. The portal moves it to the node's field `by_owner` in the registry.
     - `out_since`: when the node went down.
     - `told_at`: when its owner was told that it is down or, before confirmation, when the link was mailed.
     """
@@ -62,7 +61,6 @@ class Registration:
     confirmed_at: Instant | None = None
     joined_at: Instant | None = None
     ended_at: Instant | None = None
-    paused: bool = False
     proven: Seconds = ZERO_SECONDS
     weight: int | None = None
     out_since: Instant | None = None

@@ -13,6 +13,7 @@ from itertools import islice
 
 from nodegate.common.addresses import is_address, url_host_port
 from nodegate.common.errors import NodegateError, NotFound
+from nodegate.common.migrations import move_pauses
 from nodegate.common.model import Instant, Intent, Node, Seconds, Snapshot, Source, Status
 from nodegate.common.ports import retention_time
 from nodegate.core.access import operator_override
@@ -50,6 +51,7 @@ class Watch:
         self._pruned: Instant | None = None
         self._proven: dict[tuple[str, Instant | None], Seconds] = {}
         self._saved_at = Instant(0.0)
+        self._is_migrated = False
         self._resolved_at: dict[str, Instant] = {}
         self._refreshed_at: dict[str, Instant] = {}
 
@@ -78,6 +80,7 @@ class Watch:
         active = [one for one in registrations if one.state is State.ACTIVE]
         snapshot = self._context.snapshot()
         if snapshot.registry_error is None and snapshot.inventory is not None:
+            await self._migrate()
             await self._update_active(active, snapshot, now, elapsed)
             current = [
                 replace(one, proven=self._proven.get((one.id, one.joined_at), one.proven)) for one in active
@@ -86,6 +89,15 @@ class Watch:
         await self._remove_banned(registrations, snapshot)
         await self._check_moved(active, snapshot, now)
         await self._refresh_grants(registrations, snapshot, now)
+
+    async def _migrate(self) -> None:
+        if self._is_migrated:
+            return
+        try:
+            await move_pauses(self._store, self._nodes.change)
+            self._is_migrated = True
+        except NodegateError as error:
+            log.warning("owners' pauses cannot be migrated: %s; trying again", error)
 
     async def _remove_banned(self, registrations: Iterable[Registration], snapshot: Snapshot) -> None:
         """Remove banned owners' nodes that have reappeared, as when an outdated registry or node list is restored."""
@@ -173,13 +185,6 @@ class Watch:
         if after.state is State.REMOVED:
             await self._nodes.remove(before.node_id)
             return after
-        if before.paused:
-            # Older releases stored an owner's pause in the registration. Move it to the node's field `by_owner` in the
-            # registry.
-            await self._nodes.change(
-                before.node_id, lambda held: replace(held, by_owner=held.intent is Intent.DRAIN)
-            )
-            after = replace(after, paused=False)
         weight = probation_weight(after.proven, self._settings)
         if before.weight is None or weight == before.weight:
             return after

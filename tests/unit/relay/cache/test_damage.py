@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.migrations import migrate_files
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.backend import Counts, Origin, Selection
 from nodegate.relay.cache.compression import Compressed, compress
@@ -103,14 +104,15 @@ def test_a_request_that_cannot_be_stored_is_not_damage(file: Path) -> None:
         assert count_hits(backend) == len(KEYS)
 
 
-def test_a_file_in_wal_mode_keeps_its_entries_and_is_converted_once_the_old_release_closes_it(
-    file: Path,
+def test_a_file_in_wal_mode_keeps_its_entries_and_is_no_longer_mapped_into_memory(
+    file: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
+    with closing(sqlite3.connect(file)) as old_relay:
+        old_relay.executescript("PRAGMA journal_mode = WAL; UPDATE entries SET used_at = 3;")
+    state = tmp_path_factory.mktemp("state")
+    (state / "cache").symlink_to(file.parent)
+    migrate_files(state)
     with closing(SqliteBackend(file.parent, MAX_BYTES)) as backend:
-        with closing(sqlite3.connect(file)) as old_relay:
-            old_relay.executescript("PRAGMA journal_mode = WAL; UPDATE entries SET used_at = 3;")
-            assert count_hits(backend) == len(KEYS)
-            fill(backend)
         assert count_hits(backend) == len(KEYS)
         assert str(file) not in Path("/proc/self/maps").read_text()
 

@@ -291,7 +291,7 @@ async def test_an_owner_who_paused_before_an_upgrade_can_resume(rig: Rig, browse
     [one] = await rig.service.store.transact(listed)
 
     def as_before(db: sqlite3.Connection) -> None:
-        save(db, replace(one, paused=True))
+        db.execute("UPDATE registrations SET paused = 1")
         save(db, replace(one, id="old", url="http://192.0.2.1:1", state=State.REJECTED, ended_at=T0))
         db.execute("DROP TABLE held")
 

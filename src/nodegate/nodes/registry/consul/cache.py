@@ -40,7 +40,6 @@ class CachedInventory:
     - `origin` has the addresses of the Consul that was read.
     - `index` is the inventory's change counter.
     - `lost_instances` names those of the service `instances` that Consul has lost.
-    - `lost` names those of the key-value `entries` that Consul has lost. Only older releases set it.
     """
 
     store: StoreIdentity
@@ -48,7 +47,6 @@ class CachedInventory:
     read_at: Instant
     entries: Mapping[str, Entry]
     instances: tuple[Instance, ...]
-    lost: frozenset[str] = frozenset()
     lost_instances: frozenset[CatalogKey] = frozenset()
     origin: tuple[str, ...] = ()
 
@@ -113,7 +111,6 @@ def write_cache(path: Path, cached: CachedInventory) -> None:
             for one in cached.entries.values()
         ],
         "instances": _INSTANCES.dump_python(cached.instances, mode="json"),
-        "lost": sorted(cached.lost),
         "lost_instances": sorted(cached.lost_instances),
         "origin": cached.origin,
     }
@@ -154,8 +151,6 @@ def _parse_cache(document: Any, confirmed: float) -> CachedInventory:
         read_at=Instant(max(float(document["read_at"]), confirmed)),
         entries={entry.key: entry for entry in entries},
         instances=_INSTANCES.validate_python(document["instances"]),
-        # The remaining fields are optional, because cache files of older releases lack them.
-        lost=frozenset(map(str, document.get("lost", ()))),
         lost_instances=frozenset((str(node), str(name)) for node, name in document.get("lost_instances", ())),
         origin=tuple(map(str, document.get("origin", ()))),
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import json
 import uuid
-from collections.abc import Mapping, Set
+from collections.abc import Mapping
 from dataclasses import replace
 from enum import Enum
 from pathlib import Path
@@ -90,12 +90,11 @@ class RecordKeys:
         return self.records.stored
 
     def load_cached(
-        self, store: StoreIdentity, entries: Mapping[str, Entry], lost: Set[str], origin: tuple[str, ...]
+        self, store: StoreIdentity, entries: Mapping[str, Entry], origin: tuple[str, ...]
     ) -> None:
         """Start from the node keys (`entries`) that an earlier run has cached.
 
-        `store` identifies the Consul data that they came from, and `origin` has that Consul's addresses. `lost` names
-        the keys that Consul had lost and that an older release did not write back.
+        `store` identifies the Consul data that they came from, and `origin` has that Consul's addresses.
         """
         self.store = store
         self.entries = entries
@@ -104,10 +103,7 @@ class RecordKeys:
         self.shared.seed(
             {
                 key: Record(
-                    value=entry.value,
-                    stamp=max(1, entry.version),
-                    version=entry.version,
-                    container="lost" if key in lost else store.id,
+                    value=entry.value, stamp=max(1, entry.version), version=entry.version, container=store.id
                 )
                 for key, entry in entries.items()
                 if key != MARKER_KEY

@@ -109,7 +109,7 @@ class ConsulRegistry:
     def _load_cache(self) -> None:
         if (cached := self._cache.load()) is None:
             return
-        self._records.load_cached(cached.store, cached.entries, cached.lost, cached.origin)
+        self._records.load_cached(cached.store, cached.entries, cached.origin)
         catalog = Catalog(instances=cached.instances, index=cached.index, read_at=cached.read_at)
         self._watch.load_cached(catalog, cached.lost_instances)
         self._last = self._assemble(catalog)

@@ -42,7 +42,6 @@ MEMORY = CachedInventory(
             checks=(CHECK,),
         ),
     ),
-    lost=frozenset({"nodegate/nodes/ü"}),
     lost_instances=frozenset({("n", "a")}),
     origin=("http://127.0.0.1:8500",),
 )
@@ -61,12 +60,16 @@ def test_a_file_of_a_release_that_knew_no_losses_is_understood(tmp_path: Path) -
     file = tmp_path / "inventory.json"
     write_cache(file, MEMORY)
     document = json.loads(file.read_text())
-    for name in ("after", "confirmed", "lost", "lost_instances", "origin"):
+    for name in ("after", "confirmed", "lost_instances", "origin"):
         del document[name]
     file.write_text(json.dumps(document))
     found = read_cache(file)
     assert found is not None
-    assert (found.store, found.lost, found.entries) == (StoreIdentity(id="s"), frozenset(), MEMORY.entries)
+    assert (found.store, found.lost_instances, found.entries) == (
+        StoreIdentity(id="s"),
+        frozenset(),
+        MEMORY.entries,
+    )
 
 
 def test_its_time_is_that_of_the_last_read_that_confirmed_it(tmp_path: Path) -> None:
