@@ -1,3 +1,3 @@
-"""Re-exports `nodegate.common.errors` under the import path of earlier releases, which plug-ins use."""
+"""The errors that plug-ins raise."""
 
 from nodegate.common.errors import *  # noqa: F403

@@ -1,3 +1,3 @@
-"""Re-exports `nodegate.common.ports` under the import path of earlier releases, which plug-ins use."""
+"""The interfaces that plug-ins implement."""
 
 from nodegate.common.ports import *  # noqa: F403

@@ -97,9 +97,8 @@ class Member(View):
     """The explanation of the status, as on the owner's page."""
     problem: str = ""
     """Why the pool's last check of the volunteer's API key failed; empty if it did not."""
-    takes_secret: bool = False
-    """Whether the pool that the volunteer has joined accepts a new secret for the volunteer's API key after a rotation.
-    Pools that run nodegate 0.6.0 or older do not."""
+    takes_secret: bool = True
+    """A volunteer's gateway of release 0.9.0 sends the new secret of a rotated API key only if this is set."""
 
     @property
     def is_open(self) -> bool:

@@ -1,4 +1,4 @@
-"""Released alias of `nodegate.tools.host`: users locate the Ansible role through `nodegate.host.provision`."""
+"""The public name of `nodegate.tools.host`: users locate the Ansible role through `nodegate.host.provision`."""
 
 from nodegate.tools import host
 

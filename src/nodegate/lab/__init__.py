@@ -1,1 +1,1 @@
-"""Simulated nodes for third-party tests: the released import path of `nodegate.tools.lab`."""
+"""Simulated nodes for third-party tests: the public import path of `nodegate.tools.lab`."""

@@ -1,3 +1,3 @@
-"""The released import path of `nodegate.tools.lab.lab`."""
+"""The public import path of `nodegate.tools.lab.lab`."""
 
 from nodegate.tools.lab.lab import *  # noqa: F403

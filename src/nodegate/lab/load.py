@@ -1,3 +1,3 @@
-"""The released import path of `nodegate.tools.lab.load`."""
+"""The public import path of `nodegate.tools.lab.load`."""
 
 from nodegate.tools.lab.load import *  # noqa: F403

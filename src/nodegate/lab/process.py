@@ -1,3 +1,3 @@
-"""The released import path of `nodegate.tools.lab.remote`."""
+"""The public import path of `nodegate.tools.lab.remote`."""
 
 from nodegate.tools.lab.remote import *  # noqa: F403

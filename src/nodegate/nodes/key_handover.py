@@ -37,15 +37,11 @@ def ask_pool(membership: MembershipRow) -> Readiness:
     try:
         member = PoolPage(membership.page, PAGE_TIMEOUT).member(membership.key)
     except NodegateError as error:
-        reason = str(error)
-    else:
-        if member.takes_secret or not member.is_open:
-            return Readiness(takes_secret=member.is_open)
-        reason = "it runs an older release"
-    return Readiness(
-        obstacle=f"The pool cannot take a new secret: {reason}. Your node would be out of the pool until you run "
-        f"{_join_command(membership)}, which restarts its probation."
-    )
+        return Readiness(
+            obstacle=f"The pool cannot take a new secret: {error}. Your node would be out of the pool until you run "
+            f"{_join_command(membership)}, which restarts its probation."
+        )
+    return Readiness(takes_secret=member.is_open)
 
 
 def hand_over(membership: MembershipRow, secret: str, grace: float) -> str:

@@ -17,7 +17,7 @@ from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.output import note
 from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Instant
-from nodegate.core.joining import MAX_EARLIER_KEYS, Member, PoolKey, PoolKeys, key_name_prefix, rate_limits
+from nodegate.core.joining import MAX_EARLIER_KEYS, Member, PoolKeys, key_name_prefix, rate_limits
 from nodegate.core.views.api_keys import IssuedKey
 from nodegate.core.views.formats import iso, span
 from nodegate.core.views.models import PoolRow
@@ -79,7 +79,9 @@ class Application:
         valid = {each.key for each in self.daemon.status().memberships}
         earlier = [
             f"{each.name}:{each.proof}"
-            for each in sorted(_pool_keys(self.daemon), key=lambda each: each.name not in valid)
+            for each in sorted(
+                self.daemon.call(PoolKeys, "GET", "pool-keys").keys, key=lambda each: each.name not in valid
+            )
             if each.page == self.page.url and self.pool.name in each.pools
         ]
         with self._revoked_on_failure(key):
@@ -145,18 +147,11 @@ def withdraw(daemon: AdminClient, page: PoolPage, key: str) -> str:
     and otherwise the reason why it has not."""
     daemon.send("DELETE", "keys", key)
     try:
-        forms = ({"proof": each.proof} for each in _pool_keys(daemon) if each.name == key)
+        issued = daemon.call(PoolKeys, "GET", "pool-keys").keys
+        forms = ({"proof": each.proof} for each in issued if each.name == key)
         member = page.refresh(key, next(forms, None))
     except NodegateError as error:
         return str(error)
     if member.is_open:
         return member.problem or "one of your gateways still accepts the key"
     return ""
-
-
-def _pool_keys(daemon: AdminClient) -> tuple[PoolKey, ...]:
-    try:
-        return daemon.call(PoolKeys, "GET", "pool-keys").keys
-    except NotFound:
-        # The running daemon may be release 0.6.0, which has no route `pool-keys`.
-        return ()

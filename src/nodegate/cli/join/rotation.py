@@ -26,8 +26,7 @@ def rotate_pool_key(daemon: AdminClient, membership: MembershipRow, grace: float
             output.confirm()
     if readiness.takes_secret:
         grace = grace or HANDOVER_GRACE
-    # The daemon only rotates the key. This command sends the new secret to the remote pool, because the running daemon
-    # may be release 0.7.0, which cannot.
+    # With `force`, the daemon only rotates the key. It would report a failed handover as a mere warning.
     rotation = {"grace_seconds": grace, "force": True}
     issued = daemon.call(IssuedKey, "POST", "keys", membership.key, "rotate", document=rotation)
     if readiness.takes_secret:

@@ -132,11 +132,6 @@ class NodeHealth:
     head_time: Instant | None = None
     keeps_pace: bool = False  # its blocks' timestamps advance about as fast as time does
 
-    @property
-    def reserve(self) -> bool:
-        """Whether the node is deprioritised. Plug-ins for earlier releases know the state by this name."""
-        return self.deprioritised is not None
-
     def deprioritise(self, reason: DeprioritisedReason, text: str) -> NodeHealth:
         """Return a copy that is marked as deprioritised for `reason`, with `text` appended to `reasons`. If the node is
         already deprioritised, it keeps its earlier `DeprioritisedReason`."""

@@ -103,20 +103,11 @@ class Members:
         await self._save_grant(registration, found)
         return ""
 
-    async def _refresh_moved(self, registration: Registration, client: str) -> str:
+    async def _refresh_moved(self, registration: Registration) -> str:
         """Check the API key of a volunteer's nodegate, and handle a change of that gateway's address if the check
-        fails. `client` is the IP address that asked for the check. Return why the key could not be checked, or ""."""
+        fails. Return why the key could not be checked, or ""."""
         problem = await self.refresh(registration)
-        if not problem or registration.state not in OPEN:
-            return problem
-        # Gateways up to release 0.6.0 cannot prove that an old registration is theirs. Accept that one has moved if
-        # this request comes from the address of a newer registration with the same e-mail address.
-        others = await self._store.transact(lambda db: queries.listed(db, OPEN))
-        if successor := succession.successor_at(client, registration, others):
-            reason = f"its owner replaced it with the gateway {successor.url}"
-            await self._registrar.release(registration, State.REMOVED, reason)
-            return ""
-        if is_address(url_host_port(registration.url)[0]):
+        if not problem or registration.state not in OPEN or is_address(url_host_port(registration.url)[0]):
             return problem
         with suppress(Conflict):
             await self.follow_name(registration)
@@ -206,7 +197,7 @@ class Members:
         text = shown["description"]
         if shown["reasons"]:
             text += f" Reason: {'; '.join(shown['reasons'])}"
-        return Member(state=registration.state, status=shown["status"], text=text, takes_secret=True)
+        return Member(state=registration.state, status=shown["status"], text=text)
 
     async def _refresh(self, request: Request) -> Member:
         client = client_of(request)
@@ -226,7 +217,7 @@ class Members:
             elif "secret" in form and registration.state in NOT_ENDED:
                 problem = await self._take_secret(registration, registration.grant, form["secret"])
             else:
-                problem = await self._refresh_moved(registration, client)
+                problem = await self._refresh_moved(registration)
         member = await self._show(request)
         if not member.is_open:
             return member

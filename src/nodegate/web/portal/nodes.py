@@ -140,8 +140,7 @@ def _granted(node: Node, grant: Grant) -> Node:
     """Return the record for a node that is a volunteer's own nodegate: with the API key and call rate from `grant`, the
     headers for such a gateway, and third-party ownership.
 
-    The ownership is explicit for older releases. They would mistake a node with rate limits for a trusted provider if
-    it lost its pinned IP address.
+    The ownership is explicit, so that the node stays untrusted if it loses its pinned IP address.
     """
     return with_key(replace(node, headers=HEADERS, ownership=Ownership.THIRD_PARTY), grant)
 

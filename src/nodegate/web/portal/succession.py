@@ -36,16 +36,6 @@ def replaces(new: Registration, old: Registration, proof: str) -> bool:
     return old.state in OPEN and old.pool == new.pool and (old.mailbox == new.mailbox or is_proof(old, proof))
 
 
-def successor_at(address: str, old: Registration, others: Iterable[Registration]) -> Registration | None:
-    """Find the registration among `others` that took over from `old` when a volunteer's gateway moved to the IP
-    `address`. It is newer, and has the same e-mail address and pool. Return None if there is none."""
-    for other in others:
-        is_same_member = other.grant is not None and (other.mailbox, other.pool) == (old.mailbox, old.pool)
-        if is_same_member and other.address == address and other.created_at > old.created_at:
-            return other
-    return None
-
-
 def related(
     new: Registration, predecessors: Iterable[Predecessor], stored: Iterable[Registration]
 ) -> list[Registration]:

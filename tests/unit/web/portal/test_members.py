@@ -258,18 +258,6 @@ async def test_a_moved_gateway_can_leave(rig: Rig, gone: Volunteer) -> None:
     assert rig.registry.inventory().nodes[0].intent is Intent.REMOVE
 
 
-async def test_a_gateway_of_the_previous_release_is_replaced_without_a_proof(
-    rig: Rig, browser: Browser, gone: Volunteer
-) -> None:
-    await move(rig, browser, OWNER, "")
-    await gone.refresh()
-    assert await states(rig) == [State.ACTIVE, State.ACTIVE]
-    gone.browser = Browser(rig, "127.0.0.3")
-    await gone.refresh()
-    await gone.browser.http.aclose()
-    assert await states(rig) == [State.REMOVED, State.ACTIVE]
-
-
 @pytest.mark.parametrize("decision", ["drain", "drain, then leave", "ban"])
 @pytest.mark.parametrize("email", [OWNER, OTHER])
 async def test_a_move_does_not_escape_an_operators_decision(

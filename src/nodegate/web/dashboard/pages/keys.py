@@ -11,7 +11,7 @@ from nodegate.core.access import Right
 from nodegate.core.key_limits import LISTS
 from nodegate.core.views.api_keys import KeyRow
 from nodegate.web.api.keys import keys_of
-from nodegate.web.dashboard.elements import ROOT, button, card, error_line, key_page
+from nodegate.web.dashboard.elements import button, card, error_line, key_page
 from nodegate.web.dashboard.formats import quota_tone
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid, RowAction
@@ -68,11 +68,6 @@ def _bars(row: KeyRow) -> list[dict[str, str]] | None:
 
 
 async def build(frame: Frame) -> None:
-    if name := frame.client.request.query_params.get(
-        "key"
-    ):  # redirect the URL that earlier releases used for a key's page
-        frame.client.open(key_page(name).removeprefix(ROOT))
-        return
     with_notes = frame.role.may(Right.OWNERS)  # a note may identify a customer
 
     async def refresh() -> None:
