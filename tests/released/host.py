@@ -15,6 +15,7 @@ from nodegate.tools.host.provision.document import draft
 from nodegate.tools.host.provision.role.roles.nodehost.files import facts, record
 from nodegate.tools.host.provision.secrets import Secrets, load_secrets, secrets_path, store_secrets
 from nodegate.tools.host.setup import answers as setup
+from nodegate.tools.host.setup import machine
 from nodegate.tools.openstack.purgeplan import Kind, Resource, Selection, plan
 from nodegate.tools.openstack.review import to_saved
 from nodegate.tools.render.systemd import Host, render_systemd
@@ -30,7 +31,10 @@ SETUP_ANSWERS = {
 }
 OWNERS_TEXT = "the owner's own\n"
 
+STATE = "var/lib/nodegate"
+
 FLEET_FILE = "fleet/fleet.toml"
+ROTATING_FLEET_FILE = "fleet/rotating.toml"
 NODE_DATA = "/var/lib/iota"
 NODE_FILE = "/etc/iota/fullnode.yaml"
 
@@ -46,8 +50,12 @@ def fill(root: Path) -> None:
     put(root, "/etc/nodegate/certificate.pem", OWNERS_TEXT)
     install_new_certificate(root)
     setup.write_answers(setup.Answers(**SETUP_ANSWERS), root / SETUP_FILE)
+    put(root, str(machine.MARKER), "")
+    put(root, f"{STATE}/notes.txt", OWNERS_TEXT)
+    services.note_adopted(root / STATE)
     _provision(root)
-    cluster_secrets(root)
+    cluster_secrets(root / FLEET_FILE)
+    cluster_secrets(root / ROTATING_FLEET_FILE, rotates=True)
     _save_purge_plan(root)
 
 
@@ -91,10 +99,10 @@ def role_looking_at(root: Path) -> Iterator[None]:
         yield
 
 
-def cluster_secrets(root: Path) -> Secrets:
+def cluster_secrets(fleet_file: Path, *, rotates: bool = False) -> Secrets:
     """Load the secrets beside the fleet file, and store those that are missing."""
-    path = secrets_path(root / FLEET_FILE)
-    secrets = load_secrets(path, datacenter="dc1", servers=["node1"], tokens=["gateway"])
+    path = secrets_path(fleet_file)
+    secrets = load_secrets(path, datacenter="dc1", servers=["node1"], tokens=["gateway"], rotates=rotates)
     store_secrets(path, secrets)
     return secrets
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,12 +12,15 @@ from nodegate.tools.host.provision.firewall import accept_rules
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.role.roles.nodehost.files import answers, existing, record
 from nodegate.tools.host.setup.answers import read_answers
+from nodegate.tools.host.setup.machine import MARKER
 from nodegate.tools.host.survey import Survey
+from nodegate.tools.host.undo import data
 from nodegate.tools.openstack.purgeplan import Kind, PurgePlan
 from nodegate.tools.openstack.review import from_saved, rechecked
 from nodegate.tools.render.systemd import render_systemd
 from released import host
 from released.records import lost, of_each_release_with, read_json, unpack
+from support.hosts.rolefiles import put
 
 pytestmark = of_each_release_with("host.tar.xz")
 
@@ -31,6 +35,7 @@ def test_install_takes_the_units_and_their_drop_ins_for_its_own(root: Path) -> N
     assert list(Survey(root).services()) == []
     for file in (*root.rglob("*.service"), root / "etc/sysusers.d/nodegate.conf"):
         file.unlink()  # drop-ins are examined only without these
+    shutil.rmtree(root / host.STATE, ignore_errors=True)  # without the account, it is somebody else's
     assert list(Survey(root).services()) == []
 
 
@@ -59,6 +64,20 @@ def test_setup_continues_with_the_stored_answers(root: Path) -> None:
     assert lost(host.SETUP_ANSWERS, stored.model_dump()) == []
 
 
+def test_setup_recognises_its_host_and_a_purge_keeps_the_adopted_files(
+    root: Path, release: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_records = release.name != "0.8.0"
+    assert (root / MARKER.relative_to("/")).exists() == has_records
+    state = root / host.STATE
+    put(state, "metrics-token", "")
+    monkeypatch.setattr(data, "SERVICE_STATE", state)
+    monkeypatch.setattr(data, "is_gateway_state", lambda _: True)
+    data._delete_state()
+    assert [file.read_text() for file in state.glob("*.txt")] == [host.OWNERS_TEXT] * has_records
+    assert not (state / "metrics-token").exists()
+
+
 def findings_on(root: Path) -> list[answers.Finding]:
     """The files and folders that the role would ask about."""
     wanted = host.role_input()
@@ -82,11 +101,13 @@ def test_the_fleet_files_answers_settle_what_provisioning_did_not_make(root: Pat
     assert "udp dport 8084 accept" in accept_rules(fleet, machine, None)
 
 
-def test_a_cluster_keeps_its_secrets(root: Path) -> None:
-    (file,) = root.rglob("*.secrets.json")
-    stored = read_json(file)
-    del stored["format"]
-    assert lost(stored, host.cluster_secrets(root).model_dump()) == []
+def test_a_cluster_keeps_its_secrets_and_those_of_an_unfinished_rotation(root: Path) -> None:
+    files = list(root.rglob("*.secrets.json"))
+    assert files
+    for file in files:
+        stored = read_json(file)
+        fleet_file = file.with_name(file.name.replace(".secrets.json", ".toml"))
+        assert lost(stored, host.cluster_secrets(fleet_file).model_dump()) == []
 
 
 def deletions(purge_plan: PurgePlan) -> set[str]:
