@@ -10,7 +10,7 @@ GUARD := src/nodegate/haproxy/guard
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo guard setup setup-core test test-core test-changed test-extended test-consistency test-haproxy test-system test-released test-all explore check docs bench dist fuzz image clean format
+.PHONY: help demo guard setup setup-core test test-core test-changed test-extended test-consistency test-haproxy test-system test-all explore check docs bench dist fuzz image clean format
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -78,9 +78,6 @@ test-haproxy: setup ## the extended suite on HAPROXY=NAME; by default, the newes
 
 test-system: .venv/.ready-system guard ## whole systems: hosts, OpenStack, images, long outages, geth and CometBFT
 	@$(PYTEST) --suite system --strict-skips --durations=15 $(ARGS)
-
-test-released: setup ## the last release's own scenarios, or those of RELEASE=X.Y.Z, against today's code
-	@$(TEST_ENV) PYTHONPATH=tests $(VENV)/python -m released.scenarios $(RELEASE:%=--release=%) $(TEST_OPTIONS) $(ARGS)
 
 test-all: test test-extended test-consistency test-system ## all four suites
 

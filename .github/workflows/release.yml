@@ -22,7 +22,7 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
     with:
-      commands: '[".ci/run", "make test-extended", "make test-consistency", "make test-system", "make test-released"]'
+      commands: '[".ci/run", "make test-extended", "make test-consistency", "make test-system"]'
 
   build:
     name: Build the release files

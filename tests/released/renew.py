@@ -1,4 +1,4 @@
-"""`python -m released.renew`: what the nodegate that is imported promises and keeps, as files for `test_released.py`."""
+"""`python -m released.renew`: records the stored state and the interface of the nodegate that is imported."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from nodegate import __version__
 from nodegate.gateway.api_keys.shared_usage import SYNC_INTERVAL
 from released import customers, filters, handovers, host, life, pools, transient, verdicts
 from released.community import community
+from released.interface import RECORD, documented_interface
 from released.json_types import json_types
-from released.surface import surface
 from support.cluster.consul import ConsulAgent, consul_binary
 from support.cluster.kubernetes import ApiServer
 from support.daemon.portal_rig import MailServer
@@ -63,8 +63,7 @@ async def lived(
 
 
 async def renew(folder: Path) -> None:
-    """Write all files of this version into its folder."""
-    (folder / "surface.txt").write_text("\n".join(surface()) + "\n", "utf-8")
+    """Write all samples of this version into its folder, and replace the record of the interface."""
     with MailServer() as mails:
         gateway = life.alone(mails.port, scales=True)
         state, knows = await lived(gateway, lambda: life.fill(gateway, mails), life.remembered)
@@ -83,7 +82,8 @@ async def renew(folder: Path) -> None:
     await record_pools(folder)
     record_host(folder)
     (folder / "handovers.json").write_text(life.as_text(handovers.samples()), "utf-8")
-    await record_behaviour(folder)
+    _write_compressed(folder / "verdicts.json.xz", list(verdicts.record()))
+    await record_interface()
 
 
 async def record_community(folder: Path) -> None:
@@ -135,11 +135,14 @@ def record_host(folder: Path) -> None:
         (folder / "host.tar.xz").write_bytes(packed(Path(root)))
 
 
-async def record_behaviour(folder: Path) -> None:
-    """Write the files that `test_verdicts.py` and `test_json_types.py` read."""
-    for name, document in (("verdicts", list(verdicts.record())), ("json-types", await json_types())):
-        text = json.dumps(document, indent=1)
-        (folder / f"{name}.json.xz").write_bytes(lzma.compress(text.encode()))
+async def record_interface() -> None:
+    """Write the files that `test_interface.py` reads."""
+    (RECORD / "names.txt").write_text("\n".join(documented_interface()) + "\n", "utf-8")
+    _write_compressed(RECORD / "json-types.json.xz", await json_types())
+
+
+def _write_compressed(file: Path, document: object) -> None:
+    file.write_bytes(lzma.compress(json.dumps(document, indent=1).encode()))
 
 
 async def record_customers(folder: Path) -> None:

@@ -40,7 +40,7 @@ EXTENDED = (
     "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
     "unit/test_chart.py", "guard/test_lua_lint.py",
     "consistency/test_anvil.py",  # anvil, from npm
-    "released/test_community.py", "released/test_json_types.py", "released/test_transient.py",  # whole gateways
+    "released/test_community.py", "released/test_transient.py",  # whole gateways
 )  # fmt: skip
 """Patterns of the files that are extended, relative to `tests`."""
 

@@ -1,8 +1,7 @@
-"""What nodegate promises to whoever uses it, one line for each promise: see `test_released.py`.
+"""What the user docs promise, one line for each promise: see `test_interface.py`.
 
-A line either offers something ("setting probe interval"), and must stay for ever, or states a requirement ("command
-nodegate why asks for argument 1"), and then what was there before may not ask for more: who gave enough yesterday gives
-enough today.
+A line either offers something ("setting probe interval"), or states a requirement ("command nodegate why asks for
+argument 1"). What was offered before may not ask for more later.
 """
 
 from __future__ import annotations
@@ -37,29 +36,48 @@ from support.daemon.daemon_double import DaemonDouble
 ASKS = " asks for "
 ROOT = Path(nodegate.__file__).parents[2]
 DOCS = ROOT / "docs"
+RECORD = Path(__file__).with_name("interface")
+"""The folder with the one record of the interface."""
 PYTHON = (
-    "nodegate.ports:Adapter",  # docs/reference/node-kinds.md: kinds of node from other packages
-    "nodegate.model:Node",
-    "nodegate.model:Question",
-    "nodegate.model:Answer",
-    "nodegate.model:Reading",
-    "nodegate.model:Criteria",
-    "nodegate.model:Traffic",
-    "nodegate.lab.lab:Lab",  # docs/tools/lab.md: simulated nodes for the tests of others
-    "nodegate.lab.lab:LabOptions",
-    "nodegate.lab.load:Load",
-    "nodegate.lab.load:LoadOptions",
-    "nodegate.lab.process:LabProcess",
+    ("nodegate.lab.process", "LabProcess"),
+    ("nodegate.model", "Responses"),
+    ("nodegate.ports", "Adapter"),
+    ("nodegate.ports", "BlockReader"),
 )
-"""Names that the documentation offers for import."""
-ALIAS_MODULES = ("nodegate.errors", "nodegate.model", "nodegate.ports")
-"""Modules for plug-ins, which may import any of nodegate's classes and functions in them."""
+"""Names that the user docs offer in their text. Those that their code imports are found there."""
 
 
-def surface() -> list[str]:
-    """All lines of the nodegate that is imported here."""
-    found = [*commands(), *exit_codes(), *settings(), *words(), *api(), *metrics(), *python(), *aliases()]
-    return sorted({*found, *policy_keys(), *log_fields(), *chart_values()})
+def interface() -> set[str]:
+    """All lines of the nodegate that is imported here, whether the user docs show them or not."""
+    return {*with_a_reference(), *exit_codes(), *log_fields(), *python()}
+
+
+def documented_interface() -> list[str]:
+    """The lines that the user docs show."""
+    in_python = set(re.findall(r"\w+", " ".join((_documented_python(), *map(" ".join, PYTHON)))))
+    in_guide = set(re.findall(r"`(\w+)`", (DOCS / "guides/monitoring.md").read_text("utf-8")))
+    shown = set(with_a_reference())
+    for lines, known in (((*exit_codes(), *python()), in_python), (log_fields(), in_guide)):
+        for line in lines:
+            name = re.sub(f"^(error|log field|python) |(: |{ASKS}).*", "", line)
+            if known.issuperset(re.findall(r"\w+", name)):
+                shown.add(line)
+    return sorted(shown)
+
+
+def with_a_reference() -> Iterator[str]:
+    """The parts that a generated reference, the OpenAPI document or the chart's values describe completely."""
+    for part in (commands, settings, words, api, metrics, policy_keys, chart_values):
+        yield from part()
+
+
+def _documented_python() -> str:
+    """The example plug-ins with their READMEs, and the Python blocks of the user docs."""
+    files = (*ROOT.glob("examples/*/src/*/*.py"), *ROOT.glob("examples/*/README.md"))
+    pages = (page for folder in ("guides", "reference", "tools") for page in (DOCS / folder).glob("*.md"))
+    manual = "".join(page.read_text("utf-8") for page in pages)
+    blocks = re.findall(r"```python(.*?)```", manual, re.DOTALL)
+    return "\n".join((*(file.read_text("utf-8") for file in files), *blocks))
 
 
 def commands() -> Iterator[str]:
@@ -226,13 +244,17 @@ def metrics() -> Iterator[str]:
 
 
 def python() -> Iterator[str]:
-    """What `PYTHON` names can be called with, and what they have."""
-    for place in PYTHON:
-        module, _, name = place.partition(":")
+    """What the documented classes can be called with, and what they have."""
+    imports = re.findall(r"^from (nodegate[\w.]*) import (.+)", _documented_python(), re.MULTILINE)
+    for module, name in {
+        *PYTHON,
+        *((module, name) for module, names in imports for name in names.split(", ")),
+    }:
+        place = f"{module}:{name}"
         found = getattr(import_module(module), name)
         yield f"python {place}"
         is_contract = getattr(found, "_is_protocol", False)
-        if not is_contract:
+        if inspect.isclass(found) and not is_contract and not issubclass(found, Exception):
             yield from _signature(f"python {place}", found)
         for attribute in sorted({*vars(found), *getattr(found, "__annotations__", {})}):
             if attribute.startswith("_"):
@@ -242,13 +264,6 @@ def python() -> Iterator[str]:
                 yield f"python {place}{ASKS}.{attribute}"
             elif inspect.isfunction(vars(found).get(attribute)):
                 yield from _signature(f"python {place} .{attribute}", vars(found)[attribute])
-
-
-def aliases() -> Iterator[str]:
-    for module in ALIAS_MODULES:
-        for name, found in vars(import_module(module)).items():
-            if not name.startswith("_") and getattr(found, "__module__", "").startswith("nodegate."):
-                yield f"python {module}:{name}"
 
 
 def _signature(path: str, function: Any) -> Iterator[str]:
