@@ -25,7 +25,7 @@ Stored and shared state:
 
 Communication:
 
-- `http`: the HTTP server and client on the sockets to HAProxy. `compat` adapts the client to old HAProxy workers.
+- `http`: the HTTP server and client on the sockets to HAProxy.
 - `reads`: the relay's own calls to nodes.
 - `fan_out`: runs one request on several nodes, in parallel or hedged.
 - `announcements`: reports to HAProxy which blocks clients are about to see.

@@ -5,13 +5,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from http import HTTPStatus
 from pathlib import Path
 
 import aiohttp
 
 from nodegate.common.model.clients import is_key_client, without_address
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import ANNOUNCED, CLIENT, CLIENT_NETWORK, POOL, REORG, SHOWN_TO
 from nodegate.relay.reads import OWN_CLIENT, URL
 
@@ -58,8 +56,7 @@ async def announce_block(
     - `clients`: the clients that will see the block, each as `sessions_of` returns it.
     - `server`: HAProxy's id and name of a server that has the block.
     - `is_reorg`: whether the block replaces others that were announced."""
-    block = f"{height} {hashes[:MAX_HASH_DIGITS]} {server}"
-    headers = {CLIENT: OWN_CLIENT, POOL: pool}
+    headers = {CLIENT: OWN_CLIENT, POOL: pool, ANNOUNCED: f"{height} {hashes[:MAX_HASH_DIGITS]} {server}"}
     if len(clients) <= MAX_CLIENTS and len(sessions := " ".join(clients)) <= MAX_CLIENTS_BYTES:
         headers[SHOWN_TO] = sessions or "-"
     if is_reorg:
@@ -67,10 +64,4 @@ async def announce_block(
     with suppress(aiohttp.ClientError, OSError, TimeoutError):
         # Each announcement opens a new connection, because after a reload a kept-alive one would reach the old worker.
         async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session:
-            # The header that reports the new block to HAProxy had another name in older releases, whose workers may
-            # still be running. Each name is tried in a request of its own, because the value is too large to send twice
-            # in one.
-            for name in reversed(compat.names_of(ANNOUNCED)):
-                async with session.get(URL, headers={**headers, name: block}, timeout=TIMEOUT) as response:
-                    if response.status == HTTPStatus.NO_CONTENT:
-                        return
+            (await session.get(URL, headers=headers, timeout=TIMEOUT)).release()

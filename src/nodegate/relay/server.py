@@ -21,7 +21,6 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
 from nodegate.common.pace import until_tick
 from nodegate.common.systemfile.resources import own_resources
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
     CONNECTION,
@@ -45,10 +44,10 @@ from nodegate.relay.announcements import sessions_of
 from nodegate.relay.audits.auditor import Auditor
 from nodegate.relay.billing import Bill
 from nodegate.relay.cache.nodes import Nodes
-from nodegate.relay.compat import CompatibleClient
 from nodegate.relay.event_streams import EventStream
 from nodegate.relay.grpc.server import GrpcProxy
 from nodegate.relay.grpc.whereabouts import Whereabouts
+from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import MAX_HEAD_BYTES
 from nodegate.relay.http.server import HttpServer, Request
 from nodegate.relay.jsonrpc import (
@@ -133,7 +132,7 @@ class Server:
         self._is_closing = False
         self._budget = MemoryBudget(total_for(own_resources().memory))
         self._calls = SubscriptionCalls(self._follower, self._budget, paths)
-        self._gateway = CompatibleClient(paths.calls_socket)
+        self._gateway = Client(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
         self._referrals = Referrals(
             HaproxyGateway(paths, self._gateway, self._budget, self._dispatcher.guards)
@@ -200,7 +199,6 @@ class Server:
 
         aiohttp never has to hand the connection back, because HAProxy does not reuse it for other requests."""
         headers = request.headers
-        self._gateway.accept(headers)
         if _is_for_dispatcher(request) or EVENT_STREAM in headers or _is_recheck(request):
             return None
         if GRPC in headers or "upgrade" in headers:
@@ -310,7 +308,7 @@ class Server:
             socket=socket,
             transport=request.transport,
             budget=self._budget,
-            client_id=compat.value_of(request.headers, CLIENT_NETWORK),
+            client_id=request.headers[CLIENT_NETWORK],
             pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2],
             worker=request.headers[WORKER],

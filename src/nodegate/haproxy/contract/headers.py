@@ -2,7 +2,7 @@
 connect to the listeners that trust them.
 
 Each header is named after its constant: `OWN_CALL` is `x-nodegate-own-call`. Old and new processes work together during
-an upgrade, so a renamed header must keep its former name in `compat.py`."""
+an upgrade, so `docs/contract.md` has rules for changing a header."""
 
 PREFIX = "x-nodegate-"
 
@@ -102,10 +102,7 @@ attempts follow. If the relay has pinned the request to one node, the value is o
 
 PICK = "x-nodegate-pick"
 """From the relay: pins a call to one node of its lane, in the form `0 0 =SERVER`. If the lane lacks that node, HAProxy
-responds with a 404 that has this header.
-
-A relay of release 0.6.0 may send `SEED POSITION` instead, possibly with ` primary`, to list the lane's nodes. HAProxy
-then returns their number and names in this header."""
+responds with a 404 that has this header."""
 
 TRIED = "x-nodegate-tried"
 """A request's discarded attempts (`contract.attempts`). In a response, it asks the relay to retry the request."""
@@ -187,8 +184,7 @@ gateway is assigned to the client."""
 
 JUDGES_HOMES = "x-nodegate-judges-homes"
 """Marks a health check whose sender learns from heartbeats that a peer's daemon is dead or cut off from the cluster.
-A sender of release 0.6.0 omits this header, and learns that only from a failed check. So a gateway in that state fails
-the checks without the header."""
+A peer of the preceding release that is in that state fails the checks without this header."""
 
 EVENT_STREAM = "x-nodegate-event-stream"
 """To the relay: the request opens an event stream, which the relay must continue from another node if its node

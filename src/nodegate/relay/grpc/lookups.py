@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from nodegate.common.model.call_stats import RetryReason
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.attempts import Advice, Attempt
 from nodegate.haproxy.contract.headers import HISTORY_RETRY, PICK
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, framed
@@ -96,7 +95,7 @@ class Lookup:
         # return an object that has since been deleted.
         if not may_be_old and self.path.endswith("/GetObjects"):
             return first, True
-        second = await self.repeat([(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)])
+        second = await self.repeat([(HISTORY_RETRY.encode(), b"1")])
         has_decided = second.kept_from is None if self._count_missing(second) else second.status in _SUCCESS
         best = self._better(first, second)
         # If the client gets the response of a node with more history, ask that node for its head, so that monotonic

@@ -14,7 +14,6 @@ from functools import partial
 from aiohttp import web
 
 from nodegate.common.errors import Malformed
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import (
     CALL,
     CLIENT_NETWORK,
@@ -124,7 +123,7 @@ class GrpcProxy:
             return await response.stream(request, source)
 
     def _reserve(self, request: web.BaseRequest) -> Reservation:
-        return self._budget.reserve(compat.value_of(request.headers, CLIENT_NETWORK))
+        return self._budget.reserve(request.headers.get(CLIENT_NETWORK, ""))
 
     async def _first_call(
         self, request: web.BaseRequest, upload: Reservation, stack: ExitStack, bill: Bill

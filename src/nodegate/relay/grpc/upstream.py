@@ -7,7 +7,6 @@ from contextlib import suppress
 from typing import Self
 
 from nodegate.common.model.responses import NO_SNIFFING
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.errors import GRPC_CODES
 from nodegate.haproxy.contract.grpc import GRPC_RESPONSE_HEADERS
 from nodegate.haproxy.contract.headers import (
@@ -48,8 +47,8 @@ _DROPPED_RESPONSE_HEADERS = frozenset(
         "content-type",
         "keep-alive",
         "transfer-encoding",
-        *compat.names_of(ACCOUNT),
-        *compat.names_of(SUBSCRIPTION_LIMIT),
+        ACCOUNT,
+        SUBSCRIPTION_LIMIT,
     )
 )
 
@@ -153,8 +152,8 @@ class Upstream:
         if PRUNED in received:
             self.kept_from = kept_by_all(parse_heights(received[PRUNED]))
         self.node = received.get(SOURCE, "")
-        self.account = encode(compat.value_of(received, ACCOUNT))
-        self.max_streams = int(compat.value_of(received, SUBSCRIPTION_LIMIT) or 0)
+        self.account = encode(received.get(ACCOUNT, ""))
+        self.max_streams = int(received.get(SUBSCRIPTION_LIMIT) or 0)
         headers = [pair for pair in _pairs(received) if pair[0] not in _DROPPED_RESPONSE_HEADERS]
         self.headers = [pair for pair in headers if not pair[0].startswith(b"grpc-")]
         status = [pair for pair in headers if pair[0].startswith(b"grpc-")]

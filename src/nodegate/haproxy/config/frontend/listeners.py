@@ -19,7 +19,6 @@ from nodegate.haproxy.config.language.responses import TEXT, return_action
 from nodegate.haproxy.config.language.syntax import Frontend, Words, milliseconds, words
 from nodegate.haproxy.config.relay import finalized, grpc, handover
 from nodegate.haproxy.config.retries import failover, referrals
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import DECISION, STREAM
 from nodegate.haproxy.contract.paths import certificate_name
 from nodegate.haproxy.contract.variables import Var
@@ -86,7 +85,7 @@ def calls(gateway: GatewaySpec) -> Frontend:
             words("bind", gateway.paths.calls_socket, "mode", "600"),
             words("maxconn", options.maxconn),
             *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
-            *(set_var(Var.DECISION, f"req.fhdr({name}),b64dec") for name in compat.names_of(DECISION)),
+            set_var(Var.DECISION, f"req.fhdr({DECISION}),b64dec"),
             set_var(Var.DECIDED, "bool(1)", *if_found(Var.DECISION)),
             *finalized.report_lines(),
             *failover.header_lines(),

@@ -42,7 +42,6 @@ from nodegate.haproxy.config.language.syntax import (
 from nodegate.haproxy.config.relay.handover import relay_backend, with_fallback_lines
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.config.retries import history
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.decision import Outcome, Part, RefusalField
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.grpc import GRPC_RESPONSE_HEADERS
@@ -279,8 +278,7 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     responding node, and say whether it has pruned old data. They also give the relay the client's id and maximum number
     of streams, unless the client is exempt from limits.
     """
-    for name in compat.names_of(HISTORY_RETRY):
-        yield set_var(Var.GRPC, f"req.hdr({name})")
+    yield set_var(Var.GRPC, f"req.hdr({HISTORY_RETRY})")
     yield set_var(Var.PICK, f"req.hdr({PICK})")
     yield set_var(Var.TRIED, f"req.fhdr({TRIED})")
     yield set_var(Var.RESUMED, f"req.hdr({RESUMED})")

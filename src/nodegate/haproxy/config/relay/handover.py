@@ -15,7 +15,6 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_found, set_var, unless_found
 from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.decision import Part
 from nodegate.haproxy.contract.headers import (
     CACHED_CALLS,
@@ -78,7 +77,7 @@ def relay_backend(
             peer_line(),
             *(
                 _header_line(header, text)
-                for header, text in compat.for_any_relay({**identity_headers(gateway), **headers}).items()
+                for header, text in {**identity_headers(gateway), **headers}.items()
             ),
             *lines,
             *COMPRESSION,

@@ -29,7 +29,6 @@ from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
 from nodegate.haproxy.config.relay import restarts
 from nodegate.haproxy.config.relay.handover import relay_backend, stopping_lines
 from nodegate.haproxy.config.retries.referrals import record_line
-from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.decision import Outcome, Part, internal_call_line
 from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
@@ -106,10 +105,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
             words("http-request", f"sc-add-gpc(0,{tracked})", from_guard("cost"), "if", *called)
             for tracked in (TRACK_SHORT, TRACK_LONG)
         ),
-        *(
-            words("http-request", "set-header", name, UNLIMITED, "if", *trusted)
-            for name in compat.names_of(SUBSCRIPTION_LIMIT)
-        ),
+        words("http-request", "set-header", SUBSCRIPTION_LIMIT, UNLIMITED, "if", *trusted),
         words("http-request", "set-header", POLICY_VERSION, version, "if", *if_outcome(Outcome.UPGRADE)),
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
@@ -142,7 +138,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
                 for name in (Var.SESS_CLIENT, Var.SESS_CLIENT_NETWORK, Var.CLIENT, Var.CLIENT_NETWORK)
             ),
             set_var(Var.POOL, f"req.hdr({POOL})"),
-            *(set_var(Var.ANNOUNCED, f"req.hdr({name})") for name in compat.names_of(ANNOUNCED)),
+            set_var(Var.ANNOUNCED, f"req.hdr({ANNOUNCED})"),
             words("http-request", "lua.nodegate_announce", "if", *if_found(Var.ANNOUNCED)),
             *(
                 tips.publishing_lines(gateway, "http-request", *if_found(Var.ANNOUNCED))
