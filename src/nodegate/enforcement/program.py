@@ -47,20 +47,6 @@ from nodegate.haproxy.contract.url_calls import Encoding
 SMALL_BODY_BYTES = 6144
 """Size of a request body that always fits into HAProxy's buffer, even beside the largest request head."""
 
-_NEWER_KEYS: dict[str, Any] = {
-    "epoch_cache": True,
-    "changes_in_epoch": True,
-    "partial": {"ids"},
-    "blobs": True,
-    "args": {"__all__": {"clamped_at"}},
-}
-"""Method settings that were added after release 0.8.0, and are left out when a policy's settings are hashed into its
-version.
-
-Gateways of 0.8.0 forward clients only to gateways with the same policy version. So these settings change the version
-only if they change the compiled rules.
-"""
-
 
 def request_buffer_bytes(policy: Policy) -> int:
     """The size, in bytes, that HAProxy's buffer needs for the head and body of a request. For a REST API, the buffer
@@ -84,8 +70,7 @@ def guard_entries(
     """
     name = name or policy.kind
     parts = program_parts(policy, keyless_pools)
-    document = policy.model_dump_json(exclude={"methods": {"__all__": _NEWER_KEYS}, "unlisted": _NEWER_KEYS})
-    version = hashlib.sha256("\n".join([*parts, document]).encode()).hexdigest()[:16]
+    version = hashlib.sha256("\n".join([*parts, policy.model_dump_json()]).encode()).hexdigest()[:16]
     entries = {f"{name}/{version}/{number}": text for number, text in enumerate(parts)}
     return {name: f"{version} {len(parts)}", **entries}
 
@@ -149,7 +134,6 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "ban_after": policy.budget.ban_after,
         **client.networks,
     }
-    # Leave the field out when it is unset, so that it does not affect the policy's version hash.
     if keyless_pools is not None:
         rules["keyless_pools"] = sorted(keyless_pools)
     yield {"t": "client", **rules, "local": client.local, "numbers": _account_limits(policy, None)}
@@ -364,8 +348,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         # The relay reads this, because it handles subscriptions.
         part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}
     if method.subscription and method.class_ == "write":
-        # Keep this flag outside `part["subscription"]`, because the relay of release 0.8.0 rejects unknown fields
-        # there.
+        # Keep this flag outside `part["subscription"]`, where the relay of the preceding release rejects it.
         part["subscription_writes"] = True
     if method.path is not None:
         part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
@@ -468,8 +451,7 @@ def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
 
 
 def _clamp(rule: ArgRule | None) -> dict[str, int]:
-    """The field `clamped_at` for an argument's compiled rule, or {} if the rule does not set it. Omitting the field
-    keeps the policy's version hash equal to the hash that earlier releases compute."""
+    """The field `clamped_at` for an argument's compiled rule, or {} if the rule does not set it."""
     return {} if rule is None or rule.clamped_at is None else {"clamped_at": rule.clamped_at}
 
 

@@ -861,8 +861,7 @@ class Budget(Rate):
     """The [rate limit](concepts/firewall.md#rate-limits-and-compute-units) for each client, in compute units, and
     automatic bans. IPv6 clients are counted per /64.
 
-    If neither window is set, there is no limit. If only one is set, the other is 6,000 units per 10 seconds or
-    18,000 per minute.
+    A window that is not set has no limit.
     """
 
     ban_after: int = Field(100, ge=0)

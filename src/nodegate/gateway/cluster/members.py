@@ -48,9 +48,9 @@ class Member:
     - `id`: its name in the cluster.
     - `address`, `port`: where clients reach it. `admin`: its admin API's URL.
     - `peers`, `exchange`: its `HOST:PORT` for HAProxy's replication and for other daemons' requests; empty if disabled.
-    - `peers_tls`: the fingerprint of the default certificate on `peers`, or a placeholder. Empty in older releases.
+    - `peers_tls`: the fingerprint of the default certificate on `peers`, or a placeholder.
     - `policies`: the active policy's version, by kind.
-    - `documents`, `kind_files`: digests of its policy documents and kind files, by kind. Empty in older releases.
+    - `documents`, `kind_files`: digests of its policy documents and kind files, by kind.
     - `fault`: the shared policies that it could not apply.
     - `alive`: whether it is healthy. `why`: the reason if not. `since`: when this gateway saw `alive` change."""
 
@@ -183,7 +183,7 @@ def format_digests(digests: Mapping[str, str]) -> str:
 
 def differing_digests(own: str, other: str) -> tuple[str, ...]:
     """Compare two strings of `KIND=DIGEST` pairs. Returns the kinds whose digests differ, or that only one string has.
-    If `other` is empty, as from an older release, nothing differs."""
+    If `other` is empty, as for a gateway that is only remembered, nothing differs."""
     if not other:
         return ()
     kinds = {each.partition("=")[0] for each in {*own.split()} ^ {*other.split()}} - {""}
@@ -192,27 +192,18 @@ def differing_digests(own: str, other: str) -> tuple[str, ...]:
 
 def differing_policies(own: Member, other: Member, earlier_versions: Mapping[str, str]) -> tuple[str, ...]:
     """The kinds whose policies differ between two gateways. Policies from the same document count as equal, even if two
-    releases compile them to different versions.
-
-    `earlier_versions` has, by kind, the policy versions that this gateway had before its upgrade. They are compared if
-    `other` runs a release that publishes no document digests."""
+    releases compile them to different versions."""
     different_documents = differing_digests(own.documents, other.documents)
-
-    def differs(kind: str, version: str) -> bool:
-        if version == own.policies.get(kind, version):
-            return False
-        if not other.documents:
-            return version != earlier_versions.get(kind)
-        return kind in different_documents or "*" in different_documents
-
-    return tuple(sorted(kind for kind, version in other.policies.items() if differs(kind, version)))
+    return tuple(
+        kind
+        for kind, version in sorted(other.policies.items())
+        if version != own.policies.get(kind, version) and {kind, "*"} & {*different_documents}
+    )
 
 
 def comparison_with(own: Member, others: Collection[Member]) -> Comparison:
-    """Choose how the gateways check that they have the same policies: by compiled version, by source document, or by
-    the version from before an upgrade. The choice must work with the release of each of the `others`."""
-    if not all(other.documents for other in others):
-        return Comparison.EARLIER_VERSION
+    """Choose how the gateways check that they have the same policies: by compiled version, or by source document.
+    The choice must work with the release of each of the `others`."""
 
     def has_other_code(other: Member) -> bool:
         compiles_differently = other.documents == own.documents and other.policies != own.policies
@@ -248,7 +239,7 @@ def expand_endpoint(endpoint: str, address: str) -> str:
 def to_json(known: Mapping[str, Member]) -> str:
     """The known members as JSON, for the state directory."""
     records = [asdict(each) for each in known.values()]
-    # Store the newer fields next to the `member` object, because older releases refuse unknown fields inside it.
+    # Store the newer fields next to the `member` object, because the preceding release refuses unknown fields inside it.
     members = [
         {
             "since": record.pop("since"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -27,8 +27,6 @@ from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.inheritance import access_rules, with_inherited
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
-from nodegate.enforcement.program import guard_entries
-from nodegate.gateway.daemon.previous_policies import PreviousPolicies, read_previous_policies
 from nodegate.haproxy.config.firewall.identity import PolicyIdentity, document_digest, recalled_identity
 from nodegate.haproxy.config.firewall.policies import (
     EnforcedPolicy,
@@ -36,11 +34,12 @@ from nodegate.haproxy.config.firewall.policies import (
     is_pool_policy,
     pool_policy_name,
 )
+from nodegate.haproxy.contract.map_files import parse_map_file
 from nodegate.haproxy.runtime.alive import until
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.nodes.kinds import adapters, conventions_of
-from nodegate.nodes.kinds.policies import closed_policy, load_policy, released_policy
+from nodegate.nodes.kinds.policies import closed_policy, load_policy
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -65,12 +64,12 @@ class Policies(active.Policies):
     """Owns the policies of all pools: one for each kind, and one for each document that nodegate.toml names.
 
     The argument `directory` holds the operator's policy documents, one per kind. `stored_map` is the guard's map file,
-    which shows the policy versions from before this daemon started."""
+    which has the policies' checksums from before this daemon started."""
 
     def __init__(
         self, settings: Settings, directory: Path, driver: HaproxyDriver, stored_map: Path | None = None
     ) -> None:
-        self._previous = read_previous_policies(stored_map) if stored_map else PreviousPolicies()
+        self._previous = _read_identities(stored_map) if stored_map else {}
         self._settings = settings
         self._directory = directory
         self._driver = driver
@@ -122,7 +121,6 @@ class Policies(active.Policies):
                 version=item.enforcement.version,
                 key_required_pools=tuple(filter(self._settings.gateway.requires_key, pools[name])),
                 document_digest=item.enforcement.identity.document,
-                earlier_version=item.enforcement.identity.earlier_version,
             )
             for name, item in sorted(self._active.items())
             if name in pools
@@ -251,46 +249,23 @@ class Policies(active.Policies):
     def _file(self, kind: str) -> Path:
         return self._directory / f"{kind}.toml"
 
-    def _compile(
-        self, loaded: LoadedPolicy, name: str, operator: Document | None, path: Path | None = None
-    ) -> EnforcedPolicy:
+    def _compile(self, loaded: LoadedPolicy, name: str, operator: Document | None) -> EnforcedPolicy:
         """Compile a policy for the guard, adding the gateway's setting that requires API keys. That setting also
         applies if the policy is the fallback for an invalid document.
 
-        `operator` is the operator's document. `path` is its file, given only if the previous daemon may have loaded it
-        too."""
+        `operator` is the operator's document."""
         gateway = self._settings.gateway
         keyless_pools = gateway.keyless_pools if gateway.key_required else None
         compiled = compile_policy(loaded.policy, name, keyless_pools=keyless_pools)
-        return replace(compiled, identity=self._identify(compiled, keyless_pools, operator, path))
+        kind_file = active_kind_files().digests.get(compiled.kind, "")
+        document = document_digest(compiled.kind, operator.data if operator else {}, kind_file, keyless_pools)
+        return replace(compiled, identity=recalled_identity(self._previous, name, document))
 
     def _closed(self, name: str, kind: str) -> tuple[LoadedPolicy, EnforcedPolicy]:
         """The last-resort policy that refuses nearly all requests, in its loaded and its compiled form. It has no
         digests for comparison with other gateways, because no document defines it."""
         loaded = closed_policy(kind)
         return loaded, replace(self._compile(loaded, name, None), identity=PolicyIdentity())
-
-    def _identify(
-        self,
-        compiled: EnforcedPolicy,
-        keyless_pools: Sequence[str] | None,
-        operator: Document | None,
-        path: Path | None,
-    ) -> PolicyIdentity:
-        """Return the digests by which gateways of other releases, which may compile a policy differently, recognise it
-        as the same policy."""
-        name = compiled.name
-        kind_files = active_kind_files()
-        kind_file = kind_files.digests.get(compiled.kind, "")
-        document = document_digest(compiled.kind, operator.data if operator else {}, kind_file, keyless_pools)
-        files = [kind_files.folder / f"{compiled.kind}.toml"] if kind_file and kind_files.folder else []
-        is_edited = path is None or self._previous.differs(name, keyless_pools, [path, *files])
-        identity = recalled_identity(
-            self._previous.entries, name, compiled.map_entry, document, is_edited=is_edited
-        )
-        if not identity.earlier and (released := released_policy(compiled.kind, operator)):
-            return replace(identity, earlier=guard_entries(released, name, keyless_pools)[name])
-        return identity
 
     def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
         """Load a policy when the first pool needs it, from the file `named` or else the kind's default file. If that is
@@ -304,7 +279,7 @@ class Policies(active.Policies):
             require_valid(loaded)
             for exposure in exposures(loaded.policy):
                 log.warning("%s: %s", path, exposure)
-            enforcement = self._compile(loaded, name, operator, path)
+            enforcement = self._compile(loaded, name, operator)
             return _ActivePolicy(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:
             self._faults[name] = f"the policy in {path} is not active: {error}"
@@ -319,6 +294,15 @@ class Policies(active.Policies):
             log.error("%s", self._faults[name])
             loaded, enforcement = self._closed(name, kind)
         return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement)
+
+
+def _read_identities(file: Path) -> dict[str, str]:
+    """Read the entries of the guard's map file, without the compiled policies. An unreadable file counts as empty."""
+    try:
+        entries = parse_map_file(file.read_text(encoding="utf-8"))
+    except (OSError, ValueError):
+        return {}
+    return {key: text for key, text in entries.items() if not text.startswith("{")}
 
 
 def _revoked_keys(before: Policy, after: Policy) -> set[str]:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from functools import lru_cache
 from importlib import resources
 from pathlib import Path
-from typing import Any
 
 from nodegate.common.documents import Document, load, parse, validate
 from nodegate.common.errors import BadDocument
@@ -27,13 +25,6 @@ from nodegate.nodes.kinds.files.adapter import FileKind
 
 FALLBACK_POLICY = ("nodegate.nodes.kinds", "http.toml")
 """The fallback policy for kinds that ship none; it allows almost nothing."""
-
-_RELEASED = resources.files(__package__) / "data/released.toml"
-
-BUDGETS: Mapping[str, tuple[int, int]] = {"beacon": (6000, 24_000), "http": (2000, 6000)}
-"""Fallback rate limits by kind, in cost units per 10 s and per minute. If an operator's policy sets only one of the two
-limits, the other is taken from here."""
-DEFAULT_BUDGET = (6000, 18_000)
 
 
 def default_document(kind: str) -> Document:
@@ -76,27 +67,7 @@ def _shipped(kind: str, package: str, name: str) -> Document:
 def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPolicy:
     """The shipped policy, overlaid with the operator's document or file. Raises BadDocument."""
     own = load(operator) if isinstance(operator, Path) else operator
-    return _overlaid(kind, default_document(kind), own)
-
-
-def released_policy(kind: str, operator: Document | None) -> Policy | None:
-    """Return the policy that release 0.8.0 would build from the operator's document, using that release's defaults.
-    Return None if the kind's defaults have not changed since, or if the document is invalid with the old ones."""
-    reversal = _parse_shipped(_RELEASED.read_text(encoding="utf-8"), file=_RELEASED.name).data.get(kind)
-    if reversal is None:
-        return None
-    base = default_document(kind)
-    data = merge(base.data, reversal)
-    if added := data.pop("added_errors", ()):
-        data["errors"] = [each for each in data["errors"] if each.get("source") not in added]
-    try:
-        return _overlaid(kind, replace(base, data=data), operator).policy
-    except BadDocument:
-        return None
-
-
-def _overlaid(kind: str, base: Document, own: Document | None) -> LoadedPolicy:
-    base = with_shipped_errors(_with_default_chain(base, own), own)
+    base = with_shipped_errors(_with_default_chain(default_document(kind), own), own)
     if own is None:
         return LoadedPolicy(policy=validate(Policy, base), document=base)
     if "kind" in own.data and kind_of(own) != kind:
@@ -128,10 +99,7 @@ def _with_default_chain(base: Document, own: Document | None) -> Document:
 
 def _layered(kind: str, base: Document, own: Document) -> Layered:
     merged = {**merge(base.data, own.data), **merged_errors(base.data, own.data), "kind": kind}
-    has_own_policy = conventions_of(kind).policy or isinstance(adapters().get(kind), FileKind)
-    budget_kind = kind if has_own_policy else "http"
-    budget = BUDGETS.get(budget_kind, DEFAULT_BUDGET)
-    return Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)
+    return Layered(file=own.file, data=merged, lines=own.lines, base=base)
 
 
 @cached_per_files
@@ -154,21 +122,3 @@ def _idempotent_methods(kind: str, files: KindFiles) -> frozenset[str]:
     except BadDocument:
         return frozenset()
     return frozenset(name for name, method in methods.items() if method.idempotent and method.feature is None)
-
-
-def _with_both_windows(data: Mapping[str, Any], default_budget: tuple[int, int]) -> dict[str, Any]:
-    """Return the policy `data` with complete rate limits. Where a client's or API key's limit sets only one of
-    `per_10s` and `per_1m`, the other is filled in: for a key from the client limit, otherwise from `default_budget`."""
-
-    def complete(table: Any, others: Mapping[str, Any]) -> Any:
-        windows = {"per_10s": default_budget[0], "per_1m": default_budget[1], **others}
-        if not isinstance(table, Mapping) or not windows.keys() & table.keys():
-            return table
-        return {**windows, **table}
-
-    budget = complete(data.get("budget", {}), {})
-    keys = data.get("keys", {})
-    shared = {name: budget[name] for name in ("per_10s", "per_1m") if name in budget}
-    if isinstance(keys, Mapping):
-        keys = {name: complete(key, shared) for name, key in keys.items()}
-    return {**data, "budget": budget, "keys": keys}

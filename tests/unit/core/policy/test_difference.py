@@ -80,7 +80,7 @@ def test_a_policy_does_not_differ_from_itself(kind: str):
             (
                 "budget",
                 "tightens",
-                "units for one client: 100 in 10 s, 18000 in 1 min, was no limit",
+                "units for one client: 100 in 10 s, was no limit",
             ),
         ),
         ("[budget]\nban_after = 5", ("budget", "changes", "ban_after: 5, was 100")),
@@ -122,7 +122,7 @@ def test_keys_are_compared_without_showing_their_hashes():
     found = found_in(f'[keys.bob]\nhash = "{"b" * 64}"\nper_10s = 20\nmethods = ["getTips"]', before)
     assert [text for _, _, text in found] == [
         "key replaced; the old one is no longer accepted",
-        "units: 20 in 10 s, 18000 in 1 min, was 10 in 10 s, 18000 in 1 min",
+        "units: 20 in 10 s, was 10 in 10 s",
         "methods: getTips, was none",
     ]
     assert found_in("", before) == [("keys.bob", "closes", "the key is no longer accepted")]

@@ -36,12 +36,12 @@ def test_every_shipped_policy_denies_what_it_does_not_name(kind: str) -> None:
     ("kind", "text", "budget"),
     [
         ("iri", "[budget]\nban_after = 5", (None, None)),
-        ("iri", "[budget]\nper_10s = 20000", (20_000, 18_000)),
-        ("evm", "[budget]\nper_1m = 9", (6000, 9)),
-        ("http", "[budget]\nper_10s = 9", (9, 6000)),
+        ("iri", "[budget]\nper_10s = 20000", (20_000, None)),
+        ("evm", "[budget]\nper_1m = 9", (None, 9)),
+        ("http", "[budget]\nper_10s = 9", (9, None)),
     ],
 )
-def test_setting_one_window_of_a_budget_leaves_the_other_unchanged(
+def test_an_unset_window_of_a_budget_has_no_limit(
     kind: str, text: str, budget: tuple[int | None, int | None]
 ) -> None:
     found = loaded(kind, text).budget
@@ -52,8 +52,8 @@ def test_a_key_with_one_window_has_the_other_one_of_everybody() -> None:
     text = (
         f"[budget]\nper_10s = 700\n[keys.a]\nhash = '{'a' * 64}'\nper_1m = 9\n[keys.b]\nhash = '{'b' * 64}'"
     )
-    keys = loaded("iri", text).keys
-    assert [(key.per_10s, key.per_1m) for key in keys.values()] == [(700, 9), (None, None)]
+    budgets = map(loaded("iri", text).budget_of, "ab")
+    assert [(each.per_10s, each.per_1m) for each in budgets] == [(700, 9), (700, None)]
 
 
 def test_the_case_of_a_kind_does_not_count() -> None:

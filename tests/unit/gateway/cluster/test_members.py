@@ -218,11 +218,11 @@ def test_differing_digests_are_named(
     member = Member(id="b", address="192.0.2.2", port=80, kind_files=format_digests(other))
     published = member_of(meta_of(member), address=member.address, port=80, why="")
     assert differing_digests(format_digests(own), published.kind_files) == expected
-    assert differing_digests(format_digests(own), "") == ()  # an earlier release does not say
+    assert differing_digests(format_digests(own), "") == ()
 
 
-def with_policy(version: str, document: str | None, release: str = "0.9.0") -> Member:
-    documents = "" if document is None else members.format_digests({"evm": document})
+def with_policy(version: str, document: str, release: str = "0.9.0") -> Member:
+    documents = members.format_digests({"evm": document})
     return Member(
         id=version, address="", port=1, version=release, policies={"evm": version}, documents=documents
     )
@@ -237,29 +237,24 @@ def with_policy(version: str, document: str | None, release: str = "0.9.0") -> M
         (with_policy("next", "same"), False, Comparison.DOCUMENT),
         (with_policy("next", "same", "0.10.0"), False, Comparison.DOCUMENT),
         (with_policy("next", "other", "0.10.0"), True, Comparison.DOCUMENT),
-        (with_policy("earlier", None, "0.8.0"), False, Comparison.EARLIER_VERSION),
-        (with_policy("other", None, "0.8.0"), True, Comparison.EARLIER_VERSION),
     ],
 )
 def test_the_same_document_is_the_same_policy_in_every_release(
     other: Member, comparison: Comparison, *, differs: bool
 ) -> None:
     own = with_policy("now", "same")
-    assert members.differing_policies(own, other, {"evm": "earlier"}) == (("evm",) if differs else ())
+    assert members.differing_policies(own, other, {}) == (("evm",) if differs else ())
     assert members.comparison_with(own, [other]) is comparison
 
 
-@pytest.mark.parametrize("during_upgrade", [Comparison.EARLIER_VERSION, Comparison.DOCUMENT])
-def test_the_comparison_of_an_upgrade_begins_at_once_and_outlasts_the_last_old_worker(
-    during_upgrade: Comparison,
-) -> None:
+def test_the_comparison_of_an_upgrade_begins_at_once_and_outlasts_the_last_old_worker() -> None:
     held = members.HeldComparison()
     for now, needed, used in [
         (1000, Comparison.VERSION, Comparison.VERSION),
-        (1001, during_upgrade, during_upgrade),
-        (2000, during_upgrade, during_upgrade),
-        (2001, Comparison.VERSION, during_upgrade),
-        (2059, Comparison.VERSION, during_upgrade),
+        (1001, Comparison.DOCUMENT, Comparison.DOCUMENT),
+        (2000, Comparison.DOCUMENT, Comparison.DOCUMENT),
+        (2001, Comparison.VERSION, Comparison.DOCUMENT),
+        (2059, Comparison.VERSION, Comparison.DOCUMENT),
         (2060, Comparison.VERSION, Comparison.VERSION),
     ]:
         held = held.updated(needed, Instant(now))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -19,11 +19,11 @@ from nodegate.enforcement.compiler import compile_policy
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.config.firewall.policies import LIMITS, UNLIMITED, GuardedPools, reload_reason
 from nodegate.haproxy.config.firewall.refusals import STATUSES
+from nodegate.haproxy.contract.paths import GUARD
 from nodegate.nodes import kinds as protocols
 from nodegate.nodes.kinds.http import Http
 from nodegate.nodes.kinds.iri import Iri
 from nodegate.nodes.kinds.policies import load_policy
-from support import until_sync
 
 
 class Obedient:
@@ -219,28 +219,26 @@ def test_a_reload_has_its_reason(toml: str, word: str) -> None:
     assert word in reload_reason(before, after)
 
 
-@pytest.mark.parametrize("change", ["none", "older copy", "removal", "key requirement"])
-def test_the_version_of_a_release_without_digests_is_inherited_only_for_an_unchanged_policy(
+@pytest.mark.parametrize("change", ["none", "edit", "removal", "key requirement", "damaged map"])
+def test_the_previous_daemons_checksums_are_accepted_only_for_an_unchanged_policy(
     tmp_path: Path, change: str
 ) -> None:
-    document = tmp_path / "policies/iri.toml"
-    document.parent.mkdir()
-    document.write_text('kind = "iri"\n')
+    document = tmp_path / "iri.toml"
+    document.write_text("[methods.getTips]\ndeny = true\n")
     stored = tmp_path / "guard.map"
-    stored.write_text('iri 0123 1\niri/0123/0 {"t":"client","keyless_pools":["main"]}\n')
 
-    def is_later() -> bool:
-        (tmp_path / "clock").touch()
-        return (tmp_path / "clock").stat().st_mtime_ns > stored.stat().st_mtime_ns
+    def entries(*keyless_pools: str) -> Mapping[str, str]:
+        gateway = {"key_required": True, "keyless_pools": keyless_pools}
+        settings = Settings.model_validate({"gateway": gateway, "pools": {"main": {"kind": "iri"}}})
+        return Policies(settings, tmp_path, Obedient(), stored).guarded({"main": "iri"}).maps()[GUARD]
 
-    until_sync(is_later, what="the file system's clock has advanced")
-    if change == "older copy":
-        document.write_text('kind = "iri"\n[methods.getTips]\ndeny = true\n')
-        os.utime(document, (0, 0))
+    previous = {**entries(), "iri/accepts/123": "1"}
+    stored.write_text("".join(f"{key} {text}\n" for key, text in previous.items()))
+    if change == "edit":
+        document.write_text('kind = "iri"\n')
     elif change == "removal":
         document.unlink()
-    gateway = {"key_required": True, "keyless_pools": [] if change == "key requirement" else ["main"]}
-    settings = Settings.model_validate({"gateway": gateway, "pools": {"main": {"kind": "iri"}}})
-    found = Policies(settings, document.parent, Obedient(), stored)
-    found.guarded({"main": "iri"})
-    assert found.in_use()[0].earlier_version == ("0123" if change == "none" else "")
+    elif change == "damaged map":
+        stored.write_bytes(b"\xff" * 9)
+    now = entries("main") if change == "key requirement" else entries()
+    assert ("iri/accepts/123" in now) == (change == "none")

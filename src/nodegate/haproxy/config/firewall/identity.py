@@ -22,7 +22,6 @@ ACCEPTED = "/accepts/"
 """The middle of the map key `POLICY/accepts/CHECKSUM`, which exists if this gateway accepts that checksum for the
 policy."""
 _DOCUMENT = "/document"
-_EARLIER = "/earlier"
 
 
 class Comparison(IntEnum):
@@ -33,9 +32,6 @@ class Comparison(IntEnum):
     if they have the same effect."""
     DOCUMENT = auto()
     """Compare the policy documents that the operator wrote. This is used during an upgrade."""
-    EARLIER_VERSION = auto()
-    """Compare the policies as they were compiled by the release from which this gateway was upgraded. Releases up to
-    0.8.0 can compare only compiled policies."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,13 +40,9 @@ class PolicyIdentity:
 
     document: str = ""
     """The digest of the operator's policy document, from `document_digest`."""
-    earlier: str = ""
-    """The policy's entry in the guard's map (`EnforcedPolicy.map_entry`) as this gateway's previous release compiled it
-    from the same document; empty if unknown."""
-
-    @property
-    def earlier_version(self) -> str:
-        return self.earlier.partition(" ")[0]
+    inherited: frozenset[str] = frozenset()
+    """The checksums that the previous daemon accepted for the same document. After an upgrade, the other gateways keep
+    sending one of them until they notice the new release."""
 
     def map_entries(self, name: str, current: str, comparison: Comparison) -> dict[str, str]:
         """Return the entries of the guard's map with the checksums that this gateway accepts and sends for the policy
@@ -59,15 +51,12 @@ class PolicyIdentity:
         - `current`: the policy's present map entry (`EnforcedPolicy.map_entry`).
         - `comparison`: selects the checksum that is sent.
         """
-        digests = {
-            Comparison.VERSION: current,
-            Comparison.DOCUMENT: self.document or current,
-            Comparison.EARLIER_VERSION: self.earlier or current,
-        }
-        entries = {f"{name}{ACCEPTED}{_checksum(text)}": "1" for text in digests.values()}
-        entries[name + SENT] = str(_checksum(digests[comparison]))
-        stored = {name + _DOCUMENT: self.document, name + _EARLIER: self.earlier}
-        return entries | {key: text for key, text in stored.items() if text}
+        version, document = _checksum(current), _checksum(self.document or current)
+        entries = {f"{name}{ACCEPTED}{each}": "1" for each in sorted({version, document, *self.inherited})}
+        entries[name + SENT] = version if comparison is Comparison.VERSION else document
+        if self.document:
+            entries[name + _DOCUMENT] = self.document
+        return entries
 
 
 def document_digest(
@@ -84,26 +73,20 @@ def document_digest(
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-def recalled_identity(
-    stored: Mapping[str, str], name: str, current: str, document: str, *, is_edited: bool
-) -> PolicyIdentity:
-    """Return the identity of the policy `name`, including the version that the same document had before an upgrade.
+def recalled_identity(stored: Mapping[str, str], name: str, document: str) -> PolicyIdentity:
+    """Return the identity of the policy `name`, with the checksums that the same document had before an upgrade.
 
     - `stored`: the entries of the guard's map, as the previous daemon has left them.
-    - `current`: the policy's present map entry (`EnforcedPolicy.map_entry`).
     - `document`: the digest of the present policy document.
-    - `is_edited`: whether the operator may have changed the policy since `stored` was written. It is used only if
-      `stored` has no digest of the document, as with releases up to 0.8.0.
     """
-    is_same = stored[name + _DOCUMENT] == document if name + _DOCUMENT in stored else not is_edited
-    if not is_same:
+    if stored.get(name + _DOCUMENT) != document:
         return PolicyIdentity(document=document)
-    previous = stored.get(name, "")
-    earlier = stored.get(name + _EARLIER, "") if previous == current else previous
-    return PolicyIdentity(document=document, earlier=earlier)
+    prefix = name + ACCEPTED
+    inherited = frozenset(key.removeprefix(prefix) for key in stored if key.startswith(prefix))
+    return PolicyIdentity(document=document, inherited=inherited)
 
 
-def _checksum(text: str) -> int:
-    """Return the checksum of a policy's map entry or digest. It must match what releases up to 0.8.0 compute. It has 31
-    bits, because HAProxy reads a header as a signed integer."""
-    return zlib.crc32(text.encode()) // 2
+def _checksum(text: str) -> str:
+    """Return the checksum of a policy's map entry or digest. It must be the same in every release. It has 31 bits,
+    because HAProxy reads a header as a signed integer."""
+    return str(zlib.crc32(text.encode()) // 2)

@@ -49,17 +49,17 @@ def test_two_releases_accept_each_other_only_with_the_same_document(document: st
     assert accepts(old, new) == accepts(new, old) == (document == "same")
 
 
-def test_an_upgraded_gateway_accepts_a_peer_that_has_not_noticed_the_upgrade() -> None:
+@pytest.mark.parametrize("document", ["same", "other"])
+def test_an_upgraded_gateway_accepts_a_peer_that_has_not_noticed_the_upgrade(document: str) -> None:
     old = stored_map(PolicyIdentity(document="same"), "old 5")
-    identity = recalled_identity(old, "evm", "new 6", "same", is_edited=True)
-    assert accepts(stored_map(identity, "new 6"), old)
+    upgraded = stored_map(recalled_identity(old, "evm", document), "new 6")
+    restarted = stored_map(recalled_identity(upgraded, "evm", document), "new 6")
+    assert accepts(upgraded, old) == (document == "same")
+    assert restarted == upgraded
 
 
-def test_the_version_of_a_release_without_digests_lasts_until_the_document_changes() -> None:
-    upgraded = recalled_identity({"evm": "old 5"}, "evm", "new 6", "same", is_edited=False)
-    assert upgraded.earlier_version == "old"
-    stored = stored_map(upgraded, "new 6")
-    assert recalled_identity(stored, "evm", "new 6", "same", is_edited=False) == upgraded
-    assert recalled_identity(stored, "evm", "newer 6", "other", is_edited=False).earlier == ""
-    assert recalled_identity({"evm": "old 5"}, "evm", "new 6", "same", is_edited=True).earlier == ""
-    assert recalled_identity({}, "evm", "new 6", "same", is_edited=False).earlier == ""
+def test_every_checksum_that_the_previous_daemon_accepted_is_inherited() -> None:
+    """Its peers may still send one from the upgrade before."""
+    peer = stored_map(PolicyIdentity(document="same"), "oldest 4")
+    old = stored_map(recalled_identity(peer, "evm", "same"), "old 5")
+    assert accepts(stored_map(recalled_identity(old, "evm", "same"), "new 6"), peer)
