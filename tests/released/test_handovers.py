@@ -9,6 +9,7 @@ import msgspec
 from nodegate.common.model.holdings import Data, Need, nodes_that_have
 from nodegate.common.systemfile.reserve import Purpose, replace_with_spare
 from nodegate.gateway.cluster.shared_probes import read_report
+from nodegate.haproxy.config.releases import is_too_old
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.store import Store
 from nodegate.relay.cache.logs import Span
@@ -45,12 +46,12 @@ def test_another_gateways_probe_is_read_whole(release: Path) -> None:
     assert shared.observation == OBSERVATION
 
 
-def test_haproxys_sealed_configuration_is_accepted_unless_it_is_truncated(
+def test_haproxys_sealed_configuration_is_accepted_unless_it_is_too_old_or_truncated(
     release: Path, tmp_path: Path
 ) -> None:
     unpack(release / "alone.tar.xz", tmp_path)
     store = Store(Paths(directory=tmp_path / "haproxy"))
-    assert store.config() is not None
+    assert (store.config() is None) == is_too_old(release.name)
     store.paths.config.write_bytes(store.paths.config.read_bytes()[:-100])
     assert store.config() is None
 

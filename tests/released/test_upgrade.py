@@ -16,6 +16,8 @@ import aiohttp
 import pytest
 
 from nodegate import __version__
+from nodegate.common.errors import Unsafe
+from nodegate.haproxy.config.releases import PRECEDING_RELEASE
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.runtime.guard_memory import layout_of
 from nodegate.tools.lab.lab import Lab
@@ -153,10 +155,35 @@ async def _limited_call(url: str, address: str) -> str:
         return await outcome(session, url, rpc("eth_gasPrice"))
 
 
+def test_a_live_upgrade_is_allowed_from_the_last_release_only() -> None:
+    assert last_release().name == PRECEDING_RELEASE
+
+
 def test_this_guard_can_take_over_the_shared_memory_of_the_last_release() -> None:
     """Otherwise clients' reads go back during an upgrade. `docs/contract.md` says how to add state."""
     (released,) = sources_of(last_release()).rglob(library.FILE.name)
     assert layout_of(released.read_bytes()) == layout_of(library.content())
+
+
+async def test_a_gateway_of_an_older_release_must_be_stopped_first() -> None:
+    """Today's code stands in for that release, whose guard would take minutes to build."""
+    async with Lab() as lab:
+        nodes = await lab.start(1, "evm")
+        async with Gateway(nodes) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            await gateway.terminate()
+            config = gateway.state / "haproxy/haproxy.cfg"
+            config.write_text(config.read_text().replace(f"RELEASE {__version__}", "RELEASE 0.1.0"))
+            before = {path: path.read_bytes() for path in gateway.state.iterdir() if path.is_file()}
+            await gateway.start(ready=False)
+            assert await gateway.ended() == Unsafe.exit_code
+            assert f"nodegate down --state {gateway.state}" in gateway.log
+            assert {path: path.read_bytes() for path in before} == before
+            assert await _limited_call(gateway.url, "192.0.2.1") == ""
+            await gateway.down()
+            assert gateway.haproxy_pids == []
+            await gateway.start()
+            await gateway.until_serving(*ids(nodes))
 
 
 async def test_no_request_fails_during_an_upgrade_and_a_rollback() -> None:

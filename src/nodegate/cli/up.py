@@ -106,6 +106,7 @@ def up(
     from nodegate.common.settings.listeners import fit_listeners
     from nodegate.gateway.daemon.config_source import ConfigSource
     from nodegate.gateway.wiring import run
+    from nodegate.haproxy.runtime.adoption import require_adoptable
 
     use_one_arena()
     faulthandler.enable(STDERR_DESCRIPTOR)  # a crash of the interpreter would otherwise leave no trace
@@ -139,6 +140,7 @@ def up(
         reloadable = ConfigSource(file, read)
     configure_logging(as_json=log_json, level=logging.DEBUG if verbose else logging.INFO)
     directory = state or default_state_dir(os.environ)
+    require_adoptable(directory, is_service=not settings.gateway.start_haproxy)
     restart_command = []
     if reloadable or not file:
         arguments: dict[str, Sequence[object]] = {

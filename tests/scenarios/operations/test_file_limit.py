@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from nodegate.haproxy.config.sizing import LENIENT_LIMITS, files_needed
+from nodegate.haproxy.config.sizing import files_needed
 from nodegate.haproxy.runtime.binary import find_haproxy, needs_second_trip
 from support import until
 from support.gateway import NODEGATE, ONE_REQUEST, QUICK, Gateway, ids, quick_lab
@@ -42,9 +42,6 @@ async def test_a_gateway_warns_and_still_reloads_and_restarts(*, is_lowered: boo
 
             await gateway.kill()
             gateway.kill_haproxy()
-            for path in gateway.state.glob("haproxy/haproxy.cfg*"):  # as an earlier release has left them
-                text = path.read_text()
-                path.write_text(text[text.index("global\n") :].replace(LENIENT_LIMITS, ""))
             options = ("--config", gateway.config, "--state", gateway.state)
             service = await asyncio.create_subprocess_exec(*gateway.prefix, *NODEGATE, "haproxy", *options)
 

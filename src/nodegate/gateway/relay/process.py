@@ -18,16 +18,17 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.pace import until_tick
 from nodegate.common.programs import spawn_detached
 from nodegate.common.systemfile.reserve import release_inodes
+from nodegate.haproxy.config.releases import is_too_old
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.haproxy.runtime.alive import alive, end_processes, find_processes, until
+from nodegate.haproxy.runtime.alive import alive, end_processes, find_processes, is_listening, until
 from nodegate.haproxy.runtime.watchdog import HangDetector
 from nodegate.relay import BACKLOG, REVISION
 
 MODULE = "nodegate.relay"
 
 KNOWN_MODULES = (MODULE, "nodegate.gateway.subscriptions")
-"""The module names by which a relay's process is recognised. The second is that of 0.3.0 and earlier, whose relay may
-still run after an upgrade."""
+"""The module names by which a relay's process is recognised. The second is its former name, under which an old
+relay must still be found to be stopped."""
 
 CHECK_INTERVAL = 1.0
 """Seconds between liveness checks."""
@@ -70,7 +71,12 @@ class RelayProcess:
         """Replace a running relay that runs other code than this daemon. Call this before HAProxy gets new policies,
         because the old relay's copy of the guard may reject them. After a failure, `run` tries again and reports
         why."""
-        if (state := await self.state()) is not None and _is_outdated(state):
+        if (state := await self.state()) is None:
+            return
+        if is_too_old(state["version"]):
+            # It has outlived its HAProxy, as after `systemctl stop`, and cannot hand anything over.
+            await self.stop()
+        elif _is_outdated(state):
             with suppress(Unavailable):
                 await self._start(lazily=False)
 
@@ -88,7 +94,7 @@ class RelayProcess:
             while True:
                 await self._wait_for_next_check()
                 hang = await self._kill_if_hung(session)
-                if hang or not self._is_listening():
+                if hang or not is_listening(self._socket_path):
                     restarted(hang or "the relay died; restarting it")
                     await self._start(lazily=False)
 
@@ -161,7 +167,7 @@ class RelayProcess:
         new = self._paths.new_subscriptions_socket
         new.unlink(missing_ok=True)
         release_inodes(new)
-        replaces = self._is_listening()
+        replaces = is_listening(self._socket_path)
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(new))
             listener.listen(BACKLOG)
@@ -195,14 +201,6 @@ class RelayProcess:
         if not await until(settled, START_TIMEOUT) or not alive(pid):
             raise Unavailable(f"the relay failed to start: see {self._log}")
 
-    def _is_listening(self) -> bool:
-        with socket.socket(socket.AF_UNIX) as client:
-            client.setblocking(False)
-            return client.connect_ex(str(self._socket_path)) in {
-                0,
-                errno.EAGAIN,
-            }  # EAGAIN: the backlog is full
-
     def _spawn(self, listener: socket.socket) -> int:
         with suppress(OSError):
             # Keep the old log: it may show why the last relay ended.
@@ -215,7 +213,7 @@ class RelayProcess:
 
 
 def _is_outdated(state: Any) -> bool:
-    return (state["version"], state.get("revision")) != (__version__, REVISION)
+    return (state["version"], state["revision"]) != (__version__, REVISION)
 
 
 async def _probe(session: aiohttp.ClientSession) -> None:

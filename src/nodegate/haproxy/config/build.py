@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
-from nodegate.haproxy.config import buffers, internals, sizing
+from nodegate.haproxy.config import buffers, internals, releases, sizing
 from nodegate.haproxy.config.backend import error_responses, screening
 from nodegate.haproxy.config.backend.backends import link_of, pool_backend
 from nodegate.haproxy.config.caching import cache
@@ -102,6 +102,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     settings = gateway.settings
     services = gateway.services
     lines = [
+        releases.process_line(),
         words("default-path", "config"),
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),

@@ -33,10 +33,6 @@ SPARE_FILE_SHARE = 1 / 5
 """The share of the open-file limit that is reserved for health checks and idle connections to nodes, if the limit is
 too low for `gateway.maxconn`."""
 
-LENIENT_LIMITS = "no strict-limits"
-"""The directive that lets HAProxy start under a low open-file limit. Without it, HAProxy exits at startup unless the
-limit covers the worst case: all connections in use, plus a health check of every server."""
-
 
 def trips_of(traffic: Mapping[str, Traffic]) -> int:
     """Return how many times an ordinary request may pass through HAProxy, each time on a separate connection. That is
@@ -47,7 +43,9 @@ def trips_of(traffic: Mapping[str, Traffic]) -> int:
 def process_lines(options: GatewaySettings, resources: Resources, trips: int = 1) -> Iterator[Words]:
     """The `global` lines that depend on the machine."""
     yield words("maxconn", trips * (options.maxconn + RESERVED_CONNECTIONS))
-    yield words(*LENIENT_LIMITS.split())
+    # HAProxy otherwise exits at startup unless the open-file limit covers the worst case: all connections in use, plus
+    # a health check of every server.
+    yield words("no", "strict-limits")
     threads = options.threads or min(resources.usable_cores, max(1, resources.memory // MEMORY_PER_THREAD))
     # Set `nbthread` only if the operator, or a CPU or memory limit, restricts the threads. Otherwise HAProxy's own
     # choice is better, because it keeps to one NUMA node.
@@ -55,14 +53,6 @@ def process_lines(options: GatewaySettings, resources: Resources, trips: int = 1
         yield words("nbthread", threads)
     hot_mib = int(resources.memory * HOT_SHARE / threads / MIB)
     yield words("tune.memory.hot-size", min(MAX_HOT_MIB, max(1, hot_mib)) * MIB)
-
-
-def with_lenient_limits(text: str) -> str:
-    """Add `no strict-limits` to a configuration from an earlier release, so that HAProxy starts under any open-file
-    limit."""
-    if LENIENT_LIMITS in text:
-        return text
-    return text.replace("global\n", f"global\n    {LENIENT_LIMITS}\n", 1)
 
 
 def files_needed(maxconn: int, servers: int = 0, trips: int = 1) -> int:

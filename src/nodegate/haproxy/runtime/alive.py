@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import signal
+import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -19,6 +21,14 @@ def alive(pid: int) -> bool:
         if os.waitpid(pid, os.WNOHANG)[0] == pid:
             return False
     return Path(f"/proc/{pid}").exists()
+
+
+def is_listening(path: Path) -> bool:
+    """Whether a process listens on the Unix socket `path`, even a hung one."""
+    with socket.socket(socket.AF_UNIX) as client, suppress(OSError):  # raised for a path that is too long
+        client.setblocking(False)
+        return client.connect_ex(str(path)) in {0, errno.EAGAIN}  # EAGAIN: the backlog is full
+    return False
 
 
 def find_processes(program: str | tuple[str, ...], path: Path) -> list[int]:

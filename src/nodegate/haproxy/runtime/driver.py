@@ -135,6 +135,7 @@ class HaproxyDriver:
         self.pid: int | None = None
         """The process id of HAProxy's current worker; None until it is known."""
         self._known: Mapping[Key, Server] = {}
+        self._has_policies = False
         self._report: reports.ServerReport | None = None
         self._written: StaticConfig | None = None
         self._rejected: tuple[str, str, float] | None = None
@@ -214,6 +215,7 @@ class HaproxyDriver:
         except (Malformed, Refused) as error:
             raise Unavailable(str(error)) from error
         self._report = report
+        self._has_policies = GUARD in maps
         self._servers.ids = report.ids
         self._known = servers = report.servers
         self._observe_resources(info.pid)
@@ -275,6 +277,8 @@ class HaproxyDriver:
             if reload is not None:
                 if (error := await self._reload(reload, wanted)) is None:
                     return ()
+                if self._is_unguarded_and_empty():
+                    return (error,)
                 refused.append(error)
                 plan, wanted = for_old_config(plan, wanted, self._known)
             failed: set[Key] = set()
@@ -293,6 +297,11 @@ class HaproxyDriver:
             if not (reload and failed) and (plan.changes or self._written is not static):
                 refused += await asyncio.to_thread(self._persist, wanted, failed)
             return tuple(refused)
+
+    def _is_unguarded_and_empty(self) -> bool:
+        """Whether HAProxy has neither the wanted policies nor nodes, as after its service has started without a saved
+        configuration. Nodes that were added to it would be open to everybody."""
+        return GUARD in self._static.maps and not self._has_policies and not self._known
 
     async def all_or_nothing(self, reconcile: Callable[[], Awaitable[None]]) -> None:
         """Run `reconcile`. If HAProxy rejects a reload in it, apply none of its changes and raise Refused."""

@@ -157,7 +157,7 @@ class Lifecycle:
         ):
             if first_error is not None:
                 log.error("%s; trying to start HAProxy with a fallback configuration", first_error)
-            await asyncio.to_thread(self._store.put_for_start, text)
+            await asyncio.to_thread(self._store.put, text)
             try:
                 return await attempt(text)
             except Unsafe as error:

@@ -22,10 +22,10 @@ from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.firewall import program
 from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
 from nodegate.haproxy.config.providers import host_header, key_mask
-from nodegate.haproxy.config.rendering import parse_config_hash, parse_node_map
+from nodegate.haproxy.config.releases import is_config_too_old
+from nodegate.haproxy.config.rendering import parse_node_map
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import Users
-from nodegate.haproxy.config.sizing import with_lenient_limits
 from nodegate.haproxy.contract.map_files import parse_map_file
 from nodegate.haproxy.contract.paths import HUNG_SERVERS, LOST_PREFERENCES, MAPS, NODES, Paths
 from nodegate.haproxy.guard import library
@@ -114,7 +114,7 @@ class Store:
         self._alias_key = key
 
     def config(self) -> str | None:
-        """The configuration that the next start reads, None when there is none, or it is damaged."""
+        """The configuration that the next start reads, None when there is none, or it is damaged or too old."""
         return _read_config(self.paths.config)
 
     def certificates(self) -> dict[Path, str]:
@@ -143,7 +143,7 @@ class Store:
                 self.put_maps(maps)
                 servers = {} if last is None else split_servers(last)[1]
                 last = insert_servers(text, servers)
-            self.put_for_start(last)
+            self.put(last)
         except DiskFull as error:
             if self.config() is None:
                 with suppress(FileNotFoundError):
@@ -152,7 +152,7 @@ class Store:
                 raise
             log.error("%s; starting HAProxy with its previous configuration", error)
             return (stored,)
-        return dict.fromkeys(filter(None, (last, text, read_text(self.paths.good_config))))
+        return dict.fromkeys(filter(None, (last, text, _read_usable(self.paths.good_config))))
 
     def _drop_damaged_maps(self) -> bool:
         """Empty the maps that HAProxy could not use, and return True if there were any. The daemon fills them again."""
@@ -179,15 +179,10 @@ class Store:
             self._put_nodes(servers)
             write_text(self.paths.config, _sealed(text))
         except DiskFull:
-            # Failing to write the configuration is harmless if the file on disk already has it, and at most lacks the
-            # line `no strict-limits`. HAProxy can start from that file.
-            if text != with_lenient_limits(self.config() or ""):
+            # Failing to write the configuration is harmless if the file on disk already has it.
+            if text != self.config():
                 raise
         self.paths.new_config.unlink(missing_ok=True)
-
-    def put_for_start(self, text: str) -> None:
-        """Store a configuration, amended so that HAProxy starts with it even under a low open-file limit."""
-        self.put(with_lenient_limits(text))
 
     def approve(self) -> None:
         """Back up the current configuration as the last one that HAProxy accepted, and delete the files that only
@@ -251,17 +246,20 @@ def _sealed(config: str) -> str:
     return f"{SEAL}{sha256(config.encode()).hexdigest()}\n{config}"
 
 
+def _read_usable(path: Path) -> str | None:
+    """Read a configuration file. One that is too old counts as missing, because no daemon would adopt an HAProxy that
+    runs it."""
+    text = read_text(path)
+    return None if text is None or is_config_too_old(text) else text
+
+
 def _read_config(path: Path) -> str | None:
-    """Read a configuration without its checksum line; None if it is missing or damaged. Files of earlier releases have
-    no checksum, and are accepted too."""
-    if (text := read_text(path)) is None:
+    """Read a configuration without its checksum line; None if it is missing, too old or damaged."""
+    if (text := _read_usable(path)) is None:
         return None
-    if text.startswith(SEAL):
-        config = text.partition("\n")[2]
-        if _sealed(config) == text:
-            return config
-    elif parse_config_hash(text) and "\0" not in text:
-        return text
+    config = text.partition("\n")[2]
+    if _sealed(config) == text:
+        return config
     log.warning("%s is damaged or was edited, and is rebuilt", path)
     return None
 

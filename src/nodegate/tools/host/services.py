@@ -32,6 +32,7 @@ from nodegate.common.errors import (
 from nodegate.common.settings import GatewaySettings, load_settings, relative_files
 from nodegate.common.systemfile.private import write_private
 from nodegate.gateway.daemon.state import SERVICE_STATE
+from nodegate.haproxy.runtime.adoption import require_adoptable
 from nodegate.haproxy.runtime.binary import find_haproxy
 from nodegate.tools.host.addresses import other_gateway, taken_addresses
 from nodegate.tools.host.commands import COMMAND_ENV, run, unit_property
@@ -130,10 +131,12 @@ def install(
     Raises:
     - Refused unless run as root, and NotFound without a configuration;
     - Unsafe or Conflict if existing files, accounts or listeners are in the way and `answers` does not cover them;
+    - Unsafe if the running HAProxy is too old for a live upgrade;
     - BadDocument if the services could not use the configuration, and Unsafe if nodegate cannot be copied;
     - Unavailable, with the last log lines, if a service does not stay up.
     """
     begin_as_root("install", *([str(given)] if given else []), *answers.options())
+    require_adoptable(SERVICE_STATE, is_service=True)
     source = given or CONFIG
     if given is None and not source.exists():
         raise NotFound(f"there is no {source}: name the file that `nodegate init` has written")

@@ -66,7 +66,7 @@ import os, sys
 from aiohttp import web
 
 async def state(request):
-    return web.json_response({"version": sys.argv[3], "pid": os.getpid(), "pools": {}})
+    return web.json_response({"version": sys.argv[3], "revision": 1, "pid": os.getpid(), "pools": {}})
 
 app = web.Application()
 app.router.add_get("/", state)
@@ -75,10 +75,25 @@ web.run_app(app, path=sys.argv[4])
 
 
 @pytest.mark.parametrize("module", process.KNOWN_MODULES)
-async def test_a_relay_of_the_same_version_but_an_earlier_revision_is_replaced(module: str) -> None:
+async def test_a_relay_that_is_too_old_for_a_handover_is_stopped(module: str) -> None:
     paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
     relay = RelayProcess(paths, lambda: False)
-    arguments = (module, paths.directory, __version__, paths.subscriptions_socket)
+    arguments = (module, paths.directory, "0.3.0", paths.subscriptions_socket)
+    old = await asyncio.create_subprocess_exec(sys.executable, "-c", OLD_RELAY, *arguments)
+    try:
+        await until(relay.state)
+        await relay.upgrade()
+        assert (alive(old.pid), await relay.state()) == (False, None)
+    finally:
+        await relay.stop()
+        await old.wait()
+        await remove_folder(paths.directory)
+
+
+async def test_a_relay_of_the_same_version_but_an_earlier_revision_is_replaced() -> None:
+    paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
+    relay = RelayProcess(paths, lambda: False)
+    arguments = (process.MODULE, paths.directory, __version__, paths.subscriptions_socket)
     old = await asyncio.create_subprocess_exec(sys.executable, "-c", OLD_RELAY, *arguments)
     try:
         assert (await until(relay.state))["pid"] == old.pid

@@ -50,8 +50,3 @@ def test_connections_are_reduced_only_if_they_do_not_fit(maxconn: int, limit: in
 
 def test_all_rules_use_the_reduced_connections() -> None:
     assert text_for(Resources(open_files=4096)) == text_for(Resources(), maxconn=1558)
-
-
-def test_an_earlier_configuration_gets_lenient_limits_once() -> None:
-    earlier = text_for(Resources()).replace(sizing.LENIENT_LIMITS, "")
-    assert sizing.with_lenient_limits(sizing.with_lenient_limits(earlier)).count(sizing.LENIENT_LIMITS) == 1

@@ -106,6 +106,12 @@ async def test_after_a_refused_reload_the_old_configuration_gets_the_changes_tha
     assert "server b " in (rig.written() or "")
 
 
+async def test_after_a_rejected_reload_an_haproxy_without_policies_gets_no_first_node(rig: Rig) -> None:
+    static = rig.driver.static_config(["main"], {}, guarded(policy()))
+    assert len(await rig.apply(RELOAD, a_change(ChangeKind.ADD, A), static=static)) == 1
+    assert rig.haproxy.heard("add server") == []
+
+
 async def test_after_a_rejected_reload_an_old_guard_may_refuse_new_commands(rig: Rig) -> None:
     rig.haproxy.replies["nodegate nodes"] = "Unknown command: 'nodegate'\n"
     pools = {"main": PoolHeights(height=5, block_time=None, nodes=())}
@@ -120,15 +126,6 @@ def pool_of(count: int) -> dict[str, PoolHeights]:
         NodeHeight(server=replace(A, name=f"n{each}"), height=5, preferred=True) for each in range(count)
     )
     return {"main": PoolHeights(height=5, block_time=None, nodes=tuple(nodes))}
-
-
-async def test_a_guard_that_takes_no_report_in_parts_gets_the_best_nodes_of_a_large_pool(rig: Rig) -> None:
-    rig.haproxy.replies["nodegate part"] = "Unknown command: 'nodegate'\n"
-    assert await rig.apply(RELOAD)
-    await rig.driver.set_node_heights(pool_of(49))
-    (command,) = rig.haproxy.heard("nodegate nodes")
-    assert command.startswith("nodegate nodes main 5,0,5,5,0|")
-    assert command.count("|") == 48
 
 
 async def test_a_pool_that_is_too_large_for_monotonic_reads_is_logged_once(
