@@ -86,7 +86,7 @@ class Guards:
 
     def for_pool(self, pool: str) -> Guard | None:
         """Return the guard for a pool's policy. Return None if the pool has no policy, or if HAProxy's map of policies
-        is missing or comes from an earlier release."""
+        is missing."""
         try:
             self._refresh()
             return self.for_policy(self._entries[POOL_KEY + pool])

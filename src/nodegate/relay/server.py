@@ -313,7 +313,7 @@ class Server:
             policy=request.headers[ROUTE].rpartition("/")[2],
             worker=request.headers[WORKER],
             guard=partial(self._dispatcher.guards.for_pool, request.headers[POOL]),
-            policy_version=request.headers.get(POLICY_VERSION, ""),
+            policy_version=request.headers[POLICY_VERSION],
             target=request.rel_url.raw_path_qs,
             headers={**call_headers(request.headers), CONNECTION: name},
         )

@@ -20,7 +20,17 @@ from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.contract.headers import CLIENT, CLIENT_NETWORK, HEIGHTS, ID, NODE, POOL, ROUTE, WORKER
+from nodegate.haproxy.contract.headers import (
+    CLIENT,
+    CLIENT_NETWORK,
+    HEIGHTS,
+    ID,
+    NODE,
+    POLICY_VERSION,
+    POOL,
+    ROUTE,
+    WORKER,
+)
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.server import Server
@@ -39,6 +49,7 @@ HEADERS = {
     ROUTE: "main/0/evm",
     POOL: "main",
     WORKER: "1",
+    POLICY_VERSION: "a",
 }
 ERROR = {"jsonrpc": "2.0", "id": None, "error": {"code": -32000, "message": "not now"}}
 
@@ -124,7 +135,7 @@ class Site:
 
     async def by_http(self, document: object) -> Any:
         async with self.client.post(
-            "http://relay/", json=document, headers={HEIGHTS: "9000|0|0|0|0"}
+            "http://relay/", json=document, headers={HEIGHTS: "9000|0|0|0|0|0|0|-1|-1|0"}
         ) as response:
             return json.loads(await response.read())
 

@@ -19,6 +19,7 @@ from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
     CONNECTION,
     ID,
+    POLICY_VERSION,
     POOL,
     ROUTE,
     SUBSCRIPTION_LIMIT,
@@ -43,7 +44,15 @@ async def test_a_websocket_is_counted_served_without_a_gateway_and_closed_with_s
 ) -> None:
     server = Server(Paths(directory=tmp_path))
     place = str(tmp_path / "socket")
-    client = {CLIENT_NETWORK: "ann", POOL: "main", ROUTE: "/evm", WORKER: "1", CLIENT: "192.0.2.1", ID: "x"}
+    client = {
+        CLIENT_NETWORK: "ann",
+        POOL: "main",
+        ROUTE: "/evm",
+        WORKER: "1",
+        POLICY_VERSION: "a",
+        CLIENT: "192.0.2.1",
+        ID: "x",
+    }
     async with (
         await asyncio.get_running_loop().create_unix_server(server.http, place),
         aiohttp.ClientSession(connector=aiohttp.UnixConnector(place)) as session,

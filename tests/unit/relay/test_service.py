@@ -20,6 +20,7 @@ from nodegate.haproxy.contract.headers import (
     CONNECTION,
     ID,
     NODE,
+    POLICY_VERSION,
     POOL,
     ROUTE,
     SUBSCRIPTION_LIMIT,
@@ -95,6 +96,7 @@ class Site:
             CLIENT_NETWORK: "me",
             POOL: "main",
             WORKER: "7",
+            POLICY_VERSION: "a",
         }
         async with self.client.ws_connect("http://service/", headers=headers) as connection:
             yield Client(connection)

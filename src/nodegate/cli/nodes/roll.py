@@ -197,12 +197,8 @@ class _Roll:
     def _require_spare(self, node: NodeRow) -> None:
         """Raise Unsafe if draining `node` would leave too few healthy nodes in its pool, or if a node has gone down
         since the rolling restart began."""
-        from nodegate.common.settings import SafetySettings
-
         threshold = self._daemon.status().panic_threshold
-        if threshold is None:
-            # A daemon of an older release does not report the threshold, so assume the default.
-            threshold = SafetySettings().panic_threshold
+        assert threshold is not None
         rows = self._check_pools()
         for api in self._apis_of(node):
             if why := drain_objection(api, rows, threshold):

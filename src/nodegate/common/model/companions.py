@@ -14,8 +14,7 @@ PRIMARY_KIND = "rebased"
 COMPANION_KIND = "rebased-grpc"
 
 LABEL = "grpc"
-"""The node label with the port or the URL of the node's gRPC API. It is a label rather than an option, because releases
-up to 0.8.0 take a node with an unknown option out of service."""
+"""The node label with the port or the URL of the node's gRPC API."""
 
 SUFFIX = ".grpc"
 MAX_NAME_CHARS = 63

@@ -58,8 +58,7 @@ def newer_reach(latest: Reach | None, earlier: Reach | None) -> Reach | None:
     """Choose between two estimates of how far back a node keeps data. `latest` wins, unless it is unfinished or
     inconclusive while `earlier` is finished and conclusive.
 
-    `earlier` also wins if `latest` is None, because probe results shared by gateways of release 0.8.0 have no such
-    estimate."""
+    `earlier` also wins if `latest` is None."""
     if latest is None or (_is_settled(earlier) and not _is_settled(latest)):
         return earlier
     return latest

@@ -25,7 +25,7 @@ def reach_of(feature: str, node: Node, facts: ReconcileFacts) -> Reach:
         return _UNKNOWN
     if feature == OLD_STATE:
         return reading.state or _UNKNOWN
-    # Probe results that gateways of earlier releases have shared have `first_indexed`, but not `transactions`.
+    # A kind may report only `first_indexed`, and so may a reading that was saved before the restart.
     if reading.transactions is None and reading.first_indexed is not None:
         return Reach.since(reading.first_indexed, reading.height or _head(node.pool, facts))
     return reading.transactions or _UNKNOWN

@@ -113,7 +113,7 @@ class RecordText(Struct, frozen=True, kw_only=True):
     learned: int | None = None
     """The block height that the guard has read from a node's response to a probe, if the relay's query included such a
     response."""
-    listing: str | None = None
+    listing: str = ""
     """The names of the servers in the request's lane, separated by spaces, if the relay has asked only for these. No
     other field is then set."""
     tagged_height: int = 0

@@ -102,10 +102,7 @@ class Binaries:
         self.next_version = worker.version
         self._master_file = None
         self._master_path = Path(program) if program else self._guess_master_path(libraries or "")
-        # A worker that an earlier release started reports no list of internals, and uses all of them.
-        self._lacking = frozenset(
-            each for each in Internal if enabled is not None and each not in enabled.split()
-        )
+        self._lacking = frozenset(each for each in Internal if each not in (enabled or "").split())
         self.obstacle = None
         self._warn(known)
 
@@ -163,8 +160,8 @@ class Binaries:
         return binary
 
     def _guess_master_path(self, libraries: str) -> Path:
-        """Guess the path of the master's binary from its LD_LIBRARY_PATH (`libraries`). This is needed for a master
-        that an earlier release has started, which does not report its path."""
+        """Guess the path of the master's binary from its LD_LIBRARY_PATH (`libraries`). A master outlives any
+        number of live upgrades, so it may be from a release that did not give it its path."""
         folder = libraries.partition(os.pathsep)[0]
         if is_bundled(folder):
             return Path(folder).with_name("haproxy")

@@ -34,7 +34,6 @@ WRITE_BACKOFF_FACTOR = 20.0
 """The pause after writing the ban file, as a multiple of the write's duration. It limits the disk's load: 100,000
 constantly changing bans take 8 MB per write."""
 
-_NO_TABLE = "No such table"
 
 _BANS = TypeAdapter(dict[str, tuple[Ban, ...]])
 
@@ -266,11 +265,9 @@ class HaproxyFirewall:
             raise Unavailable(str(error)) from error
 
     async def _show(self, names: Sequence[str], selector: str = "") -> dict[str, str]:
-        """Return the replies to `show table`, by table name. The table of banned API keys is left out if HAProxy lacks
-        it, as it does while it still runs an earlier release's configuration."""
+        """Return the replies to `show table`, by table name."""
         replies = await self._runtime.send([wire.show_table(name) + selector for name in names])
-        pairs = zip(names, replies, strict=True)
-        return {name: reply for name, reply in pairs if name != KEY_BANS or _NO_TABLE not in reply}
+        return dict(zip(names, replies, strict=True))
 
 
 def _table_of(client: str) -> str:

@@ -20,22 +20,12 @@ HANDLE_SUFFIX = ".shm"
 
 _LAYOUT = re.compile(rb"memory layout ([0-9a-f]{16})")
 
-# Release 0.8.0 does not state its layout, so it is recognised by its build ids, for x86_64 and aarch64.
-_BUILD_IDS_OF_0_8 = (
-    "5db785adc5b9399bbf1ebf71144918dbf37c52ffb65eeb0bb2595df9783aa7e5",
-    "8ba8fd3994d08f26c77c17bb5812c5a34c0588be673a38e8cfd17b3900b8a714",
-)
-_LAYOUT_OF_0_8 = "398183f03b988d67"
-
 
 def layout_of(library: bytes) -> str | None:
     """Return the digest of the shared memory's layout (`shared.zig`), given the content of a guard's library. Return
-    None for releases before 0.8.0."""
-    if found := _LAYOUT.search(library):
-        return found[1].decode()
-    if any(bytes.fromhex(build_id) in library for build_id in _BUILD_IDS_OF_0_8):
-        return _LAYOUT_OF_0_8
-    return None
+    None if it states none."""
+    found = _LAYOUT.search(library)
+    return found[1].decode() if found else None
 
 
 def hand_over_memory(library: Path) -> None:

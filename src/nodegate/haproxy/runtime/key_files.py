@@ -153,8 +153,8 @@ async def _close_tunnels(worker: RuntimeSocket | WorkerSocket, names: Collection
 def _line(key: EnforcedKey, others: CallTotals) -> str:
     """Format one key's line of the file `api-keys`.
 
-    New columns must go last, where workers of earlier releases ignore them. The key's past usage (`others`) is written
-    only where a quota needs it, and is otherwise 0. That avoids rewriting the file whenever an unlimited key is
+    New columns must go last, where workers of the preceding release ignore them. The key's past usage (`others`) is
+    written only where a quota needs it, and is otherwise 0. That avoids rewriting the file whenever an unlimited key is
     used."""
     columns = (
         _first_columns(key),

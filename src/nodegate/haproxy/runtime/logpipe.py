@@ -256,7 +256,7 @@ class AccessLog:
             os.close(self._reader)
         try:
             self._reader = _reading_end(self._paths.log_pipe)
-        # An HAProxy that an earlier release has started has no named pipe.
+        # HAProxy has not started yet, or its master has outlived the upgrades from a release without the named pipe.
         except FileNotFoundError:
             self._reader = -1
 

@@ -6,7 +6,6 @@ import logging
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 
-from nodegate.common.errors import Refused
 from nodegate.common.model import Routing, Server
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
@@ -23,7 +22,7 @@ sends only a few nodes' heights, and clients lose the guarantee of monotonic rea
 
 SHORT_REPORT_NODES = 48
 """The number of nodes whose heights the daemon sends to the guard if a pool has more nodes than the guard can track.
-This many fit into one runtime command even with the longest names, and the guard of release 0.5.0 accepts them too."""
+This many fit into one runtime command even with the longest names."""
 
 MAX_PART_BYTES = 14_000
 """The most bytes of node heights in one runtime command, which must fit into HAProxy's smallest buffer."""
@@ -55,8 +54,7 @@ def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int
 
     The header is `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`: the pool's height, its block time, the newest block that all
     preferred nodes have, the newest that all nodes have, and whether all of the pool's nodes are listed. It continues
-    with the ids of nodes that are load balancers themselves, which an older guard ignores. It ends with the ids of
-    forked nodes, each after a `!`, which an older guard may refuse.
+    with the ids of nodes that are load balancers themselves. It ends with the ids of forked nodes, each after a `!`.
 
     - `ids`: HAProxy's numeric server ids, by node id."""
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
@@ -101,11 +99,11 @@ def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
     return "," + ",".join(ids[:MAX_TRUSTED])
 
 
-def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bool = False) -> Iterator[str]:
-    """Yield the runtime commands that send a pool's node heights to the guard. With `short`, only as many nodes are
-    listed as fit into one command, and trusted nodes take precedence."""
+def commands_for(name: str, pool: PoolHeights, running: RunningIds) -> Iterator[str]:
+    """Yield the runtime commands that send a pool's node heights to the guard. If the guard cannot track all
+    its nodes, only as many are listed as fit into one command, and trusted nodes take precedence."""
     nodes = sorted(pool.nodes, key=lambda node: (not node.trusted, not node.preferred, -node.height))
-    if short or len(nodes) > MAX_LISTED_NODES:
+    if len(nodes) > MAX_LISTED_NODES:
         nodes = nodes[:SHORT_REPORT_NODES]
     ids = _ids_of([*(node.server for node in nodes), *pool.forked], running)
     word = command_word(name)
@@ -204,16 +202,7 @@ class NodeHeights:
         commands = [each for name, pool in changed.items() for each in commands_for(name, pool, running)]
         newly_crowded = crowded - self._sent_crowded if is_same_process else crowded
         commands += [f"nodegate nodes {command_word(name)} {NO_REPORT}" for name in newly_crowded]
-        try:
-            await self._send(commands)
-        except Refused:
-            # During an upgrade, HAProxy may still run the guard of release 0.5.0, which refuses a list of node heights
-            # that spans several commands. So large pools are sent again, with only as many nodes as fit into one
-            # command.
-            for name, pool in changed.items():
-                if len(pool.nodes) > SHORT_REPORT_NODES:
-                    await self._send(list(commands_for(name, pool, running, short=True)))
-            raise
+        await self._send(commands)
         self._process = process
         self._sent = pools
         self._sent_crowded = crowded

@@ -46,7 +46,7 @@ class PreferenceMap:
         if (process, entries) == self._sent:
             return
         (prepared,) = await self._runtime.send([wire.prepare_map(LOST_PREFERENCES)])
-        # A configuration without policies, or one of an older release, lacks the map.
+        # A configuration without policies lacks the map.
         if not wire.is_refusal(prepared):
             await self._runtime.send(wire.fill_map(LOST_PREFERENCES, wire.map_version(prepared), entries))
         self._sent = process, entries

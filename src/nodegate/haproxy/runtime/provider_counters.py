@@ -25,16 +25,13 @@ class ProviderCounters:
         self._file = file
 
     async def read(self) -> tuple[Mapping[str, CallCounts], Mapping[str, Seconds]]:
-        """Return the providers' call counts and cooldowns. Both are empty for an HAProxy from an older nodegate. Raises
-        Unavailable if HAProxy does not respond.
+        """Return the providers' call counts and cooldowns. Raises Unavailable if HAProxy does not respond.
 
         - Counts: the key `NODE|PID` has one worker's calls to a node, and `NODE|PID|METHODS` its requests for
           particular methods.
         - Cooldowns: by node, the remaining seconds on the wall clock, negative once the cooldown is over."""
         tables = (CALLS, COOLDOWNS, METHODS)
         calls, cooldowns, methods = await self._runtime.send([wire.show_table(name) for name in tables])
-        if wire.is_refusal(calls) or wire.is_refusal(cooldowns):
-            return {}, {}
         try:
             until = read_counter(cooldowns, "gpt0")
             refused = read_counter(calls, "gpc1")

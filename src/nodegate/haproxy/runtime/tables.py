@@ -249,8 +249,7 @@ def _method(key: str, row: Mapping[str, int]) -> MethodCount:
         errors=_counter(row, "http_err_cnt"),
         failures=_counter(row, "http_fail_cnt"),
         bytes_out=_counter(row, "bytes_out_cnt"),
-        # An HAProxy that an older nodegate has started does not count cache hits.
-        cached=row.get("gpc0", 0),
+        cached=_counter(row, "gpc0"),
     )
 
 

@@ -78,8 +78,7 @@ def parse_sample(message: bytes, headers: Mapping[str, str]) -> Sample:
     """Parse the message in which HAProxy sends a request and its response for an audit: a line of metadata, then the
     two bodies. Raises ValueError.
 
-    The message's HTTP `headers` add details such as the response's status. HAProxy workers of older releases omit
-    them."""
+    The message's HTTP `headers` add details such as the response's status."""
     line, _, bodies = message.partition(b"\n")
     pool, server, weight, length, http_method, target = line.decode("latin-1").split(" ", 5)
     status = int(headers.get("x-status", 0))

@@ -1,6 +1,6 @@
 """Unconfirmed cache entries: results from one node that are stored, but not served, until a second node confirms them.
 
-Their keys have a prefix that no call's key has, so even an older release of nodegate cannot take one for a hit. A value
+Their keys have a prefix that no call's key has, so none can be taken for a hit. A value
 is a line of JSON that describes the call, followed by the result."""
 
 from __future__ import annotations

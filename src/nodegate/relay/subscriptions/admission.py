@@ -178,18 +178,11 @@ class Admission:
             each: AdmissionState(worker, versions[each.policy], bans.concern(each)) for each in connections
         }
         self._admitted = {
-            each: self._admitted.get(each) or self._first_state(each, state) for each, state in states.items()
+            each: self._admitted.get(each) or AdmissionState(each.worker, each.policy_version, banned=False)
+            for each in connections
         }
         self._versions |= versions
         return [(each, state) for each, state in states.items() if state != self._admitted[each]]
-
-    def _first_state(self, connection: Admitted, now: AdmissionState) -> AdmissionState:
-        """Return the worker and policy version with which HAProxy admitted a newly opened connection.
-
-        An older release does not report the version. Then assume the version that the relay saw at its previous check,
-        if any, so that a policy change just after the connection was opened is still noticed."""
-        version = connection.policy_version or self._versions.get(connection.policy, now.version)
-        return AdmissionState(connection.worker, version, banned=False)
 
     async def _version(self, policy: str) -> str:
         async with self._exporter.get(f"http://haproxy/policy/{policy}") as response:

@@ -81,8 +81,7 @@ class Connection:
     """The headers sent to HAProxy with each call: the client's identity, and the headers of its upgrade request."""
     guard: Callable[[], Guard | None]
     policy_version: str = ""
-    """The version of the policy that admitted the connection; empty if HAProxy runs an older nodegate's configuration,
-    which does not report it."""
+    """The version of the policy that admitted the connection."""
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
     """The connection's EVM subscriptions, by id."""
     queries: set[str] = field(default_factory=set)

@@ -30,14 +30,6 @@ async def test_calls_are_read_with_those_refused_and_only_nodes_that_rest_have_a
     assert 90 < rests["a"] <= 100
 
 
-@pytest.mark.parametrize("table", [CALLS, COOLDOWNS])
-async def test_a_haproxy_of_an_older_nodegate_counts_nothing(haproxy: HaproxyDouble, table: str) -> None:
-    haproxy.replies[f"show table {table}"] = "[3]: No such table\n"
-    assert await ProviderCounters(
-        RuntimeSocket(haproxy.paths.runtime_socket), haproxy.paths.quotas
-    ).read() == ({}, {})
-
-
 async def test_a_malformed_reply_is_an_error_and_not_an_empty_table(haproxy: HaproxyDouble) -> None:
     haproxy.replies[f"show table {CALLS}"] = "odd\n"
     with pytest.raises(Unavailable):

@@ -15,7 +15,7 @@ from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
 from nodegate.haproxy.runtime.tables import client_network, read_tables
 
 HEAD = "# table: st_x, type: string, size:1048576, used:1\n"
-METHODS = "0x1: key=iri/getNodeInfo use=0 exp=5 shard=0 http_req_cnt=9 http_req_rate(10000)=3 http_err_cnt=1 bytes_out_cnt=216 http_fail_cnt=2\n"
+METHODS = "0x1: key=iri/getNodeInfo use=0 exp=5 shard=0 http_req_cnt=9 http_req_rate(10000)=3 http_err_cnt=1 bytes_out_cnt=216 http_fail_cnt=2 gpc0=0\n"
 RULES = "0x1: key=iri/json-name use=0 exp=5 shard=0 gpc0=7 gpc0_rate(60000)=4\n"
 SHORT = (
     "0x1: key=iri|192.0.2.1 use=1 exp=5 shard=0 conn_cur=1 http_req_cnt=8 http_req_rate(10000)=6 gpc0=8 gpc0_rate(10000)=5\n"

@@ -37,21 +37,17 @@ GONE, HANGS = 0, 1
 
 @dataclass
 class Haproxy:
-    """Its nodes respond with their `statuses`. One that `is_old` is of 0.6.0. `calls` has the node and the cost of each."""
+    """Its nodes respond with their `statuses`. `calls` has the node and the cost of each."""
 
     statuses: dict[str, int]
-    is_old: bool = False
     calls: list[tuple[str, int]] = field(default_factory=list)
     bill: Mock = field(default_factory=Mock)
 
     async def handle(self, request: web.BaseRequest) -> web.Response:
         names = " ".join(self.statuses)
         if request.path == RECORD_PATH:
-            return web.Response(body=referrals.encode(RecordText(listing=None if self.is_old else names)))
-        _, is_named, node = request.headers[PICK].partition("=")
-        if not is_named:
-            assert self.is_old
-            return web.Response(status=NO_SUCH_NODE, headers={PICK: f"{len(self.statuses)} {names}"})
+            return web.Response(body=referrals.encode(RecordText(listing=names)))
+        node = request.headers[PICK].partition("=")[2]
         if self.statuses[node] == GONE:
             return web.Response(status=NO_SUCH_NODE, headers={PICK: "0"})
         self.calls.append(
@@ -80,9 +76,8 @@ class Haproxy:
                 await runner.cleanup()
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-async def test_a_lane_is_listed_also_by_an_haproxy_of_the_previous_release(is_old: bool) -> None:
-    async with Haproxy({"a": 200, "b": 200}, is_old).running() as (lanes, sender):
+async def test_a_lane_is_listed() -> None:
+    async with Haproxy({"a": 200, "b": 200}).running() as (lanes, sender):
         assert await Lane(lanes, sender, READ).picks() == [named_pick("a"), named_pick("b")]
 
 

@@ -35,7 +35,7 @@ class Haproxy:
         self.asked: list[str] = []
         self.connections: list[Mock] = []
 
-    def connect(self, client_id: str, policy_version: str = "") -> Mock:
+    def connect(self, client_id: str, policy_version: str = "a") -> Mock:
         """A new connection, which HAProxy would take again."""
         self.statuses[client_id] = 204
         self.connections.append(

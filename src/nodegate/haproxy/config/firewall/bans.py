@@ -85,7 +85,7 @@ def _with_whole_key(client: str) -> tuple[str, str]:
     user of a shared key, and `key:NAME` for all its users.
 
     Automatic bans of a shared key use the first form. The second is checked too, because the key may have been banned
-    before it became shared, or by release 0.5.0.
+    before it became shared.
     """
     return client, f"{client},field(1,/)"
 

@@ -167,9 +167,6 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.SESS_CLIENT, f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT_NETWORK, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
         set_var(Var.PEER, f"req.hdr({PEER})"),
-        # A relay of an earlier release does not send the address that originally connected, so it defaults to the
-        # client's.
-        peer_line(),
         set_var(Var.REPORTED_PROTO, f"req.hdr({PROTO})", *cond(f"req.hdr({PROTO})", "-m", "len", "1:")),
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),

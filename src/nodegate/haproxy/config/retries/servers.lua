@@ -34,8 +34,6 @@ do
   local LIST_SECONDS = 1
   -- The list of a backend's servers is cached only if it is longer than this.
   local MAX_UNCACHED = 16
-  -- Maximum number of server names in a response header for the relay.
-  local MAX_LISTED = 32
   local MASK = 0xffffffff
 
   function servers.is_up(f, backend, name)
@@ -186,12 +184,6 @@ do
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
     local pool, decision, pick = txn:get_var(Var.POOL), txn:get_var(Var.DECISION), txn:get_var(Var.PICK)
     local named, _, tried = match(pick, " =(.+)"), attempts.of(txn)
-    -- During a rollback, a relay of release 0.6.0 names no node, and expects a list of the lane's servers.
-    if not named then
-      local listed = servers.listing(pool, decision, tonumber(match(pick, "^%d+")) or 0, match(pick, "primary$"))
-      local first = table.move(listed, 1, math.min(#listed, MAX_LISTED), 1, {})
-      return txn:set_var(Var.PICK, concat({ #first, table.unpack(first) }, " "))
-    end
     for _, server in ipairs(servers.of(backend_of(pool, decision))) do
       if server.name == named and not tried[named] then
         if not is_trusted(txn, server.id) then txn:set_var(Var.PINNED_THIRD_PARTY, 1) end

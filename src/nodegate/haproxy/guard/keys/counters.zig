@@ -1,6 +1,5 @@
 //! The API keys' usage counters, in one memory-mapped file per day, so that nothing is lost or counted twice when a
-//! process dies or is reloaded. The daemon reads the files (`nodegate.haproxy.runtime.key_files`). Their format is
-//! compatible with the workers and daemons of release 0.4.0.
+//! process dies or is reloaded. The daemon reads the files (`nodegate.haproxy.runtime.key_files`).
 
 const std = @import("std");
 const mapping = @import("mapping.zig");
@@ -12,7 +11,7 @@ pub const max_name_bytes = 64;
 const pool_mark = "@";
 
 /// The prefix of the method name in usage file entries that count subscription notifications instead of calls. Their
-/// count is in `units`, and `calls` stays 0, so that release 0.4.0 ignores them.
+/// count is in `units`, and `calls` stays 0.
 pub const notifications_mark = '~';
 
 /// One entry of the daily usage file: the counters for one API key, pool and method. An entry with an empty method has

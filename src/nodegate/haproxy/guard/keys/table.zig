@@ -29,7 +29,7 @@ const columns = .{
     "origins",          "other_calls_of_day", "other_calls_of_month",
 };
 /// The trailing columns of the API key file, which keep their defaults in `Key` if they are missing, because
-/// earlier releases do not write them.
+/// the stored file may be an earlier release's until the daemon can read the keys.
 const optional_columns = .{
     "units_per_day",      "units_per_month",
     "other_units_of_day", "other_units_of_month",

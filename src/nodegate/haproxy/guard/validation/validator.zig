@@ -566,9 +566,8 @@ pub const Validator = struct {
     /// own error, because retrying later would not help.
     noinline fn refuseOverLimit(self: *Validator, totals: *const Totals) Error!void {
         const rule = contract.over_limit_rule;
-        // An over-expensive request is not refused here if the client's address is unknown, or if the policy was
-        // compiled by an earlier release and lacks the error message for it.
-        if (self.client.address.length == 0 or self.policy.refusal(rule) == null) return;
+        // An over-expensive request is not refused here if the client's address is unknown.
+        if (self.client.address.length == 0) return;
         const limits = self.client.limits(self.policy);
         var text: Output = .{ .buffer = &over_limit_text };
         text.number(totals.cost);

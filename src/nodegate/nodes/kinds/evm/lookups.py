@@ -12,11 +12,7 @@ TRANSACTION_LOOKUPS: Final = (
     "eth_getTransactionReceipt",
     "eth_getRawTransactionByHash",
 )
-"""The methods that find a transaction by its hash. A pruned node returns either the complete result or none.
-
-The list is kept here, not in the compiled policy, because a new key there would change the policy's version. Gateways
-of release 0.8.0 forward clients only to gateways with the same policy version.
-"""
+"""The methods that find a transaction by its hash. A pruned node returns either the complete result or none."""
 
 _MISS: Final = re.compile(rb'"result"\s*:\s*(?:null|"0x")')
 _HEIGHT: Final = re.compile(rb'"blockNumber"\s*:\s*"(0x[0-9a-fA-F]{1,15})"')

@@ -68,7 +68,7 @@ async def handle_get_trytes(
     may_lack_some = _MISSING.encode() in response.body
     # Adding missing transactions needs memory for two more copies of the response: parsed, and encoded again.
     if may_lack_some and sender.reservation.try_grow(2 * len(response.body)):
-        picks = await lanes.picks(sender, refetch, random.randrange(1000), backups=False)
+        picks = await lanes.picks(sender.pool, refetch, random.randrange(1000), backups=False)
         trust = members.of(sender.pool).trust
         transactions = await completed(json_object(request.body), response.body, picks, fetch, trust)
     if transactions is None:

@@ -277,7 +277,7 @@ async def _with_enough_voters(
         return decision, None
     if members.longer_indexes and decision.call.method in TRANSACTION_LOOKUPS:
         return decision.in_lane(HEAVY_LANE), [*map(named_pick, members.servers_of(members.longer_indexes))]
-    keepers = await lanes.picks(sender, decision, random.randrange(1000))
+    keepers = await lanes.picks(sender.pool, decision, random.randrange(1000))
     return (decision.in_lane(HEAVY_LANE), keepers) if len(keepers) < needed else (decision, None)
 
 
@@ -287,7 +287,7 @@ async def _picks(sender: Sender, lanes: Lanes, decision: Decision, members: Memb
     In a pool with third parties, trusted nodes come first, then one node of each owner who may vote, then the rest."""
     trust = members.trust
     if not trust.owners:
-        return (await lanes.picks(sender, decision, random.randrange(1000)))[:count]
+        return (await lanes.picks(sender.pool, decision, random.randrange(1000)))[:count]
     nodes = random.sample(list(members.servers), len(members.servers))
     delegates = {names[0] for names in trust.by_owner(nodes).values()}
     nodes.sort(key=lambda node: (not trust.is_trusted(node), node not in delegates))

@@ -5,7 +5,6 @@ A *pick* is the value of a request header with which the relay makes HAProxy sen
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from pathlib import Path
 
 from nodegate.common.model.lanes import backend_name
@@ -16,7 +15,6 @@ from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.sending.own_reads import read_record
-from nodegate.relay.requests.sending.sender import Sender
 
 
 def named_pick(server: str) -> str:
@@ -32,45 +30,24 @@ class Lanes:
     def close(self) -> None:
         self._reads.close()
 
-    async def picks(
-        self, sender: Sender, decision: Decision, seed: int, *, backups: bool = True
-    ) -> list[str]:
+    async def picks(self, pool: str, decision: Decision, seed: int, *, backups: bool = True) -> list[str]:
         """List the nodes of a call's lane, in order of preference. Each is given as the header value that makes HAProxy
-        send a request to that node. Raises OverBudget.
+        send a request to that node. The list is empty if HAProxy does not respond.
 
         - `seed`: orders equally good nodes.
         - `backups`: if false, backup nodes are left out while there are other nodes."""
         query = RecordQuery(
-            pool=sender.pool,
-            backend=backend_name(sender.pool, decision.call.lane),
+            pool=pool,
+            backend=backend_name(pool, decision.call.lane),
             decision=decision.serialize(),
             listing="all" if backups else "balanced",
             seed=seed,
         )
-        servers = None
-        with suppress(OSError):
-            servers = (await read_record(self._reads, query)).listing
-        if servers is None:
-            return await _picks_of_old_worker(sender, decision, seed, backups=backups)
-        return [named_pick(server) for server in servers.split()]
-
-
-async def _picks_of_old_worker(sender: Sender, decision: Decision, seed: int, *, backups: bool) -> list[str]:
-    """List a lane's nodes while HAProxy still runs an older nodegate's configuration, as during an upgrade.
-
-    Older releases have no query for this list, so this function provokes a refusal by requesting the lane's millionth
-    node. Release 0.6.0 names the lane's nodes in the refusal. Release 0.5.0 only gives their number, so they are then
-    addressed by position."""
-
-    def by_position(position: int) -> str:
-        return f"{seed} {position}" if backups else f"{seed} {position} primary"
-
-    try:
-        response = await sender.fetch(b"", decision.without_cost(), {PICK: by_position(1_000_000)})
-    except OSError:
-        return []
-    count, *servers = response.headers.get(PICK, "0").split(" ")
-    return [*map(named_pick, servers)] or [*map(by_position, range(int(count)))]
+        try:
+            record = await read_record(self._reads, query)
+        except OSError:
+            return []
+        return [named_pick(server) for server in record.listing.split()]
 
 
 class OneCharge:

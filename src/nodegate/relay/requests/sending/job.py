@@ -58,7 +58,7 @@ def decision_header(decision: Decision | None) -> dict[str, str]:
 
 
 def decision_in(header: str) -> Decision | None:
-    """Decode the header with the guard's decision. Return None if it is empty, or in an earlier release's format."""
+    """Decode the header with the guard's decision. Return None if it is empty or invalid."""
     with suppress(ValueError):
         return Decision.parse(base64.b64decode(header).decode())
     return None

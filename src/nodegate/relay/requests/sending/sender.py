@@ -77,9 +77,7 @@ def heights_of(request: Request) -> Heights:
 
 @lru_cache(maxsize=256)
 def parse_heights(text: str) -> Heights:
-    # Pad the header's numbers with -1 (unknown). During an upgrade, HAProxy may still run an older guard, which omits
-    # the last two.
-    head, *past, final, cacheable, contested = map(int, [*text.split("|"), "-1", "-1"][:10])
+    head, *past, final, cacheable, contested = map(int, text.split("|"))
     return Heights(
         head=None if head < 0 else head,
         state=Retention(*past[:2]),
@@ -210,8 +208,7 @@ class Sender:
     async def report(self, decision: Decision, hits: Mapping[str, str]) -> bool:
         """Report cache hits to HAProxy, which admits, charges and logs them without calling a node. Raises OSError.
 
-        Return False if HAProxy refuses the calls, for example for a rate limit, or still runs an older nodegate's
-        configuration that lacks this feature. The hits must then not be served."""
+        Return False if HAProxy refuses the calls, for example for a rate limit. The hits must then not be served."""
         headers = {**call_headers(self.request.headers), **decision_header(decision), **hits}
         # Report the cache hits on a new connection. HAProxy may close an idle one at any moment, and a retry could
         # charge the client twice.

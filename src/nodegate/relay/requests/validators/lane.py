@@ -64,7 +64,8 @@ class Lane:
 
         Raises RelayRefusal if the lane has no node."""
         seed = zlib.crc32(self._sender.request.headers[CLIENT_NETWORK].encode())
-        if not (picks := await self._lanes.picks(self._sender, self._charge.free, seed, backups=backups)):
+        picks = await self._lanes.picks(self._sender.pool, self._charge.free, seed, backups=backups)
+        if not picks:
             raise RelayRefusal("no-node", HTTPStatus.SERVICE_UNAVAILABLE, NO_NODE)
         return picks
 

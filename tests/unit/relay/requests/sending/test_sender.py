@@ -53,11 +53,12 @@ def test_calls_have_what_their_client_says_but_not_what_is_about_its_connection(
     ],
 )
 def test_heights_are_decoded_as_they_were_encoded_for_haproxy(heights: Heights) -> None:
-    assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: encode_heights(heights)})) == heights
+    text = f"{encode_heights(heights)}|0"  # the guard adds whether the head is contested
+    assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: text})) == heights
 
 
 def test_the_guard_says_when_it_knows_no_height() -> None:
-    assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: "-1|0|0|0|0|0|0|-1"})) == Heights()
+    assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: "-1|0|0|0|0|0|0|-1|-1|0"})) == Heights()
 
 
 def test_a_repeated_header_does_not_change_which_others_are_copied() -> None:
