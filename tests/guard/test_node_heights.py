@@ -225,7 +225,8 @@ def test_each_command_for_the_largest_pool_fits_into_haproxys_buffer() -> None:
     pool = pool_heights(2**63, {f"{number:0255}": 2**63 for number in range(MAX_LISTED_NODES)})
     head = ProbedHead(height=2**63, hash="0x" + "f" * 64, started=Instant(2e9))
     pool = replace(pool, nodes=tuple(replace(node, head=head, has_backends=True) for node in pool.nodes))
-    commands = [*commands_for("p" * 255, pool, {}), *commands_for("p" * 255, pool, {}, short=True)]
+    larger = replace(pool, nodes=(*pool.nodes, pool.nodes[0]))
+    commands = [*commands_for("p" * 255, pool, {}), *commands_for("p" * 255, larger, {})]
     assert max(map(len, commands)) < MIN_BUFFER_BYTES - 1024
     header, *records = report_of(pool).split("|")
     assert (header.split(",")[4], len(records)) == ("1", MAX_LISTED_NODES)

@@ -239,7 +239,7 @@ def expand_endpoint(endpoint: str, address: str) -> str:
 def to_json(known: Mapping[str, Member]) -> str:
     """The known members as JSON, for the state directory."""
     records = [asdict(each) for each in known.values()]
-    # Store the newer fields next to the `member` object, because the preceding release refuses unknown fields inside it.
+    # Store the newer fields next to the `member` object, because the preceding release refuses unknown fields in it.
     members = [
         {
             "since": record.pop("since"),

@@ -24,6 +24,7 @@ def require_adoptable(state: Path, *, is_service: bool) -> None:
         if is_service:
             stop = "sudo systemctl stop nodegate nodegate-haproxy"
         raise Unsafe(
-            f"the running HAProxy belongs to a nodegate older than {PRECEDING_RELEASE}, and {__version__} cannot take it "
-            f"over. It keeps serving, and nothing has changed. Stop the gateway, and then start it again:\n  {stop}"
+            f"the running HAProxy belongs to a nodegate older than {PRECEDING_RELEASE}, and {__version__} cannot "
+            "take it over. It keeps serving, and nothing has changed. Stop the gateway, and then start it again:\n"
+            f"  {stop}"
         )
