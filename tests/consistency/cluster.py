@@ -1,9 +1,9 @@
-"""Three gateways as one target. Each request and each WebSocket goes to a random one of those that are ready."""
+"""Three gateways on one Consul agent as one target. Each request and each WebSocket goes to a random one of those that
+are ready."""
 
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import signal
 from collections.abc import AsyncIterator, Sequence
@@ -24,6 +24,7 @@ from nodegate.haproxy.config.firewall.sharing import HOMES, gateway_number
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from released.sources import last_release, program_of
 from support import free_port, until
+from support.cluster.consul import ConsulAgent, Ports
 from support.cluster.haproxy_peers import reachable_homes, show_peers, until_learned
 from support.gateway import run as run_command
 
@@ -31,25 +32,23 @@ GATEWAYS = 3
 
 
 class _Member(Nodegate):
-    """Has the settings of the guide, but with the registry that needs no server. `exchanges` are those of all members."""
+    """Has the settings of the guide. `consul` is the address of the registry."""
 
-    def __init__(self, run: Run, number: int, exchanges: Sequence[str], executable: str | None) -> None:
+    def __init__(self, run: Run, number: int, consul: str, executable: str | None) -> None:
         super().__init__(run, executable)
         self.is_ready = True
         self._name = f"gateway-{number}"
         self._tables = f"""
 [registry]
-url = {json.dumps([f"gateways://{each}" for each in exchanges])}
+url = "consul://{consul}"
 [cluster]
 name = "{self._name}"
-exchange = "{exchanges[number]}"
+exchange = "127.0.0.1:{free_port()}"
 peers = "127.0.0.1:{free_port()}"
-secret_file = "secret"
 """
 
     def _write_settings(self) -> None:
         super()._write_settings()
-        (self._home / "secret").write_text("the secret of this cluster\n")
         with (self._home / "nodegate.toml").open("a") as file:
             file.write(self._tables)
 
@@ -96,8 +95,9 @@ secret_file = "secret"
 class Cluster(Target):
     def __init__(self, run: Run, executable: str | None = None) -> None:
         super().__init__(run)
-        exchanges = [f"127.0.0.1:{free_port()}" for _ in range(GATEWAYS)]
-        self._members = [_Member(run, number, exchanges, executable) for number in range(GATEWAYS)]
+        self._ports = Ports.free()
+        consul = f"127.0.0.1:{self._ports.http}"
+        self._members = [_Member(run, number, consul, executable) for number in range(GATEWAYS)]
 
     @asynccontextmanager
     async def serve(self, pool: Pool) -> AsyncIterator[str]:
@@ -109,7 +109,10 @@ class Cluster(Target):
             return await send(request)
 
         async with AsyncExitStack() as stack:
-            # None is ready before all have started.
+            consul = ConsulAgent(ports=self._ports)
+            stack.callback(consul.stop)
+            await asyncio.to_thread(consul.start)
+            # Together, because each of the first gateways of a cluster waits for `cluster.join_wait`.
             urls = await asyncio.gather(
                 *(stack.enter_async_context(each.serve(pool)) for each in self._members)
             )
@@ -140,7 +143,6 @@ class RollingUpgrade(Cluster):
 
     def __init__(self, run: Run, executable: str | None = None) -> None:
         super().__init__(run, executable or str(program_of(last_release())))
-        run.has_last_release = True
         self._outdated = list(self._members)
         self._lock = asyncio.Lock()
 

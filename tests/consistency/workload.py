@@ -52,8 +52,6 @@ class Run:
     ) -> None:
         self.seed = seed
         self.is_http_only = is_http_only
-        self.has_last_release = False
-        """Set by a target that runs 0.8.0. That release gets a pruned index wrong, and writes that need a new block."""
         self.truth = Truth()
         self.operations = 0
         """How many the clients have begun."""

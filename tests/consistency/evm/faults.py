@@ -237,7 +237,7 @@ async def _pruned_node(network: Network, random: Random) -> AsyncIterator[None]:
     """One node lacks old blocks. Another has them, but does not find their transactions by hash."""
     without_blocks = _some(network, random, 1)
     others = [node for node in network.nodes if node not in without_blocks]
-    without_index = [] if network.run.has_last_release else random.sample(others, len(without_blocks))
+    without_index = random.sample(others, len(without_blocks))
     async with (
         _behaving(without_blocks, first_block=RETAINED_FROM),
         _behaving(without_index, first_indexed=OLD_BLOCKS.stop),

@@ -44,7 +44,7 @@ class EvmWorkload(Workload):
         for client in self._clients:
             client.marks_its_node = True
             client.on_failure = self._record_able_nodes
-            if isinstance(client, Sender) and not self.run.has_last_release:
+            if isinstance(client, Sender):
                 client.funding = self.network.chain.funding
         return [client.work(url) for client in self._clients]
 
