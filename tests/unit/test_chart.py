@@ -102,7 +102,6 @@ def test_the_charts_rendered_settings_are_valid(values: tuple[str, ...], tmp_pat
     assert "0 chart(s) failed" in helm("lint", "--strict", str(CHART), *values).stdout
     settings = settings_of(rendered(*values), tmp_path)
     assert settings.registry.kubernetes == ("default", "gw-nodegate")
-    assert settings.registry.former_gateways == ("gw-nodegate-gateways.default.svc:14269",)
     assert settings.cluster.lease == "default/gw-nodegate"
     assert [source.url for source in settings.sources] == ["kubernetes://default"]
     assert len(make_sources(settings)) == 1
@@ -256,24 +255,9 @@ def test_the_chart_works_as_a_subchart(tmp_path: Path) -> None:
 
 
 @needs_helm
-def test_an_upgrade_that_reuses_the_values_of_0_3_0_gets_the_new_defaults(tmp_path: Path) -> None:
-    """With --reuse-values, Helm puts the old release's values in the place of values.yaml."""
-    surface = set((CHART.parents[1] / "tests/released/0.3.0/surface.txt").read_text().splitlines())
-    values = yaml.safe_load((CHART / "values.yaml").read_text())
-    old = {key: value for key, value in values.items() if f"chart value {key}" in surface}
-    for table in ("image", "service"):
-        old[table] = {
-            key: value for key, value in old[table].items() if f"chart value {table} {key}" in surface
-        }
-    chart = shutil.copytree(CHART, tmp_path / "nodegate")
-    (chart / "values.yaml").write_text(json.dumps(old))
-    for options in (
-        [],
-        set_values(
-            "tls.secretName=a", "cache.url=redis://a", "serviceAccount.name=a", "service.type=NodePort"
-        ),
-    ):
-        assert rendered(*options, chart=chart) == rendered(*options)
+def test_the_removed_registry_is_refused_with_the_upgrade_step() -> None:
+    said = helm("template", "gw", str(CHART), "--set", "registry=gateways://gw:14269")
+    assert (said.returncode, "nodegate registry move" in said.stderr) == (1, True)
 
 
 @needs_helm

@@ -1,13 +1,15 @@
-{{/* The registry's variables for the gateways. By default it is in the Kubernetes API, and takes over the state of 0.3.0's
-gateways://. That setting is always there, because `helm template` cannot tell an upgrade from an installation. */}}
-{{- define "nodegate.registryEnv" -}}
-{{- $name := include "nodegate.name" . -}}
-- name: NODEGATE_REGISTRY__URL
-  value: {{ .Values.registry | default (printf "kubernetes://%s/%s" .Release.Namespace $name) | quote }}
-{{- if not .Values.registry }}
-- name: NODEGATE_REGISTRY__MIGRATE_FROM
-  value: {{ printf "gateways://%s-gateways.%s.svc:14269" $name .Release.Namespace | quote }}
+{{/* The registry's URL. By default the registry is in the Kubernetes API. */}}
+{{- define "nodegate.registryUrl" -}}
+{{- $name := include "nodegate.name" . }}
+{{- $url := .Values.registry | default (printf "kubernetes://%s/%s" .Release.Namespace $name) }}
+{{- /* Pods that still run on gateways:// may have no volume, so replacing them would lose their state. */}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $isReplicated := regexMatch `"NODEGATE_REGISTRY__URL","value":"gateways:` (toJson (dig "spec" dict $live)) }}
+{{- $isMoved := or .Values.registry (lookup "v1" "Secret" .Release.Namespace (printf "%s.cluster" $name)) }}
+{{- if or (hasPrefix "gateways:" $url) (and $isReplicated (not $isMoved)) }}
+{{- fail "registry: gateways:// was removed. Upgrade to chart 0.9.0 with an empty `registry` first, which moves the state to Kubernetes. Or run `nodegate registry move URL` in a pod, and set `registry` to that URL" }}
 {{- end }}
+{{- $url }}
 {{- end }}
 
 {{/* The Role's rules for the leader's Lease and for the default registry. They must match `role_rules` in layout.py. */}}

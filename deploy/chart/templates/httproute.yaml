@@ -1,4 +1,3 @@
-{{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
 {{- with .Values.httpRoute }}
 {{- if .enabled }}

@@ -1,4 +1,3 @@
-{{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
 {{- $account := include "nodegate.serviceAccountName" . }}
 {{- if .Values.rbac.create }}

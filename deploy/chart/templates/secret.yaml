@@ -1,4 +1,3 @@
-{{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
 {{- $live := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- $annotations := dig "metadata" "annotations" dict $live }}

@@ -1,4 +1,3 @@
-{{- include "nodegate.defaults" . }}
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount

@@ -1,4 +1,3 @@
-{{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
 apiVersion: v1
 kind: Service
@@ -49,7 +48,7 @@ spec:
       {{- end }}
     {{- end }}
 ---
-# Headless Service by which the gateways discover each other, including those that are not ready yet.
+# The StatefulSet's headless Service. It includes the gateways that are not ready yet, so that they can be inspected.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,3 @@
-{{- include "nodegate.defaults" . }}
 {{- $name := include "nodegate.name" . }}
 {{- $secretEnv := include "nodegate.secretEnv" . }}
 {{- /* IPv6 is opened only where it is needed, because a pod's IPv6 address may be public. */}}
@@ -80,7 +79,7 @@ spec:
             - {name: NODEGATE_CLUSTER__EXCHANGE, value: "*:14269"}
             - {name: NODEGATE_CLUSTER__SECRET_FILE, value: /etc/nodegate-secret/cluster}
             - {name: NODEGATE_CLUSTER__LEASE, value: {{ .Release.Namespace }}/{{ $name }}}
-            {{- include "nodegate.registryEnv" . | nindent 12 }}
+            - {name: NODEGATE_REGISTRY__URL, value: {{ include "nodegate.registryUrl" . | quote }}}
             {{- with .Values.nodes.kind }}
             - {name: NODEGATE_POOLS__{{ $.Values.nodes.pool }}__KIND, value: {{ . | quote }}}
             {{- end }}
