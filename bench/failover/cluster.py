@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from bench.failover import bans as blocks
 from bench.harness.consulscene import BODY, Pollers, register, scene
 from bench.harness.figures import Figure, Outcome
 from bench.harness.node import Node, address
@@ -283,10 +282,6 @@ MEASUREMENTS = (
     ),
     Measurement(what="registration on several gateways", timeout=60.0, run=_registration),
     Measurement(what="a node is killed", timeout=45.0, run=_death),
-    *(
-        Measurement(what="a node blocks a client", timeout=60.0, run=partial(blocks.measure, peers=peers))
-        for peers in (True, False)
-    ),
     Measurement(what=f"{BULK_SERVICES:,} services", timeout=150.0, run=_bulk),
     Measurement(what=f"{pods.PODS:,} pods", timeout=300.0, run=pods.run),
 )

@@ -11,7 +11,7 @@ from typing import Any
 
 import aiohttp
 
-from bench.harness.environment import free_port, scratch
+from bench.harness.environment import scratch
 from bench.harness.rig import TRUSTING_POLICY, Daemon, until
 from bench.harness.testbed import ConsulAgent
 from nodegate.tools.lab.remote import LabProcess
@@ -48,14 +48,9 @@ affinity = false
 
 @asynccontextmanager
 async def scene(
-    nodes: int,
-    gateways: int = 1,
-    interval: float = 2.0,
-    settings: str = SETTINGS,
-    policy: str = TRUSTING_POLICY,
+    nodes: int, gateways: int = 1, interval: float = 2.0
 ) -> AsyncIterator[tuple[ConsulAgent, list[LabProcess], list[Daemon]]]:
-    """Start an agent, lab nodes and gateways, with no node registered yet. {peers} and {blocks} in `settings` are
-    replaced by free ports."""
+    """Start an agent, lab nodes and gateways, with no node registered yet."""
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(scratch()))
         consul = stack.enter_context(ConsulAgent())
@@ -68,8 +63,8 @@ async def scene(
             directory = folder / f"g{number}"
             policies = directory / "s" / "policies"
             policies.mkdir(parents=True, mode=0o700)
-            (policies / "iri.toml").write_text(policy)
-            text = settings.format(url=consul.url, interval=interval, peers=free_port(), blocks=free_port())
+            (policies / "iri.toml").write_text(TRUSTING_POLICY)
+            text = SETTINGS.format(url=consul.url, interval=interval)
             daemons.append(await stack.enter_async_context(Daemon(directory, text)))
         yield consul, labs, daemons
 

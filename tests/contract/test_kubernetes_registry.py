@@ -23,23 +23,19 @@ from nodegate.core.api_keys import KeyRecord, KeySettings, day_of
 from nodegate.gateway.api_keys import shared_usage
 from nodegate.gateway.api_keys import store as api_keys
 from nodegate.gateway.api_keys.usage import UsageStore
-from nodegate.gateway.cluster import lease_membership, migration, records
+from nodegate.gateway.cluster import lease_membership, records
 from nodegate.gateway.cluster.exchange import shared_secret
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.lease_membership import LeaseMembership
-from nodegate.gateway.cluster.link import Link
 from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.cluster.membership import KnownGateways
-from nodegate.gateway.cluster.migration import Migration
-from nodegate.gateway.cluster.replication import Replication
 from nodegate.gateway.daemon.clock import SteadyClock, SystemClock
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
 from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.kubernetes.shard import DATA_KEY
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from nodegate.nodes.sources.registry import SourcedRegistry
-from support import TEST_TIMEOUT, free_port, running, until
+from support import TEST_TIMEOUT, running, until
 from support.cluster.kubernetes import NAMESPACE, ApiServer
 
 
@@ -384,69 +380,3 @@ async def test_one_gateway_becomes_the_leader(store: KubernetesStore) -> None:
     async with running(*(lease.follow() for lease in leases)):
         await until(lambda: leases[0].holder and leases[0].holder == leases[1].holder)
     assert [lease.fault for lease in leases] == [None, None]
-
-
-# ---- migration -----------------------------------------------------------------------------------------
-
-
-async def migrating(store: KubernetesStore, name: str, port: int, seed: int, *, node: str = "") -> Migration:
-    """A gateway at `port` whose DNS name lists only the port `seed`. With `node`, its replica has that key."""
-
-    async def secret() -> bytes:
-        return b"secret"
-
-    clock = SteadyClock()
-    leases = membership(store, name, port=port)
-    replica = ReplicatedKeys(store.folder / f"{name}.db", clock)
-    if node:
-        await replica.put(node, b"record")
-    known = KnownGateways(
-        store.folder / name, me=name, forget_after=Seconds(60), clock=clock, changed=lambda: None
-    )
-    replication = Replication(
-        replica,
-        Link(f"127.0.0.1:{port}", secret),
-        seeds=[f"127.0.0.1:{seed}"],
-        exchange=f"127.0.0.1:{port}",
-        describe=leases.describe,
-        health=leases.health,
-        gateways=known,
-        clock=clock,
-    )
-    return Migration(leases, replication, clock)
-
-
-async def test_a_gateway_without_state_waits_for_unreachable_old_gateways_only(
-    store: KubernetesStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(migration, "START_TIMEOUT", 0.0)
-    own = free_port()
-    unreachable = free_port()
-    upgraded = await migrating(store, "a", own, unreachable)
-    with pytest.raises(Unavailable, match=f"cannot get the cluster's state from 127.0.0.1:{unreachable}"):
-        await upgraded.start()
-    installed = await migrating(store, "b", own, own)
-    await installed.start()
-    for each in (upgraded, installed):
-        await each.replication.keys.close()
-
-
-async def test_after_the_migration_an_old_volume_is_ignored(
-    store: KubernetesStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(migration, "SETTLE_TIME", 0.0)
-    port = free_port()
-    keys = store.keys()
-    first = await migrating(store, "a", port, port, node="nodegate/nodes/kept")
-    await first.start()
-
-    async def is_done() -> bool:
-        await keys.refresh(["cluster"])
-        return keys.shards["cluster"].contents.migration == "done"
-
-    async with running(first.follow()):
-        await until(is_done)
-    late = await migrating(store, "b", free_port(), port, node="nodegate/nodes/removed-long-ago")
-    await late.start()
-    await late.replication.keys.close()
-    assert list((await keys.below("nodegate/")).entries) == ["nodegate/nodes/kept"]

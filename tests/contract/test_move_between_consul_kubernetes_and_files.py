@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,8 +21,8 @@ from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.registry_move import Contents, changes_for, move
 from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.haproxy.runtime.tables import Ban
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from support.cluster.consul import ConsulAgent
 from support.cluster.kubernetes import ApiServer
 from support.gateway import run
@@ -37,13 +38,19 @@ def on(registry: RegistrySettings | str) -> Settings:
 
 
 @pytest.fixture
+def consul() -> Iterator[ConsulAgent]:
+    with ConsulAgent() as agent:
+        yield agent
+
+
+@pytest.fixture
 async def single(tmp_path: Path) -> StateDir:
     """The directory of a single gateway with one of everything, and the drain of a node in nodegate.toml."""
     directory = StateDir(tmp_path / "single")
     directory.policies.mkdir(parents=True)
     (directory.policies / "iri.toml").write_text('kind = "iri"\n# grüezi\n')
     registry = SqliteRegistry(directory.registry, CLOCK)
-    keys = ReplicatedKeys(directory.path / "api-keys.db", CLOCK)
+    keys = SqliteKeys(directory.path / "api-keys.db", CLOCK)
     await registry.put_all([a_node(), replace(a_node("n2"), intent=Intent.DRAIN, source=Source.FILE)])
     await keys.put("nodegate/api-keys/one", b"{}")
     await registry.close()
@@ -60,12 +67,10 @@ async def test_all_state_survives_a_trip_through_every_registry(single: StateDir
     with ConsulAgent() as consul, ApiServer() as server:
         embedded = on("sqlite")
         kubernetes = on(server.cluster().settings)
-        replicated = on("gateways://gw:14269")
         first = await move(embedded, on(consul.url), single, CLOCK, overwrite=False, dry_run=False)
         for source, target in [
             (on(consul.url), kubernetes),
-            (kubernetes, replicated),
-            (replicated, embedded),
+            (kubernetes, embedded),
         ] * 2:
             await move(source, target, other, CLOCK, overwrite=False, dry_run=False)
         last = await move(embedded, kubernetes, other, CLOCK, overwrite=False, dry_run=True)
@@ -75,18 +80,20 @@ async def test_all_state_survives_a_trip_through_every_registry(single: StateDir
     assert (other.path / "bans.json").read_text() == (single.path / "bans.json").read_text()
 
 
-async def test_other_state_in_the_target_is_only_replaced_on_request(single: StateDir) -> None:
+async def test_other_state_in_the_target_is_only_replaced_on_request(
+    single: StateDir, consul: ConsulAgent
+) -> None:
     async def copy(source: str, target: str, *, overwrite: bool = False, dry_run: bool = False) -> Contents:
         return await move(on(source), on(target), single, CLOCK, overwrite=overwrite, dry_run=dry_run)
 
-    await copy("sqlite", "gateways://gw:14269")
+    await copy("sqlite", consul.url)
     (single.policies / "iri.toml").unlink()
     with pytest.raises(Conflict, match="the policy of iri"):
-        await copy("sqlite", "gateways://gw:14269")
+        await copy("sqlite", consul.url)
     with single.locked(), pytest.raises(Conflict, match="already runs"):
-        await copy("sqlite", "gateways://gw:14269", overwrite=True)
-    await copy("sqlite", "gateways://gw:14269", overwrite=True)
-    moved = await copy("gateways://gw:14269", "sqlite", dry_run=True)
+        await copy(consul.url, "sqlite", overwrite=True)
+    await copy("sqlite", consul.url, overwrite=True)
+    moved = await copy(consul.url, "sqlite", dry_run=True)
     assert moved.counts(CLOCK.now()) == COUNTS | {"policies": 0}
 
 
@@ -122,9 +129,11 @@ def test_a_move_lifts_only_the_bans_that_the_source_has_lifted(lifted_until: flo
     assert changes_for(source, target).values == ({} if stays else source.values)
 
 
-async def test_the_command_counts_what_it_copies_and_refuses_a_bad_target(single: StateDir) -> None:
-    result = await run("registry", "move", "gateways://gw:14269", "--state", str(single.path), "--json")
+async def test_the_command_counts_what_it_copies_and_refuses_a_bad_target(
+    single: StateDir, consul: ConsulAgent
+) -> None:
+    result = await run("registry", "move", consul.url, "--state", str(single.path), "--json")
     assert result.json == COUNTS | {"services_left": 0, "dry_run": False}
-    for target in ("sqlite", "etcd://somewhere"):
+    for target in ("sqlite", "etcd://somewhere", "gateways://gw:14269"):
         result = await run("registry", "move", target, "--state", str(single.path))
         assert (result.code, "TARGET" in result.err) == (3, True), result

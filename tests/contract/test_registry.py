@@ -16,7 +16,6 @@ from nodegate.common.ports import Registry
 from nodegate.nodes.registry.embedded import registry as file
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
 from support import TEST_TIMEOUT
 
@@ -73,20 +72,6 @@ class RecoverableStore(SqliteStore):
         return registry
 
 
-class ReplicatedStore(SqliteStore):
-    """One gateway's copy, which several of its parts use."""
-
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
-        self.keys = ReplicatedKeys(self.path, FixedClock())
-
-    def open(self) -> Registry:
-        return ReplicatedRegistry(self.keys, FixedClock())
-
-    async def close(self) -> None:
-        await self.keys.close()
-
-
 class DeclaredStore(SqliteStore):
     def open(self) -> Registry:
         declared = [a_node("declared-1", source=Source.FILE), a_node("declared-2", source=Source.FILE)]
@@ -111,14 +96,6 @@ class TestRecoverable(RegistryContract):
     @pytest.fixture
     async def store(self, tmp_path: Path) -> AsyncIterator[Store]:
         store = RecoverableStore(tmp_path)
-        yield store
-        await store.close()
-
-
-class TestReplicated(RegistryContract):
-    @pytest.fixture
-    async def store(self, tmp_path: Path) -> AsyncIterator[Store]:
-        store = ReplicatedStore(tmp_path)
         yield store
         await store.close()
 

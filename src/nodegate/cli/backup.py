@@ -209,7 +209,10 @@ def _trusted_again(saved: Path, config: Path | None, directory: StateDir) -> lis
             config = Path(recorded)
         if config is None or not saved.exists():
             return []
-        before, now = (_distrusted(load_settings(each, {}, try_files=False)) for each in (saved, config))
+        before, now = (
+            _distrusted(load_settings(each, {}, try_files=False, allow_removed=True))
+            for each in (saved, config)
+        )
     except NodegateError:
         # Skip the warning if either configuration file is invalid: that must not stop the restore.
         return []
@@ -237,7 +240,7 @@ def _instant_of(text: str) -> Instant:
 
 
 def _registry_of(config: Path | None) -> RegistrySettings:
-    return load_settings(config, os.environ, try_files=False).registry
+    return load_settings(config, os.environ, try_files=False, allow_removed=True).registry
 
 
 def _store_name(registry: RegistrySettings) -> str:

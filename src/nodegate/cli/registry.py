@@ -41,10 +41,7 @@ def restore(*, options: JsonOptions) -> None:
 
 @registry.command("confirm")
 def confirm(*, options: JsonOptions) -> None:
-    """Accept the registry's current contents, and remove the nodes that it has lost.
-
-    With gateways://, this starts a new cluster without waiting for its other gateways, and dismisses lost changes.
-    """
+    """Accept the registry's current contents, and remove the nodes that it has lost."""
     _settle(options, "confirm", "let go")
 
 
@@ -69,6 +66,14 @@ def move(
             help="URL of the new registry (`registry.url`), or a configuration file that has it.",
         ),
     ],
+    source: Annotated[
+        str | None,
+        Option(
+            "--from",
+            metavar="SOURCE",
+            help="The old registry, given like TARGET (default: the gateway's). `gateways://` is the state directory's copy of that removed registry.",
+        ),
+    ] = None,
     replace: Annotated[
         bool,
         Option("--replace", help="Overwrite and delete nodes, policies, API keys and plans in the target."),
@@ -86,10 +91,10 @@ def move(
     """
     directory = StateDir(state or default_state_dir(os.environ))
     directory.check_access()
-    if config is None and (recorded := read_token(directory.config)):
-        config = Path(recorded)
-    old = load_settings(config, os.environ, try_files=False)
-    new = _target(target)
+    old = _own_settings(config, directory) if source is None else _settings_of(source, "--from")
+    new = _settings_of(target, "TARGET")
+    if new.registry.is_replicated:
+        raise BadDocument.at("TARGET", "gateways:// was removed; name Consul, Kubernetes or sqlite")
     if _identity(old.registry) == _identity(new.registry):
         raise BadDocument.at(
             "TARGET", "is already this gateway's registry; name the old settings with --config"
@@ -122,19 +127,25 @@ def move(
         output.note("now change [registry] in nodegate.toml, and restart each gateway")
 
 
-def _target(text: str) -> Settings:
+def _own_settings(config: Path | None, directory: StateDir) -> Settings:
+    if config is None and (recorded := read_token(directory.config)):
+        config = Path(recorded)
+    return load_settings(config, os.environ, try_files=False, allow_removed=True)
+
+
+def _settings_of(text: str, argument: str) -> Settings:
+    """The settings with the registry that `text`, the value of this `argument`, names by its URL or by a file."""
     if "://" not in text and text != "sqlite":
-        return load_settings(Path(text), {}, try_files=False)
+        return load_settings(Path(text), {}, try_files=False, allow_removed=True)
     try:
         return Settings().model_copy(update={"registry": RegistrySettings.model_validate({"url": text})})
     except ValidationError as error:
-        raise BadDocument.at("TARGET", error.errors()[0]["msg"].removeprefix("Value error, ")) from error
+        raise BadDocument.at(argument, error.errors()[0]["msg"].removeprefix("Value error, ")) from error
 
 
 def _identity(settings: RegistrySettings) -> object:
-    """A value that is equal for settings that name the same registry. All `gateways://` URLs are equal, because they
-    use the same file in the state directory."""
-    return bool(settings.gateways) or (settings.url, settings.datacenter, settings.kubeconfig)
+    """A value that is equal for settings that name the same registry."""
+    return settings.url, settings.datacenter, settings.kubeconfig
 
 
 def _settle(options: JsonOptions, route: str, action: str) -> None:

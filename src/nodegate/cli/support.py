@@ -115,7 +115,7 @@ def _declared_secrets(settings: Path | None) -> tuple[str, ...]:
     """The secret values in the configuration file `settings`. Empty if the file cannot be loaded; secrets are then
     still redacted by the names of their settings."""
     try:
-        loaded = load_settings(settings, os.environ)
+        loaded = load_settings(settings, os.environ, allow_removed=True)
         keys = [node.key for node in loaded.nodes if node.key is not None]
         return (
             *redaction.declared_secrets(loaded),

@@ -124,10 +124,16 @@ def up(
             "then `nodegate up -c nodegate.toml`"
         )
     nodes = [each.text for each in found]
+    directory = state or default_state_dir(os.environ)
 
     def read() -> Settings:
         given = settings_for(
-            config, os.environ, nodes=nodes, sources=source or [], listen=listen or [], admin=admin
+            config,
+            _environ_for(directory),
+            nodes=nodes,
+            sources=source or [],
+            listen=listen or [],
+            admin=admin,
         )
         return fit_listeners(given, own_families(), ipv6_fallback=ipv6_fallback)
 
@@ -139,7 +145,6 @@ def up(
     if file and file.is_file():  # a pipe can be read only once
         reloadable = ConfigSource(file, read)
     configure_logging(as_json=log_json, level=logging.DEBUG if verbose else logging.INFO)
-    directory = state or default_state_dir(os.environ)
     require_adoptable(directory, is_service=not settings.gateway.start_haproxy)
     restart_command = []
     if reloadable or not file:
@@ -168,6 +173,11 @@ def up(
         raise
 
 
+def _environ_for(directory: Path) -> dict[str, str]:
+    """The environment for loading the settings of the gateway in `directory`, so that errors can name that directory."""
+    return {**os.environ, "NODEGATE_STATE": str(directory.absolute())}
+
+
 def _up_command(options: Mapping[str, Sequence[object]], flags: Mapping[str, bool]) -> list[str]:
     """The command line of `nodegate up`, without the options whose value is None."""
     command = [sys.executable, "-P", "-m", "nodegate", "up"]  # -P: import nothing from the working directory
@@ -189,9 +199,10 @@ def haproxy(config: ConfigFile = None, state: State = None) -> None:
     from nodegate.common.settings.listeners import fit_listeners
     from nodegate.haproxy.runtime.driver import HaproxyDriver
 
-    settings = fit_listeners(settings_for(config, os.environ), own_families())
+    directory = state or default_state_dir(os.environ)
+    settings = fit_listeners(settings_for(config, _environ_for(directory)), own_families())
     unblock_output()  # HAProxy's request threads write warnings, and must not block
-    HaproxyDriver(settings, state or default_state_dir(os.environ)).become()
+    HaproxyDriver(settings, directory).become()
 
 
 def down(state: State = None) -> None:

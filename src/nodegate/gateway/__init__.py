@@ -1,1 +1,1 @@
-"""The running gateway: the daemon, clustering, the remote firewall, and the wiring that connects them."""
+"""The running gateway: the daemon, clustering, and the wiring that connects them."""

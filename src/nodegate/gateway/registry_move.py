@@ -1,26 +1,29 @@
 """Copies nodes, policies, bans, API keys and their plans from one registry to another, of any type. The source is not
-changed."""
+changed, and may also be a gateway's stored copy of the removed registry `gateways://`."""
 
 from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import unquote
 
-from nodegate.common.errors import Conflict, Malformed, NotFound, Unavailable
+from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unavailable
+from nodegate.common.memo import Memo
 from nodegate.common.model import Instant, Node, Source
 from nodegate.common.ports import Clock, KeyValues, Registry
-from nodegate.common.settings import Settings
+from nodegate.common.settings import RegistrySettings, Settings
+from nodegate.common.settings.registry import REPLICATED
+from nodegate.common.settings.removed import move_command
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.gateway.api_keys import formats, notices, shared_usage
 from nodegate.gateway.backup.third_parties import suspended_owners
+from nodegate.gateway.cluster import first_sync
 from nodegate.gateway.cluster.bans import ROUNDING, ban_key
-from nodegate.gateway.cluster.first_sync import FirstSync
-from nodegate.gateway.cluster.lost_changes import subject_of
+from nodegate.gateway.cluster.membership import MEMBERS_FILE
 from nodegate.gateway.cluster.records import (
     ALERTS,
     BANS,
@@ -32,20 +35,24 @@ from nodegate.gateway.cluster.records import (
     PolicyRecord,
     read_record,
     record_json,
+    subject_of,
 )
 from nodegate.gateway.daemon import policy_history, suspensions
 from nodegate.gateway.daemon.state import StateDir
+from nodegate.gateway.validators import sharing as validators
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.haproxy.runtime.tables import Ban
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.make import REPLICATED_FILE, make_registry
 from nodegate.nodes.registry.records.distrust import keep_distrust
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
+from nodegate.nodes.registry.records.node import read_records
+from nodegate.nodes.registry.recovery.store import NODES_PREFIX
 
 _COMPARED = (POLICIES, formats.PREFIX, formats.PLANS_PREFIX)
 """The key prefixes for which a move makes the target registry match the source exactly, by overwriting and deleting
@@ -59,6 +66,7 @@ _ADDED = (
     CHAINS,
     ALERTS,
     suspensions.PREFIX,
+    validators.PREFIX,
 )
 """The key prefixes of records that gateways write by themselves, such as usage and alerts. A move copies such a record
 only if the target registry lacks it."""
@@ -143,7 +151,7 @@ def changes_for(source: Contents, target: Contents) -> Changes:
         if key.startswith(_COMPARED) and _meaning(key, new) != _meaning(key, old):
             values[key] = new
             if _meaning(key, old) is not None:
-                conflicts.append(subject_of(key) or key)
+                conflicts.append(subject_of(key))
         elif new is not None and (old is None or (key.startswith(BANS) and new != old)):
             values[key] = new
     return Changes(nodes=tuple(nodes), removed=removed, values=values, conflicts=tuple(conflicts))
@@ -176,19 +184,20 @@ async def move(
     Raises Conflict, without writing, if the target has different state and `overwrite` is not set. After any other
     error, the move can be repeated."""
     if not _is_external(source):
-        file = directory.path / REPLICATED_FILE if source.registry.gateways else directory.registry
+        file = directory.path / REPLICATED_FILE if source.registry.is_replicated else directory.registry
         if not file.exists():
             raise NotFound(f"there is no {file}: name the gateway's --state and --config")
-        if source.registry.gateways and not FirstSync(directory.path, source.registry).done:
-            raise Unavailable("this gateway has never had the cluster's state: move it from another one")
     async with AsyncExitStack() as stack:
         if not _is_external(target) and not dry_run:
             directory.prepare()
             stack.enter_context(directory.locked())
-        old, new = [
-            await stack.enter_async_context(_opened(each, directory, clock)) for each in (source, target)
-        ]
-        contents = await old.read()
+        if source.registry.is_replicated:
+            contents = await _read_replicated(directory, clock)
+        else:
+            contents = await (await stack.enter_async_context(_opened(source, directory, clock))).read()
+        if target.registry.kubernetes:
+            contents = _fitting_kubernetes(contents)
+        new = await stack.enter_async_context(_opened(target, directory, clock))
         present = await new.read()
         contents = _keeping_distrust(contents, present)
         changes = changes_for(contents, present)
@@ -200,9 +209,71 @@ async def move(
             )
         if not dry_run:
             await new.write(changes)
-            if target.registry.gateways:
-                await FirstSync(directory.path, target.registry).finish()
         return contents
+
+
+def _fitting_kubernetes(contents: Contents) -> Contents:
+    """The `contents` without validators' registrations if those exceed their space in Kubernetes. Each gateway has them
+    in its own files too, and shares those that fit."""
+    others = {key: value for key, value in contents.values.items() if not key.startswith(validators.PREFIX)}
+    size = sum(len(value) for key, value in contents.values.items() if key not in others)
+    return contents if size <= validators.MAX_KUBERNETES_BYTES else replace(contents, values=others)
+
+
+async def require_moved(settings: Settings, directory: StateDir, clock: Clock) -> None:
+    """Raise Refused if the gateway has last run on `gateways://`, and the registry in `settings` has nothing of that
+    state. Raises Unavailable if that registry cannot be read."""
+    # Only a member of a cluster records that it uses another registry now, and so is checked only once.
+    is_checked = settings.cluster.enabled if _is_external(settings) else not directory.registry.exists()
+    if not is_checked or not _has_replicated_state(directory):
+        return
+    missing = _subjects(await _read_replicated(directory, clock))
+    if missing and _is_external(settings):
+        async with _opened(settings, directory, clock) as store:
+            if missing & _subjects(await store.read()):
+                return
+    if missing:
+        raise Refused(
+            f"this gateway has last run on gateways://, and its new registry lacks that state, such as {min(missing)}: "
+            f"run `{move_command(settings.registry.url[0], str(directory.path))}`, "
+            f"or delete {directory.path / REPLICATED_FILE} to start without it"
+        )
+
+
+def _subjects(contents: Contents) -> set[str]:
+    """The names of the nodes, policies, API keys and plans."""
+    keys = (key for key in contents.values if key.startswith(_COMPARED))
+    return {*map(subject_of, keys), *(f"node {name}" for name in contents.nodes)}
+
+
+def _has_replicated_state(directory: StateDir) -> bool:
+    """Whether `gateways://` is the last registry from which the gateway has received its cluster's state."""
+    return first_sync.FirstSync(directory.path, RegistrySettings(url=(REPLICATED,))).done
+
+
+async def _read_replicated(directory: StateDir, clock: Clock) -> Contents:
+    """Read the gateway's stored copy of `gateways://`. Raises Unavailable if it is damaged, incomplete or outdated, and
+    Malformed for an invalid node."""
+    is_member = any((directory.path / name).exists() for name in (first_sync.FILE, MEMBERS_FILE))
+    if is_member and not _has_replicated_state(directory):
+        raise Unavailable(
+            "this gateway has never had the cluster's state, or has used another registry since: move it from another one"
+        )
+    async with _database(directory.path / REPLICATED_FILE, clock) as keys:
+        records = await _values(keys, NODES_PREFIX)
+        values = await _values(keys, *_PREFIXES)
+    if not is_member:  # with `cluster.enabled = false`, the registry held only the nodes
+        values |= await _read_files(directory, clock)
+    nodes, faults = read_records(
+        {key.removeprefix(NODES_PREFIX): (value, 0) for key, value in records.items()}, Memo()
+    )
+    _require_valid(faults)
+    return Contents(nodes={node.id: node for node in nodes}, values=values)
+
+
+def _require_valid(faults: Iterable[str]) -> None:
+    if invalid := [fault for fault in faults if fault.startswith("record of node")]:
+        raise Malformed(f"{invalid[0]}; nothing was moved")
 
 
 def _is_external(settings: Settings) -> bool:
@@ -225,10 +296,9 @@ class _Store:
         if isinstance(self.registry, ConsulRegistry):
             # Copy the nodes as they are stored, without the effects of Consul's health checks.
             nodes = {name: self.registry.stored[name].node for name in nodes}
-        if invalid := [fault for fault in inventory.faults if fault.startswith("record of node")]:
-            raise Malformed(f"{invalid[0]}; nothing was moved")
+        _require_valid(inventory.faults)
         if self.keys is None:
-            values = await self._read_files()
+            values = await _read_files(self.directory, self.clock)
         else:
             values = await _values(self.keys, *_PREFIXES)
         return Contents(nodes=nodes, values=values, services=len(inventory.nodes) - len(nodes))
@@ -244,23 +314,8 @@ class _Store:
             await self.registry.delete(node.id, node.version)
         await self.registry.put_all(changes.nodes)
 
-    async def _read_files(self) -> dict[str, bytes]:
-        values = {}
-        now = self.clock.now()
-        for file in self.directory.policies.glob("*.toml"):
-            record = PolicyRecord(toml=read_private(file), file=file.name, at=now)
-            values[POLICIES + file.stem] = record_json(record)
-        for ban in (await self._ban_file()).bans(now):
-            if not ban.automatic:
-                values[ban_key(ban.client)] = record_json(BanRecord(until=ban.until, at=now, node=ban.node))
-        for prefix, name in _DATABASES.items():
-            if (self.directory.path / name).exists():
-                async with self._database(name) as keys:
-                    values |= await _values(keys, prefix)
-        return values
-
     async def _write_files(self, values: Mapping[str, bytes | None]) -> None:
-        bans = await self._ban_file()
+        bans = await _ban_file(self.directory)
         for key, value in values.items():
             if key.startswith(POLICIES):
                 text = read_record(PolicyRecord, key, value).toml if value else None
@@ -273,21 +328,40 @@ class _Store:
         if bans.fault is not None:
             raise Unavailable(bans.fault)
         for prefix, name in _DATABASES.items():
-            async with self._database(name) as keys:
+            async with _database(self.directory.path / name, self.clock) as keys:
                 await _write(keys, {key: value for key, value in values.items() if key.startswith(prefix)})
 
-    async def _ban_file(self) -> BanFile:
-        file = BanFile(Paths(directory=self.directory.path / "haproxy").bans)
-        await file.load()
-        return file
 
-    @asynccontextmanager
-    async def _database(self, name: str) -> AsyncIterator[KeyValues]:
-        keys = ReplicatedKeys(self.directory.path / name, self.clock)
-        try:
-            yield keys
-        finally:
-            await keys.close()
+async def _read_files(directory: StateDir, clock: Clock) -> dict[str, bytes]:
+    """What a single gateway keeps in its own files, under the keys that it has in a cluster's store."""
+    values = {}
+    now = clock.now()
+    for file in directory.policies.glob("*.toml"):
+        record = PolicyRecord(toml=read_private(file), file=file.name, at=now)
+        values[POLICIES + file.stem] = record_json(record)
+    for ban in (await _ban_file(directory)).bans(now):
+        if not ban.automatic:
+            values[ban_key(ban.client)] = record_json(BanRecord(until=ban.until, at=now, node=ban.node))
+    for prefix, name in _DATABASES.items():
+        if (directory.path / name).exists():
+            async with _database(directory.path / name, clock) as keys:
+                values |= await _values(keys, prefix)
+    return values
+
+
+async def _ban_file(directory: StateDir) -> BanFile:
+    file = BanFile(Paths(directory=directory.path / "haproxy").bans)
+    await file.load()
+    return file
+
+
+@asynccontextmanager
+async def _database(file: Path, clock: Clock) -> AsyncIterator[KeyValues]:
+    keys = SqliteKeys(file, clock)
+    try:
+        yield keys
+    finally:
+        await keys.close()
 
 
 @asynccontextmanager
@@ -295,14 +369,14 @@ async def _opened(settings: Settings, directory: StateDir, clock: Clock) -> Asyn
     # A running gateway's cache of an external registry must be neither used nor overwritten.
     with tempfile.TemporaryDirectory() as scratch:
         keys: KeyValues | None = None
-        registry: SqliteRegistry | ConsulRegistry | ReplicatedRegistry | KubernetesRegistry
+        registry: SqliteRegistry | ConsulRegistry | KubernetesRegistry
         made = make_registry(
             settings, Path(scratch) if _is_external(settings) else directory.path, clock, os.environ
         )
         if isinstance(made, ConsulRegistry):
             registry = made
             keys = ConsulKeys(made.client)
-        elif isinstance(made, ReplicatedRegistry | KubernetesRegistry):
+        elif isinstance(made, KubernetesRegistry):
             registry = made
             keys = made.keys
         else:
@@ -323,7 +397,7 @@ async def _write(keys: KeyValues, values: Mapping[str, bytes | None]) -> None:
     """Write `values` to the store; None deletes a key. Bulk writes are used where the store has them, because there may
     be 10,000 values."""
     new = {key: value for key, value in values.items() if value is not None}
-    if isinstance(keys, ReplicatedKeys):
+    if isinstance(keys, SqliteKeys):
         await keys.put_all([(key, value, None) for key, value in new.items()])
         new = {}
     elif isinstance(keys, KubernetesKeys):

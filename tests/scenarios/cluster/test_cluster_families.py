@@ -56,11 +56,9 @@ async def registry_keys(kind: str, net: DualStack) -> str:
     if kind == "consul":
         agent = net.stack.enter_context(ConsulAgent())
         return f'url = "consul://{SERVICES}:{await net.publish(agent.url)}"'
-    if kind == "kubernetes":
-        cluster = net.stack.enter_context(ApiServer()).cluster()
-        port = await net.publish(f"//127.0.0.1:{cluster.server.port}")
-        return f'url = "{cluster.url}"\nkubeconfig = "{cluster.kubeconfig_for(f"{SERVICES}:{port}")}"'
-    return 'url = "gateways://hosts.test:14269"'
+    cluster = net.stack.enter_context(ApiServer()).cluster()
+    port = await net.publish(f"//127.0.0.1:{cluster.server.port}")
+    return f'url = "{cluster.url}"\nkubeconfig = "{cluster.kubeconfig_for(f"{SERVICES}:{port}")}"'
 
 
 async def status_at(gateway: GatewayInHost) -> int | None:
@@ -85,8 +83,7 @@ async def until_peered(gateway: GatewayInHost) -> None:
 @pytest.mark.parametrize(
     ("kind", "mode"),
     [
-        *(("gateways", mode) for mode in Mode if mode is not Mode.IPV6_ONLY),
-        *(("consul", mode) for mode in (Mode.NO_IPV4_LOOPBACK, Mode.IPV6_SILENT, Mode.IPV4_SILENT)),
+        *(("consul", mode) for mode in Mode if mode is not Mode.IPV6_ONLY),
         *(("kubernetes", mode) for mode in (Mode.IPV6_ONLY, Mode.IPV6_SILENT)),
     ],
 )
@@ -97,8 +94,7 @@ async def test_two_gateways_share_nodes_and_bans(tmp_path: Path, kind: str, mode
         gateways = []
         for name, host in zip("ab", net.hosts, strict=True):
             toml = POOL + CLUSTER.format(registry=registry, name=name)
-            if kind != "gateways":  # those learn their addresses from the name
-                toml += f'address = "{net.address_of(host)}"\n'
+            toml += f'address = "{net.address_of(host)}"\n'
             gateways.append(await stack.enter_async_context(GatewayInHost(net, host, toml=toml)))
             (gateways[-1].home / "secret").write_text("which both have\n")
         await asyncio.gather(*(gateway.start() for gateway in gateways))

@@ -1,10 +1,9 @@
-"""Whole gateways with their registry in a real Kubernetes API server, and a rolling migration to it."""
+"""Whole gateways with their registry in a real Kubernetes API server."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
@@ -109,51 +108,3 @@ async def test_changes_are_shared_and_refused_while_the_api_server_is_down(serve
         await a.until_status(lambda status: not status["faults"], "the API server is back")
         await a.intend("n2", "serve")
         await b.until_serving("n2")
-
-
-async def test_a_rolling_migration_carries_changes_in_both_directions(server: ApiServer) -> None:
-    exchanges = {name: f"127.0.0.1:{free_port()}" for name in "ab"}
-    former = json.dumps([f"gateways://{exchange}" for exchange in exchanges.values()])
-    registry = f"{server.cluster().toml}migrate_from = {former}\n"
-
-    async with quick_lab() as lab, gateways(exchanges, f"\n[registry]\nurl = {former}\n") as (a, b):
-
-        async def migrate(gateway: Gateway, name: str, *, keeps_volume: bool) -> None:
-            if not keeps_volume:
-                shutil.rmtree(gateway.state)
-            gateway.config.write_text(settings(name, exchanges[name]) + registry)
-            await gateway.start()
-
-        for name, node in zip(("n1", "n2", "n3"), await lab.start(3), strict=True):
-            await a.api("POST", "/api/v1/nodes", {"id": name, "url": node.url, "kind": "iri"})
-        await a.intend("n2", "drain")
-        await ban(a, "192.0.2.9")
-        nodes = {"n1": "serve", "n2": "drain", "n3": "serve"}
-        expected = {
-            "nodes": nodes,
-            "policy": await apply_policy(a, 7),
-            "bans": {"192.0.2.9"},
-            "gateways": {"a", "b"},
-        }
-        await until_state(expected, a, b)
-
-        await b.interrupt()
-        await migrate(b, "b", keeps_volume=False)
-        assert (await state(b))["nodes"] == nodes
-        await until_state(expected, a, b)
-
-        await a.intend("n2", "serve")
-        await ban(b, "192.0.2.10")
-        expected |= {"policy": await apply_policy(b, 8), "bans": {"192.0.2.9", "192.0.2.10"}}
-        nodes["n2"] = "serve"
-        await until_state(expected, a, b)
-
-        await a.interrupt()  # its replica keeps n3, which must not come back
-        await b.intend("n1", "drain")
-        assert (await b.cli("nodes", "remove", "n3")).code == 0
-        expected["nodes"] = {"n1": "drain", "n2": "serve"}
-        await until_state(expected | {"gateways": {"b"}}, b)
-        await b.interrupt()
-        await migrate(a, "a", keeps_volume=True)
-        await b.start()
-        await until_state(expected, a, b)

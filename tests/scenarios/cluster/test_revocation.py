@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import signal
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -42,19 +41,16 @@ def on_consul(agent: ConsulAgent) -> str:
 
 
 @asynccontextmanager
-async def two_gateways(registry: str | None) -> AsyncIterator[list[Gateway]]:
-    """Gateways a and b, which know each other. Without the `[registry]` table, they replicate the registry."""
+async def two_gateways(registry: str) -> AsyncIterator[list[Gateway]]:
+    """Gateways a and b, which know each other. `registry` is their `[registry]` table."""
     exchanges = {name: f"127.0.0.1:{free_port()}" for name in "ab"}
-    seeds = json.dumps([f"gateways://{exchange}" for exchange in exchanges.values()])
     async with AsyncExitStack() as stack:
         gateways = []
         for name, exchange in exchanges.items():
             cluster = (
                 f'name = "{name}"\naddress = "127.0.0.1"\nexchange = "{exchange}"\nsecret_file = "secret"\n'
             )
-            toml = f'{QUICK}kind = "evm"\n\n[cluster]\n{cluster}' + (
-                registry or f"\n[registry]\nurl = {seeds}\n"
-            )
+            toml = f'{QUICK}kind = "evm"\n\n[cluster]\n{cluster}{registry}'
             toml += "\n[gateway]\nwatchdog_timeout = 3600\n"  # a stopped daemon stays stopped
             gateway = Gateway(toml=toml, start=False)
             (gateway.home / "secret").write_text("shared by all\n")
@@ -96,14 +92,13 @@ async def until_confirmed(gateway: Gateway, *command: str) -> None:
     await until(is_confirmed, what=f"{command} is confirmed")
 
 
-@pytest.mark.parametrize("registry", ["consul", "kubernetes", "gateways"])
+@pytest.mark.parametrize("registry", ["consul", "kubernetes"])
 async def test_a_restriction_is_enforced_on_every_gateway_that_its_command_does_not_name(
     registry: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    table = None
     if registry == "consul":
         table = on_consul(request.getfixturevalue("consul"))
-    elif registry == "kubernetes":
+    else:
         table = request.getfixturevalue("server").cluster().toml
     policy = tmp_path / "evm.toml"
     policy.write_text('kind = "evm"\n[client]\nkey_required = true\n')

@@ -1,11 +1,10 @@
-"""Several gateways, most of them on one real Consul: what is done on one holds on all, and nobody needs Consul to go on."""
+"""Several gateways on one real Consul: what is done on one holds on all, and nobody needs Consul to go on."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import time
-import tomllib
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -68,7 +67,7 @@ async def a_lab(count: int) -> AsyncIterator[Lab]:
 
 @asynccontextmanager
 async def gateways(
-    consul: ConsulAgent | None,
+    consul: ConsulAgent,
     names: str = "ab",
     *,
     lab: Lab | None = None,
@@ -78,27 +77,25 @@ async def gateways(
     tables: str = "",
     policy: str | None = None,
 ) -> AsyncIterator[list[Gateway]]:
-    """Gateways of one cluster, each of which knows all others. Without `consul` they keep the registry themselves. With
-    `node` that is the only one; `tables` of the settings may have a {port}."""
+    """Gateways of one cluster, each of which knows all others. With `node`, that is their only node. `tables` are
+    further settings."""
     places = [f"127.0.0.1:{free_port()}" for _ in names]
-    registry = json.dumps([f"gateways://{place}" for place in places] if consul is None else consul.url)
+    registry = json.dumps(consul.url)
     nodes = [node] if node else lab.nodes if lab else ()
     async with AsyncExitStack() as stack:
         found = []
         for name, place in zip(names, places, strict=True):
-            more = f'exchange = "{place}"\n' if exchange or consul is None else ""
-            more += 'secret_file = "secret"\n' if consul is None else ""
+            more = f'exchange = "{place}"\n' if exchange else ""
             toml = SETTINGS.format(
                 registry=registry,
                 name=name,
                 peers=free_port(),
                 more=more,
                 interval=interval,
-                tables=tables.format(port=free_port()),
+                tables=tables,
                 kind=nodes[0].kind if nodes else "iri",
             )
             gateway = Gateway(nodes, toml=toml, policy=policy, start=False)
-            (gateway.home / "secret").write_text("which all of them have\n")
             await stack.enter_async_context(gateway)
             found.append(gateway)
         await asyncio.gather(*map(start, found))
@@ -271,12 +268,13 @@ async def test_a_node_added_on_one_serves_through_all_and_an_intent_set_on_one_i
             await until_in_step(gateway, {drained: True, other: True})
 
 
-async def test_without_consul_changes_on_one_gateway_reach_all_including_one_that_was_down(
+async def test_changes_on_one_gateway_reach_all_including_one_that_was_down(
+    consul: ConsulAgent,
     tmp_path: Path,
 ) -> None:
     policy = tmp_path / "iri.toml"
     policy.write_text(f'kind = "iri"\n[methods.{UNPROBED}]\ndeny = true\n')
-    async with a_lab(2) as lab, gateways(None, "abc") as (one, two, three):
+    async with a_lab(2) as lab, gateways(consul, "abc") as (one, two, three):
         for node in lab.nodes:
             said = await one.cli("nodes", "add", node.url, "--kind", node.kind, "--id", node.id)
             assert said.code == 0, said
@@ -426,10 +424,7 @@ async def test_gateways_share_the_probing_and_notice_a_dead_node_no_later(consul
             await gateway.until_out(names[1])
 
 
-FOR_NODES = """
-[remote_firewall]
-listen = "127.0.0.1:{port}"
-
+BEHIND_A_PROXY = """
 [fabio]
 trusted_proxies = ["127.0.0.0/8"]
 """
@@ -458,30 +453,23 @@ async def rule_for(gateway: Gateway, client: str) -> str | None:
         return response.headers.get("X-Nodegate-Rule")
 
 
-async def test_whom_one_node_blocks_is_refused_by_all_gateways_until_an_operator_lets_it_in(
+async def test_a_client_behind_a_proxy_is_banned_on_all_gateways_until_an_operator_lets_it_in(
     consul: ConsulAgent,
 ) -> None:
     upstream = await DoubleNode("n1", answer=full_node).start()
     node = Node(id="n1", url=f"http://127.0.0.1:{upstream.port}", kind="rebased")
     policy = f'kind = "rebased"\n{BEHIND}'
-    async with gateways(consul, "abc", node=node, tables=FOR_NODES, policy=policy) as three:
+    async with gateways(consul, "abc", node=node, tables=BEHIND_A_PROXY, policy=policy) as three:
         for gateway in three:
             await gateway.until_serving("n1")
             assert await rule_for(gateway, "203.0.113.5") is None
-        # The node counts one hop. Whom it finds there is whom it blocks.
+        # The node sees one hop: the client.
         hops = {request.headers.get("x-forwarded-for") for request in upstream.requests}
         assert hops == {None, "203.0.113.5"}  # probes name no client
-        firewall = tomllib.loads(three[0].config.read_text())["remote_firewall"]["listen"]
-        block = {"source_address": "203.0.113.5", "destination_port": upstream.port, "ttl": 600}
-        async with (
-            aiohttp.ClientSession() as session,
-            session.post(f"http://{firewall}/block_addresses", json={"addresses": [block]}) as response,
-        ):
-            assert response.status == 201, await response.text()
+        await three[0].api("POST", "/api/v1/bans", {"client": "203.0.113.5", "seconds": 600})
         for gateway in three:
             await until(lambda g=gateway: _refuses(g, "203.0.113.5"), what="the client is refused")
             assert await rule_for(gateway, "203.0.113.6") is None
-            await until(lambda g=gateway: _names(g, "n1"), what="it knows which node wanted that")
         assert (await three[1].cli("clients", "unban", "203.0.113.5")).code == 0
         for gateway in three:
             await until(lambda g=gateway: _serves(g, "203.0.113.5"), what="the client is served again")
@@ -496,10 +484,6 @@ async def _serves(gateway: Gateway, client: str) -> bool:
     return await rule_for(gateway, client) is None
 
 
-async def _names(gateway: Gateway, node: str) -> bool:
-    return [ban["node"] for ban in (await gateway.api("GET", "/api/v1/bans"))["bans"]] == [node]
-
-
 async def _hears(gateway: Gateway) -> bool:
     rows = (await cluster_of(gateway))["gateways"]
     return all(row["disagrees"] is not None for row in rows if not row["this"])
@@ -510,11 +494,7 @@ async def _left_out(all_of_them: Sequence[Gateway]) -> bool:
     return all([(await cluster_of(gateway))["probes_left_to_others"] > 20 for gateway in all_of_them])
 
 
-@pytest.mark.parametrize("with_consul", [True, False], ids=["consul", "gateways"])
-async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(
-    request: pytest.FixtureRequest, with_consul: bool
-) -> None:
-    consul = request.getfixturevalue("consul") if with_consul else None
+async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(consul: ConsulAgent) -> None:
     async with quick_lab() as lab, aiohttp.ClientSession() as session:
         (node,) = await lab.start(1, "evm")
         async with gateways(consul, "abc", node=Node(id=node.id, url=node.url, kind="evm")) as found:
@@ -544,8 +524,10 @@ async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(
             await until(lambda: all_say("key-revoked", NONCE), what="all refuse the key")
 
 
-async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_rolled_back() -> None:
-    async with a_lab(1) as lab, gateways(None, "ab") as (a, b):
+async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_rolled_back(
+    consul: ConsulAgent,
+) -> None:
+    async with a_lab(1) as lab, gateways(consul, "ab") as (a, b):
         await a.api("POST", "/api/v1/nodes", {"id": "n", "url": lab.nodes[0].url, "kind": "iri"})
         await asyncio.gather(a.until_serving("n"), b.until_serving("n"))
         await a.api("PATCH", "/api/v1/nodes/n", {"weight": 7})
@@ -565,7 +547,7 @@ async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_r
         async def has_history() -> bool:
             return len((await b.api("GET", "/api/v1/policies/iri/history"))["revisions"]) == 2
 
-        async def is_rolled_back() -> bool:
+        async def is_rolled_back(consul: ConsulAgent) -> bool:
             return bool((await a.api("GET", "/api/v1/policies/iri"))["source"] == "shipped")
 
         await until(has_history, what="b has the history")
@@ -575,7 +557,9 @@ async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_r
         assert [each["data"]["reason"] for each in bans] == ["scraping"]
 
 
-async def test_a_grpc_client_is_served_by_its_home_but_streams_stay_where_they_arrive() -> None:
+async def test_a_grpc_client_is_served_by_its_home_but_streams_stay_where_they_arrive(
+    consul: ConsulAgent,
+) -> None:
     grpc = pytest.importorskip("grpc", reason="needs grpcio: see scripts/setup")
     ledger = "/iota.grpc.v1.ledger_service.LedgerService"
     wallet = {"x-forwarded-for": "192.0.2.1"}
@@ -596,7 +580,7 @@ async def test_a_grpc_client_is_served_by_its_home_but_streams_stay_where_they_a
 
     async with quick_lab() as lab:
         await lab.start(2, "rebased-grpc")
-        async with gateways(None, lab=lab, policy=f'kind = "rebased-grpc"\n{BEHIND}') as (home, other):
+        async with gateways(consul, lab=lab, policy=f'kind = "rebased-grpc"\n{BEHIND}') as (home, other):
             await call(home)
             await until(is_known_everywhere, what="the other gateway knows the client's home")
             await call(other)

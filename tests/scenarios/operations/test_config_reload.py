@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import socket
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 
 from support import free_port, until
 from support.certificates import Authority
+from support.cluster.consul import ConsulAgent
 from support.dataplane.dataplane_support import Node
 from support.gateway import QUICK, Gateway, declared, flowing, ids, quick_lab, served_by, unharmed
 
@@ -79,11 +81,12 @@ async def test_a_file_that_cannot_be_applied_changes_nothing() -> None:
             (gateway.home / "bad.toml").write_text('kind = "iri"\n[budget]\nper_10s = "many"\n')
             with socket.create_server(("127.0.0.1", 0)) as other:
                 taken = f"127.0.0.1:{other.getsockname()[1]}"
+                portal = f'public_url = "http://{taken}"\n[mail]\nserver = "{taken}"\n'
                 for text, reason in {
                     f"[gateway]\nmaxcon = 1\n{QUICK}": "nodegate.toml:2: gateway.maxcon",
                     f'{QUICK}policy = "bad.toml"\n': "bad.toml:3",
                     f'[gateway]\nhealth = "{taken}"\n{QUICK}': f"{taken} is in use",
-                    f'[remote_firewall]\nlisten = "{taken}"\n{QUICK}': f"remote_firewall.listen: {taken}",
+                    f'[portal]\nlisten = "{taken}"\n{portal}{QUICK}': f"portal.listen: {taken}",
                 }.items():
                     gateway.config.write_text(text + both)
                     failed = await gateway.cli("reload")
@@ -166,9 +169,17 @@ async def test_after_a_reload_probes_and_calls_trust_a_changed_ca_bundle(
         await node.stop()
 
 
-async def test_subscriptions_dashboard_sessions_and_cluster_state_survive_a_reload() -> None:
+@pytest.fixture
+def consul() -> Iterator[ConsulAgent]:
+    with ConsulAgent() as agent:
+        yield agent
+
+
+async def test_subscriptions_dashboard_sessions_and_cluster_state_survive_a_reload(
+    consul: ConsulAgent,
+) -> None:
     exchange = f"127.0.0.1:{free_port()}"
-    toml = f'[registry]\nurl = "gateways://{exchange}"\n[cluster]\nexchange = "{exchange}"\nsecret_file = "secret"\n{QUICK}'
+    toml = f'[registry]\nurl = "{consul.url}"\n[cluster]\njoin_wait = 0\nexchange = "{exchange}"\nsecret_file = "secret"\n{QUICK}'
     async with (
         quick_lab() as lab,
         aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True)) as session,

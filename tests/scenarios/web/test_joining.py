@@ -20,6 +20,7 @@ from nodegate.cli.common.options import DaemonOptions
 from nodegate.cli.setup.membership import join_chosen, leave_former
 from nodegate.tools.host.setup.answers import Answers
 from support import free_port, until
+from support.cluster.consul import ConsulAgent
 from support.daemon.portal_rig import MailServer, portal_toml, submit
 from support.daemon.starting import start
 from support.gateway import QUICK, Gateway, Said, calm_lab, run
@@ -102,13 +103,18 @@ def secret_of(volunteer: Gateway, pool: Gateway) -> str:
     return file.read_text().strip()
 
 
-def three_gateways(kind: str) -> list[Gateway]:
+@pytest.fixture
+def consul() -> Iterator[ConsulAgent]:
+    with ConsulAgent() as agent:
+        yield agent
+
+
+def three_gateways(kind: str, consul: ConsulAgent) -> list[Gateway]:
     exchanges = {name: f"127.0.0.1:{free_port()}" for name in "abc"}
-    seeds = json.dumps([f"gateways://{exchange}" for exchange in exchanges.values()])
     gateways = []
     for name, exchange in exchanges.items():
         cluster = f'name = "{name}"\naddress = "127.0.0.1"\nexchange = "{exchange}"\nsecret_file = "secret"\n'
-        toml = f'[pools.main]\nkind = "{kind}"\n[cluster]\n{cluster}[registry]\nurl = {seeds}\n[probe]\ntimeout = 5.0\n'
+        toml = f'[pools.main]\nkind = "{kind}"\n[cluster]\n{cluster}[registry]\nurl = "{consul.url}"\n[probe]\ntimeout = 5.0\n'
         gateways.append(Gateway(toml=toml, start=False))
         (gateways[-1].home / "secret").write_text("shared by all\n")
     return gateways
@@ -138,8 +144,10 @@ async def test_the_owner_of_a_restored_node_learns_what_wallets_would_see(mails:
         assert "enable-index-processing" in (await run("check", unindexed.url)).out
 
 
-async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(mails: MailServer) -> None:
-    gateways = three_gateways("rebased")
+async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(
+    mails: MailServer, consul: ConsulAgent
+) -> None:
+    gateways = three_gateways("rebased", consul)
     pool = Pool(gateways[0], mails)
     volunteer = Gateway(start=False)
     volunteer.config.unlink()

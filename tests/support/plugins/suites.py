@@ -33,7 +33,7 @@ EXTENDED = (
     "scenarios/*",
     # Consul, from Debian.
     "contract/test_*consul*.py", "released/test_released.py", "unit/nodes/consul/*", "unit/nodes/registry/consul/*",
-    "unit/tools/host/provision/test_role_consul.py",
+    "unit/gateway/wiring/test_daemon.py", "unit/tools/host/provision/test_role_consul.py",
     # The Kubernetes API server, from conda-forge.
     "released/test_customers.py", "contract/test_*kubernetes*.py",
     # Programs from Debian or conda-forge that check what nodegate renders.

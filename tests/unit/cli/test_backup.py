@@ -17,7 +17,7 @@ from nodegate.gateway.api_keys.store import PREFIX
 from nodegate.gateway.backup import archive as backups
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 
 
 def contents(directory):
@@ -202,7 +202,7 @@ def test_a_token_and_a_policy_that_are_reverted_get_a_warning(file, state, comma
 
 def test_damaged_state_is_replaced_with_a_warning_that_names_the_active_keys(state, tmp_path, command):
     async def add_keys():
-        keys = ReplicatedKeys(state / "api-keys.db", SystemClock())
+        keys = SqliteKeys(state / "api-keys.db", SystemClock())
         for name, revoked_at in (("acme", None), ("former", 2)):
             record = KeyRecord(
                 name=name,

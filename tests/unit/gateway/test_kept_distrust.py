@@ -15,13 +15,15 @@ from nodegate.common.ports import Entry
 from nodegate.common.settings import RegistrySettings, Settings
 from nodegate.gateway.backup.restrictions import LaterRestrictions
 from nodegate.gateway.backup.third_parties import suspended_owners
+from nodegate.gateway.cluster.first_sync import FirstSync
 from nodegate.gateway.daemon import suspensions
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.registry_move import move
 from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, read_stored, write_stored
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
+from nodegate.nodes.registry.records.node import write_record
 from nodegate.web.portal import queries
 from nodegate.web.portal.records import State
 from support.daemon.portal_double import WAITING
@@ -51,31 +53,31 @@ LATER = [
 ]
 
 
-def registry_in(directory: Path, file: str) -> SqliteRegistry | ReplicatedRegistry:
-    directory.mkdir(exist_ok=True)
-    if file == "registry.db":
-        return SqliteRegistry(directory / file, CLOCK)
-    return ReplicatedRegistry(ReplicatedKeys(directory / file, CLOCK), CLOCK)
-
-
-def keys_in(directory: Path, file: str) -> ReplicatedKeys:
-    return ReplicatedKeys(directory / (suspensions.FILE if file == "registry.db" else file), CLOCK)
+def keys_in(directory: Path, file: str) -> SqliteKeys:
+    return SqliteKeys(directory / (suspensions.FILE if file == "registry.db" else file), CLOCK)
 
 
 async def write(directory: Path, file: str, nodes: list[Node], values: dict[str, bytes]) -> None:
-    registry = registry_in(directory, file)
-    await registry.put_all(nodes)
-    await registry.close()
+    if file == "registry.db":
+        registry = SqliteRegistry(directory / file, CLOCK)
+        await registry.put_all(nodes)
+        await registry.close()
+    else:
+        values = values | {NODES_PREFIX + each.id: write_record(each).encode() for each in nodes}
     keys = keys_in(directory, file)
     await keys.put_all([(key, value, None) for key, value in values.items()])
     await keys.close()
 
 
 async def read(directory: Path, file: str) -> tuple[dict[str, Node], set[str]]:
-    registry, keys = registry_in(directory, file), keys_in(directory, file)
-    nodes, listing = (await registry.read()).nodes, await keys.below(suspensions.PREFIX)
-    await registry.close()
+    keys = keys_in(directory, file)
+    listing = await keys.below(suspensions.PREFIX)
+    nodes = [read_stored(entry).node for entry in (await keys.below(NODES_PREFIX)).entries.values()]
     await keys.close()
+    if file == "registry.db":
+        registry = SqliteRegistry(directory / file, CLOCK)
+        nodes = list((await registry.read()).nodes)
+        await registry.close()
     return {each.id: each for each in nodes}, suspended_owners(listing.entries)
 
 
@@ -151,11 +153,12 @@ async def test_a_restore_keeps_the_ban_of_an_owner_and_removes_its_node(tmp_path
 
 
 async def test_a_move_from_an_outdated_registry_keeps_what_the_target_has_decided(tmp_path: Path) -> None:
-    await write(tmp_path, "registry.db", EARLIER, {})
-    await write(tmp_path, "gateways.db", LATER, SUSPENSION)
-    target = Settings().model_copy(update={"registry": RegistrySettings(url=("gateways://gw:14269",))})
+    await write(tmp_path, "gateways.db", EARLIER, {})
+    await write(tmp_path, "registry.db", LATER, SUSPENSION)
+    source = Settings().model_copy(update={"registry": RegistrySettings(url=("gateways://gw:14269",))})
+    await FirstSync(tmp_path, source.registry).finish()
     with pytest.raises(Conflict):
-        await move(Settings(), target, StateDir(tmp_path), CLOCK, overwrite=False, dry_run=False)
-    moved = await move(Settings(), target, StateDir(tmp_path), CLOCK, overwrite=True, dry_run=False)
-    check(*await read(tmp_path, "gateways.db"))
+        await move(source, Settings(), StateDir(tmp_path), CLOCK, overwrite=False, dry_run=False)
+    moved = await move(source, Settings(), StateDir(tmp_path), CLOCK, overwrite=True, dry_run=False)
+    check(*await read(tmp_path, "registry.db"))
     assert "the ownership of the third party demoted" in moved.kept

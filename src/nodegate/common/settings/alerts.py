@@ -51,8 +51,7 @@ with its thresholds `above` and `below`."""
 ALERT_EVENTS = (
     "node-added", "node-removed", "intent", "refused", "registry-fault", "haproxy-restarted", "relay-restarted",
     "daemon-hung",
-    "banned", "unbanned", "block-refused",
-    "change-at-risk", "change-lost",
+    "banned", "unbanned", "change-at-risk",
     "key-changed", "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
     "neighbour-added", "neighbour-removed",

@@ -16,9 +16,7 @@ RESTART_KEYS = (
 """The keys and tables whose changes need a restart. They define the gateway's identity, or configure components that
 keep running during a reload."""
 
-_PUBLIC_TABLES = frozenset(
-    {"gateway", "probe", "health", "safety", "cluster", "dashboard", "portal", "remote_firewall"}
-)
+_PUBLIC_TABLES = frozenset({"gateway", "probe", "health", "safety", "cluster", "dashboard", "portal"})
 """The tables that have no secrets, so that their values may be shown. A string in any other table may hold one: URLs,
 headers, commands, plug-in options."""
 

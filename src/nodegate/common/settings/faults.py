@@ -40,7 +40,7 @@ def cross_faults(settings: Settings, document: Document, kinds: Collection[str])
         _portal,
         _listeners,
         _alerts,
-        _gateways,
+        _kubernetes,
     )
     return [document.fault(key, message) for check in checks for key, message in check(settings, document)]
 
@@ -130,20 +130,10 @@ def _alerts(settings: Settings, _: Document) -> Found:
             yield ("alerts", "channels", name, "kind"), message
 
 
-def _gateways(settings: Settings, _: Document) -> Found:
-    """Settings required by a `gateways://` or `kubernetes://` registry."""
-    needs = {
-        "exchange": "the address at which this gateway listens for its peers, such as [::]:14269",
-        "secret_file": "a file with the secret that all of them have",
-    }
+def _kubernetes(settings: Settings, _: Document) -> Found:
+    """Settings required by a `kubernetes://` registry."""
     registry = settings.registry
     cluster = settings.cluster
-    for key, message in needs.items():
-        if (registry.gateways or registry.migrate_from) and getattr(cluster, key) is None:
-            where = "url" if registry.gateways else "migrate_from"
-            yield ("registry", where), f"gateways:// needs cluster.{key}: {message}"
-    if registry.migrate_from and not cluster.enabled:
-        yield ("registry", "migrate_from"), "needs cluster.enabled"
     if registry.kubernetes and cluster.address is None and (cluster.peers or cluster.exchange):
         yield (
             ("registry", "url"),

@@ -13,7 +13,6 @@ LISTEN_KEYS = {
     "gateway": ("listen", "tls_listen", "health", "acme", "admin"),
     "cluster": ("peers", "exchange"),
     "portal": ("listen",),
-    "remote_firewall": ("listen",),
 }
 """The settings with listen addresses, by table."""
 

@@ -21,15 +21,20 @@ from nodegate.common.settings.checks import Section, section_in
 from nodegate.common.settings.companions import with_companion_pools
 from nodegate.common.settings.faults import cross_faults, file_faults
 from nodegate.common.settings.nodes import FILE_KEY_PREFIX, NodeSettings
+from nodegate.common.settings.removed import take_removed
 from nodegate.common.settings.sections import Settings
 
 
-def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: bool = True) -> Settings:
+def load_settings(
+    path: Path | None, environ: Mapping[str, str], *, try_files: bool = True, allow_removed: bool = False
+) -> Settings:
     """The settings of the file at `path` (None: the defaults) with NODEGATE_* of `environ` on top.
 
     `NODEGATE_PROBE__INTERVAL=5` sets `probe.interval`, `NODEGATE_POOLS__MAIN__RETRIES=1` that of the pool
     `main`; lists are written with commas. Paths in the file are relative to the file, those in variables
     to the working directory. Raises BadDocument with every error; with `try_files`, also those in referenced files.
+
+    Settings of removed features are errors. `allow_removed` accepts them, for commands that only handle stored state.
     """
     if path is None:
         document = Document(file="defaults", data={}, lines={})
@@ -40,17 +45,22 @@ def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: b
     variables = _variables(environ)
     data = _apply_variables(_resolved(document.data, base), variables, environ)
     merged = replace(document, data=data)
+
+    def error_of(faults: Iterable[Fault]) -> BadDocument:
+        return BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults])
+
+    if (removed := take_removed(data, environ.get("NODEGATE_STATE"))) and not allow_removed:
+        raise error_of(merged.fault(key, message) for key, message in removed)
     try:
         settings = with_companion_pools(Settings.model_validate(data))
     except ValidationError as error:
-        faults = faults_of(error, merged, Settings)
-        raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults]) from error
+        raise error_of(faults_of(error, merged, Settings)) from error
     kinds = installed_kinds() | kind_paths(kind_folder(path, environ)).keys()
     faults = list(cross_faults(settings, merged, kinds))
     if try_files:
         faults += file_faults(settings, merged)
     if faults:
-        raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults])
+        raise error_of(faults)
     return settings
 
 

@@ -17,8 +17,9 @@ from nodegate.common.settings.checks import Kind, Name, Scalar, Section, checked
 SQLITE = "sqlite"
 SCHEMES = {"consul": "http", "consuls": "https", "http": "http", "https": "https"}
 """Consul's URL schemes: `consul://` is plain HTTP, `consuls://` TLS; Consul's own tools use http and https."""
-GATEWAYS = "gateways"
-"""The scheme for a registry replicated among the gateways, which find each other through a DNS name."""
+REPLICATED = "gateways://"
+"""The start of the URLs of a removed registry, which the gateways replicated among themselves. No gateway runs on it,
+but `nodegate registry move` reads its stored copy."""
 KUBERNETES = "kubernetes"
 """The scheme for a registry in the Kubernetes API."""
 
@@ -27,8 +28,10 @@ _KUBERNETES_URL = re.compile(rf"{KUBERNETES}://({_LABEL})(?:/({_LABEL}))?/?")
 
 
 def _checked_registry_url(text: str) -> str:
-    """Validate and normalise a registry URL: `sqlite`, kubernetes://NAMESPACE/NAME, gateways://HOST:PORT or
-    consul://HOST:PORT. Consul's default port is 8500, or 8501 with TLS."""
+    """Validate and normalise a registry URL: `sqlite`, kubernetes://NAMESPACE/NAME or consul://HOST:PORT. Consul's
+    default port is 8500, or 8501 with TLS."""
+    if text.lower().startswith(REPLICATED):
+        return REPLICATED
     if text == SQLITE or _KUBERNETES_URL.fullmatch(text):
         return text
     if "@" in text:
@@ -40,14 +43,9 @@ def _checked_registry_url(text: str) -> str:
         )
     parts = urlsplit(text)
     has_more_than_address = parts.path.strip("/") or parts.query or parts.fragment
-    if parts.scheme not in {*SCHEMES, GATEWAYS} or not parts.netloc or has_more_than_address:
+    if parts.scheme not in SCHEMES or not parts.netloc or has_more_than_address:
         raise ValueError(f'{text!r} is neither "sqlite" nor an address such as consul://127.0.0.1:8500')
-    if parts.scheme == GATEWAYS:
-        default_port = "14269"
-    elif SCHEMES[parts.scheme] == "http":
-        default_port = "8500"
-    else:
-        default_port = "8501"
+    default_port = "8500" if SCHEMES[parts.scheme] == "http" else "8501"
     port = ""
     if not re.search(r":[0-9]+$", parts.netloc):
         port = f":{default_port}"
@@ -63,10 +61,6 @@ def _as_list(value: object) -> object:
     if "@" in value:  # do not split a password at a comma: error messages would quote the pieces
         return [value]
     return [part.strip() for part in value.split(",") if part.strip()]
-
-
-def _gateways(urls: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(url.partition("://")[2] for url in urls if url.startswith(f"{GATEWAYS}:"))
 
 
 def _checked_service(text: str) -> str:
@@ -93,7 +87,6 @@ class RegistrySettings(Section):
       order, so list the local agent first.
     - `kubernetes://NAMESPACE/NAME`: the [Kubernetes API](reference/kubernetes-registry.md). `NAME` defaults to
       `nodegate`.
-    - `gateways://HOST:PORT`: the gateways to which the host name resolves replicate the registry among themselves.
     """
 
     url: Annotated[tuple[RegistryUrl, ...], BeforeValidator(_as_list)] = Field((SQLITE,), min_length=1)
@@ -101,9 +94,6 @@ class RegistrySettings(Section):
     kubeconfig: Path | None = None
     """Credentials for a Kubernetes registry. If unset, nodegate tries the variable `KUBECONFIG`, the pod's service
     account, and `~/.kube/config`."""
-    migrate_from: Annotated[tuple[RegistryUrl, ...], BeforeValidator(_as_list)] = ()
-    """The former `gateways://` URL, whose state a [Kubernetes registry](reference/kubernetes-registry.md) takes over
-    during a rolling upgrade."""
     token: SecretStr | None = None
     """Consul's ACL token. Prefer `token_file` or the variable `CONSUL_HTTP_TOKEN`."""
     token_file: Path | None = None
@@ -151,12 +141,9 @@ class RegistrySettings(Section):
             raise ValueError('url: "sqlite" cannot be combined with other URLs')
         if len(self.url) > 1 and self.kubernetes:
             raise ValueError("url: kubernetes:// cannot be combined with other URLs")
-        if not self.kubernetes and (self.migrate_from or self.kubeconfig):
-            key = "migrate_from" if self.migrate_from else "kubeconfig"
-            raise ValueError(f"{key}: needs a kubernetes:// URL")
-        if len(self.former_gateways) != len(self.migrate_from):
-            raise ValueError("migrate_from: only gateways:// URLs are possible")
-        if self.gateways and self.consul_urls:
+        if self.kubeconfig and not self.kubernetes:
+            raise ValueError("kubeconfig: needs a kubernetes:// URL")
+        if self.is_replicated and self.consul_urls:
             raise ValueError("url: Consul and gateways:// cannot be combined")
         if self.token is not None and self.token_file is not None:
             raise ValueError("token and token_file: set one of them")
@@ -170,14 +157,9 @@ class RegistrySettings(Section):
         return tuple(url for url in self.url if url.partition("://")[0] in SCHEMES)
 
     @property
-    def gateways(self) -> tuple[str, ...]:
-        """`HOST:PORT` of the gateways that replicate the registry; a host may have many addresses."""
-        return _gateways(self.url)
-
-    @property
-    def former_gateways(self) -> tuple[str, ...]:
-        """`HOST:PORT` of the gateways whose replicated registry is being migrated to Kubernetes (`migrate_from`)."""
-        return _gateways(self.migrate_from)
+    def is_replicated(self) -> bool:
+        """Whether the URL names the removed registry `gateways://`."""
+        return REPLICATED in self.url
 
     @property
     def kubernetes(self) -> tuple[str, str] | None:

@@ -103,7 +103,7 @@ class ClusterSettings(Section):
     """Unique name of this gateway. If unset, it is made from the host name and a hash of the state directory."""
     address: HostOrIp | None = None
     """Host name or IP address at which clients and other gateways reach this one. If unset, it is the address of the
-    Consul agent, or the one at which the other gateways find it."""
+    Consul agent. A Kubernetes registry needs it for `peers` and `exchange`."""
     check: Literal["http", "ttl"] | None = None
     """How Consul checks this gateway: with `http` it polls `/readyz`, and with `ttl` nodegate reports to it. If
     unset, `http` is used if the agent can reach the admin address."""
@@ -137,12 +137,11 @@ class ClusterSettings(Section):
     """Kubernetes Lease for leader election, as `NAMESPACE/NAME`. The gateway that holds it sends alerts and runs
     autoscaling. If unset, the gateways agree on a leader among themselves."""
     exchange: Address | None = None
-    """Address on which this gateway shares its probe results, so that not every gateway has to probe every node. A
-    `gateways://` registry is replicated through it too. If unset, this gateway probes all nodes itself."""
+    """Address on which this gateway shares its probe results, so that not every gateway has to probe every node.
+    If unset, this gateway probes all nodes itself."""
     secret_file: Path | None = None
     """File with the secret that authenticates `exchange` and secures `peers`. It must be the same on all gateways.
-    If unset, the first gateway generates a secret and stores it in the registry; a `gateways://` registry requires
-    the file."""
+    If unset, the first gateway generates a secret and stores it in the registry."""
     word_intervals: float = Field(2.0, ge=1, le=10)
     """Maximum age of a probe result from another gateway, in probe intervals. Once it is older, this gateway probes
     the node itself."""
@@ -347,24 +346,6 @@ class DashboardSettings(Section):
     """Seconds after which a session expires, however active it is."""
 
 
-class RemoteFirewallSettings(Section):
-    """The [remote firewall](guides/firewall.md#remote-firewall-for-iota-nodes), through which nodes ask the gateways to block clients."""
-
-    listen: Address | None = None
-    """Address on which nodes report the clients to block, over plain HTTP. If unset, the remote firewall is
-    disabled."""
-    networks: tuple[Network, ...] = ()
-    """Additional networks from which reports are accepted, for nodes of your own that connect from another address
-    than the one they serve on."""
-    registered_nodes: bool = False
-    """Also accept reports from nodes that were added on the registration page. Each of their owners could then lock
-    clients out of the whole fleet."""
-    max_ttl: float = Field(86_400.0, ge=1, le=86_400 * 24)
-    """Maximum duration of a block in seconds. A node may renew it."""
-    max_blocks: int = Field(1000, ge=1, le=50_000)
-    """Maximum number of clients that one node may have blocked at a time."""
-
-
 class Settings(Section):
     """All settings of a nodegate.toml."""
 
@@ -378,7 +359,6 @@ class Settings(Section):
     mail: MailSettings = Field(default_factory=MailSettings)
     alerts: AlertsSettings = Field(default_factory=AlertsSettings)
     portal: PortalSettings = Field(default_factory=PortalSettings)
-    remote_firewall: RemoteFirewallSettings = Field(default_factory=RemoteFirewallSettings)
     registry: RegistrySettings = Field(default_factory=RegistrySettings)
     fabio: FabioSettings = Field(default_factory=FabioSettings)
     pools: Mapping[Name, PoolSettings] = Field(default_factory=dict)

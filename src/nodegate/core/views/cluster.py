@@ -11,8 +11,6 @@ from nodegate.core.views.models import View
 WARNING_HEADER = "Nodegate-Warning"
 """The admin API's response header for a warning despite success: for example, that the cluster may still lose a change,
 or that other gateways have not confirmed it."""
-SCALED_AWAY = "its address was removed from DNS"
-"""The reason shown for a gateway that is not alive because it was stopped on purpose."""
 
 
 class GatewayRow(View):

@@ -27,7 +27,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.monitoring.alerting.store import MAX_ROWS, EventStore, Query
 from nodegate.monitoring.telemetry.events import Event, Kind
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.web.dashboard import passwords
 
 R = TypeVar("R", KeyRecord, PlanRecord)
@@ -128,7 +128,7 @@ class LaterRestrictions:
                 newer[PLANS_PREFIX + plan.name] = encode(plan)
                 self.kept.append(f"the later version of the plan {plan.name}")
         if newer:
-            keys = ReplicatedKeys(self.backup.path / KEYS_FILE, self.clock)
+            keys = SqliteKeys(self.backup.path / KEYS_FILE, self.clock)
             try:
                 await keys.put_all([(key, value, None) for key, value in newer.items()])
             finally:
@@ -214,7 +214,7 @@ class LaterRestrictions:
         file = directory / KEYS_FILE
         if not file.exists():
             return {}
-        keys = ReplicatedKeys(file, self.clock)
+        keys = SqliteKeys(file, self.clock)
         try:
             listings = [await keys.below(prefix) for prefix in (PREFIX, PLANS_PREFIX)]
             return {key: entry.value for listing in listings for key, entry in listing.entries.items()}

@@ -17,12 +17,12 @@ from nodegate.common.ports import Clock, Entry
 from nodegate.common.systemfile.sqlite import SqliteStore
 from nodegate.gateway.daemon import suspensions
 from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, read_stored
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.registry.make import REPLICATED_FILE, SQLITE_FILE
 from nodegate.nodes.registry.records.distrust import keep_distrust
 from nodegate.nodes.registry.records.node import write_record
 from nodegate.nodes.registry.recovery import copy
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from nodegate.web.portal import queries
 
 S = TypeVar("S", bound=SqliteStore)
@@ -163,13 +163,13 @@ class LaterDistrust:
     async def _keys(self, directory: Path, name: str) -> dict[str, bytes]:
         if not (file := directory / name).exists():
             return {}
-        async with _closing(ReplicatedKeys(file, self.clock)) as keys:
+        async with _closing(SqliteKeys(file, self.clock)) as keys:
             listings = [await keys.below(prefix) for prefix in PREFIXES]
         return {key: entry.value for listing in listings for key, entry in listing.entries.items()}
 
     async def _put(self, name: str, values: Mapping[str, bytes]) -> None:
         if values:
-            async with _closing(ReplicatedKeys(self.backup / name, self.clock)) as keys:
+            async with _closing(SqliteKeys(self.backup / name, self.clock)) as keys:
                 await keys.put_all([(key, value, None) for key, value in values.items()])
 
 

@@ -3,8 +3,6 @@
 - `members`: the metadata that a gateway publishes, which its peers remember across restarts.
 - `membership`: registers this gateway in Consul, and watches the other gateways there.
 - `lease_membership`: tracks the gateways through Kubernetes Leases.
-- `replication`: needs no external store; gateways find each other by DNS and replicate a key-value store.
-- `migration`: moves a running cluster from that replicated store to Kubernetes.
 - `shared_probes`, `exchange`: assign each node to one gateway, which shares its probe results.
 - `policies`, `bans`: pass an operator's change on one gateway to the others, through the shared store.
 - `link`: requests between gateways, signed with the cluster secret.

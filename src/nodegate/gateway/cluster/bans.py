@@ -1,6 +1,6 @@
 """Applies bans of clients on all gateways of a cluster.
 
-If the setting `cluster.peers` is on, HAProxy itself replicates every ban. Bans requested by operators or nodes are also
+If the setting `cluster.peers` is on, HAProxy itself replicates every ban. Bans requested by operators are also
 stored in the registry. That covers gateways without this setting, network partitions, and a restart of all HAProxy
 processes at once."""
 

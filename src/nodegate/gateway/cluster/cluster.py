@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import logging
 import socket
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -16,7 +16,7 @@ from nodegate.common.documents import Document
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.kind_files import active_kind_files
 from nodegate.common.model import Instant, Observation, Seconds, SharedUsage, Usage
-from nodegate.common.ports import KeyValues, system_clock
+from nodegate.common.ports import system_clock
 from nodegate.common.systemfile.private import read_token
 from nodegate.context import GatewayContext
 from nodegate.core.policy.active import ActivePolicy, of_kind
@@ -31,7 +31,6 @@ from nodegate.gateway.cluster.joining import Joining
 from nodegate.gateway.cluster.lease import Lease
 from nodegate.gateway.cluster.lease_membership import LeaseMembership
 from nodegate.gateway.cluster.link import Link
-from nodegate.gateway.cluster.lost_changes import LostChanges, subject_of
 from nodegate.gateway.cluster.members import (
     GONE,
     HeldComparison,
@@ -48,11 +47,9 @@ from nodegate.gateway.cluster.members import (
     is_ip_and_port,
 )
 from nodegate.gateway.cluster.membership import MEMBERS_FILE, KnownGateways, Membership
-from nodegate.gateway.cluster.migration import Migration
 from nodegate.gateway.cluster.peers_tls import PeersCertificate
 from nodegate.gateway.cluster.policies import SharedPolicies
 from nodegate.gateway.cluster.records import ALERTS, CHAINS, USAGE, GatewayRecords, shared_usage, usage_json
-from nodegate.gateway.cluster.replication import Replication
 from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, owner, rendezvous_rank
 from nodegate.gateway.cluster.standing import Standing
 from nodegate.gateway.daemon.chains import ChainMemory
@@ -60,11 +57,8 @@ from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.runtime.standings import StandingsTable
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.consul.kv import KeyValues as ConsulKeys
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
-from nodegate.nodes.registry.make import REPLICATED_FILE
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 
 log = logging.getLogger("nodegate.cluster")
 
@@ -87,7 +81,7 @@ class Cluster:
 
     Fields:
 
-    - `store`: the cluster's store. If that is Consul or Kubernetes, `shared` wraps it with recovery from data loss.
+    - `store`: the cluster's store, Consul or Kubernetes. `shared` wraps it with recovery from data loss.
     - `add_observation`, `probe_soon`: pass a peer's probe result to the prober, and ask it to probe a node.
     - `own_usage`, `own_alerts`: return this gateway's use of provider quotas and its alert state, for publishing.
     - `chains`: remembers which chain each pool is on.
@@ -95,7 +89,8 @@ class Cluster:
     - `standings`: the HAProxy table in which each gateway publishes whether the cluster's changes reach it."""
 
     context: GatewayContext
-    store: ConsulClient | ReplicatedKeys | KubernetesKeys
+    store: ConsulClient | KubernetesKeys
+    shared: RecoveringKeys
     add_observation: Callable[[Observation], None]
     probe_soon: Callable[[str], None]
     own_usage: Callable[[], Mapping[str, Usage]]
@@ -103,36 +98,37 @@ class Cluster:
     chains: ChainMemory
     stage_policy: Callable[[str, Document | None], Awaitable[None]]
     standings: StandingsTable
-    shared: RecoveringKeys | None = None
 
     def __post_init__(self) -> None:
         context = self.context
         self._settings = context.settings.cluster
         self.me = self._settings.name or default_name(socket.gethostname(), context.directory)
         self._started_at = Instant(round(context.clock.now(), 3))
-        self._gateways = self._known_gateways(MEMBERS_FILE)
+        self._gateways = KnownGateways(
+            context.directory / MEMBERS_FILE,
+            me=self.me,
+            forget_after=Seconds(self._settings.forget_after),
+            clock=context.clock,
+            changed=context.wake,
+        )
         self._held = HeldComparison()
         self.first_sync = FirstSync(context.directory, context.settings.registry)
         self._joining: Joining | None = None
-        if self.shared is not None:
-            self.shared.gateway = self.me
-            self.shared.is_joining = lambda: not self.first_sync.done
-            # Only a new gateway waits for its peers to check the registry. One that comes from another registry already
-            # has clients to serve.
-            if not self.first_sync.has_moved:
-                self._joining = Joining(
-                    self.shared, lambda: self.live_gateways() - {self.me}, self._settings.join_wait
-                )
-        self._lost = LostChanges(context.clock, context.alerting.emit)
+        self.shared.gateway = self.me
+        self.shared.is_joining = lambda: not self.first_sync.done
+        # Only a new gateway waits for its peers to check the registry. One that comes from another registry already has
+        # clients to serve.
+        if not self.first_sync.has_moved:
+            self._joining = Joining(
+                self.shared, lambda: self.live_gateways() - {self.me}, self._settings.join_wait
+            )
         self._certificate: PeersCertificate | None = None
         if self._settings.peers is not None and self._settings.peers_certificate is None:
             self._certificate = PeersCertificate(context.directory / "haproxy", self.secret, context.wake)
         self._link = None if self._settings.exchange is None else Link(self._settings.exchange, self.secret)
-        stored, self.membership = self._join(self.store)
-        self.keys: KeyValues = self.shared or stored
-        keys = self.keys
+        self.membership = self._make_membership()
+        keys = self.shared
         shared_clock = system_clock(context.clock)
-        self._replica = self.membership if isinstance(self.membership, Replication) else None
         self.policies = SharedPolicies(
             context.policies,
             keys,
@@ -208,8 +204,7 @@ class Cluster:
         return (
             *filter(None, [self.first_sync.fault]),
             *self.membership.faults,
-            *self._lost.faults,
-            *(self.shared.faults if self.shared is not None else ()),
+            *self.shared.faults,
             *self._certificate_faults(),
             *self.policies.shared_faults,
             *self.firewall.faults,
@@ -256,22 +251,11 @@ class Cluster:
 
     async def require_state(self) -> None:
         """Raise Unavailable while this gateway cannot be sure that it sees the cluster's complete state."""
-        if self._replica is not None:
-            self._replica.require_state()
         if self._joining is not None:
             await self._joining.require_verified()
 
-    def confirm(self) -> None:
-        """On an operator's request, accept this gateway's copy of the replicated registry (`gateways://`) as complete,
-        and dismiss the reports of lost changes."""
-        self._lost.dismiss()
-        if self._replica is not None:
-            self._replica.confirm()
-
     def isolation(self) -> str:
         """Why this gateway may be on the minority side of a partition, or ""."""
-        if self._replica is not None and not self._holder:
-            return self._replica.isolation
         if self._usage.fault:
             return "the cluster's store is unreachable, or has no quorum"
         return ""
@@ -283,15 +267,13 @@ class Cluster:
         is_reconciling = snapshot.passes and self.context.clock.now() - snapshot.at < STALLED_AFTER
         if not is_reconciling or snapshot.awaits_cluster or snapshot.haproxy_error or snapshot.registry_error:
             return Standing.CUT_OFF
-        if self._replica is not None:
-            return self._replica.standing
         return Standing.CONNECTED if self._usage.is_current else Standing.CUT_OFF
 
     async def secret(self) -> bytes:
         """Read the cluster secret from the operator's file, the shared store, or a local copy. Raises Unavailable if
         none has it."""
         cache = self.context.directory / SECRET_FILE
-        return await shared_secret(self._settings.secret_file, self.keys, cache)
+        return await shared_secret(self._settings.secret_file, self.shared, cache)
 
     def live_gateways(self) -> frozenset[str]:
         """The names of the live gateways, always including this one."""
@@ -371,9 +353,12 @@ class Cluster:
             for _, member in sorted(members.items())
         )
         skipped = None if self.shared_probes is None else self.shared_probes.skipped
-        warning = self.firewall.warning if self._replica is None else self._replica.warning
         return GatewaysDocument(
-            me=self.me, gateways=rows, faults=self.faults, warning=warning, probes_left_to_others=skipped
+            me=self.me,
+            gateways=rows,
+            faults=self.faults,
+            warning=self.firewall.warning,
+            probes_left_to_others=skipped,
         )
 
     def _haproxy_pid(self) -> int | None:
@@ -391,14 +376,6 @@ class Cluster:
             if name != self.me and known.alive
             if known.peers_tls not in {"", NO_FINGERPRINT, self._certificate.fingerprint}
         ]
-
-    def _warn_of_write(self, keys: Sequence[str]) -> None:
-        subjects = list(filter(None, map(subject_of, keys)))
-        if subjects and self._replica is not None and (warning := self._replica.warning):
-            more = f" and {len(subjects) - 1} more" if len(subjects) > 1 else ""
-            text = f"a change of {subjects[0]}{more} was made while {warning}"
-            log.warning("%s", text)
-            self.context.alerting.emit(event(self.context.clock.now(), Kind.CHANGE_AT_RISK, "gateway", text))
 
     async def _unconfirmed(self, subject: str) -> str | None:
         """Wait for the other gateways to confirm that they enforce a change of `subject`, such as `key/NAME`. Returns a
@@ -436,59 +413,18 @@ class Cluster:
                 return Rule(version=hashlib.sha256(document.text.encode()).hexdigest())
         raise Unavailable(f"this gateway cannot confirm a change of {subject}")
 
-    def _known_gateways(self, file: str) -> KnownGateways:
-        context = self.context
-        return KnownGateways(
-            context.directory / file,
-            me=self.me,
-            forget_after=Seconds(self._settings.forget_after),
-            clock=context.clock,
-            changed=context.wake,
-        )
-
-    def _join(
-        self, store: ConsulClient | ReplicatedKeys | KubernetesKeys
-    ) -> tuple[KeyValues, Membership | Replication | LeaseMembership | Migration]:
-        settings = self.context.settings
-        if isinstance(store, ConsulClient):
-            return ConsulKeys(store), Membership(
-                store,
-                self._settings,
-                check_targets(store.addresses[0], settings),
-                describe=self._describe,
-                health=self._health,
-                gateways=self._gateways,
+    def _make_membership(self) -> Membership | LeaseMembership:
+        if isinstance(self.store, KubernetesKeys):
+            return LeaseMembership(
+                keys=self.store, describe=self._describe, health=self._health, gateways=self._gateways
             )
-        if isinstance(store, ReplicatedKeys):
-            replication = self._replication(store, settings.registry.gateways, self._gateways)
-            replication.has_state = lambda: self.first_sync.done
-            replication.on_discard = self._lost.discarded
-            store.on_write = self._warn_of_write
-            store.on_lost = self._lost.overwritten
-            return store, replication
-        leases = LeaseMembership(
-            keys=store, describe=self._describe, health=self._health, gateways=self._gateways
-        )
-        if not (seeds := settings.registry.former_gateways):
-            return store, leases
-        replica = ReplicatedKeys(self.context.directory / REPLICATED_FILE, self.context.clock)
-        replication = self._replication(replica, seeds, self._known_gateways("former-cluster.json"))
-        return store, Migration(leases, replication, self.context.clock)
-
-    def _replication(
-        self, keys: ReplicatedKeys, seeds: Sequence[str], gateways: KnownGateways
-    ) -> Replication:
-        if self._link is None:
-            raise ValueError("gateways:// needs cluster.exchange")
-        return Replication(
-            keys,
-            self._link,
-            seeds=seeds,
-            exchange=self._settings.exchange or "",
+        return Membership(
+            self.store,
+            self._settings,
+            check_targets(self.store.addresses[0], self.context.settings),
             describe=self._describe,
             health=self._health,
-            gateways=gateways,
-            clock=self.context.clock,
+            gateways=self._gateways,
         )
 
     def _exchange_addresses(self) -> dict[str, str]:

@@ -18,7 +18,6 @@ from pydantic import BaseModel, ValidationError
 from nodegate.common.errors import NodegateError, NotFound
 from nodegate.common.model import Seconds
 from nodegate.common.ports import KeyValues
-from nodegate.core.views.cluster import SCALED_AWAY
 from nodegate.gateway.cluster.bans import ROUNDING
 from nodegate.gateway.cluster.members import Member
 
@@ -101,7 +100,7 @@ class Confirmations:
             return [
                 member
                 for name, member in self.members().items()
-                if name != self.me and member.why != SCALED_AWAY
+                if name != self.me
                 if name not in self._others or request_id not in self._others[name].confirmed
             ]
 

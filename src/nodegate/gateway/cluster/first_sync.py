@@ -34,7 +34,7 @@ class FirstSync:
 
     def __init__(self, directory: Path, registry: RegistrySettings) -> None:
         self._file = directory / FILE
-        if registry.gateways:
+        if registry.is_replicated:
             self._type = "gateways"
         elif registry.consul_urls:
             self._type = "consul"
@@ -83,9 +83,8 @@ class FirstSync:
         await self.save()
 
     async def save(self) -> None:
-        """Record on disk whether the first sync is done. Call this before the replicated registry and the member list
-        create their files. Otherwise a new gateway would look like a synced one from a release that kept no such
-        record."""
+        """Record on disk whether the first sync is done. Call this before the registry's cache and the member list
+        are written. Otherwise a new gateway would look like a synced one from a release that kept no such record."""
         document = {"format": FORMAT, "registry": self._type, "done": self.done}
         try:
             await asyncio.to_thread(write_private, self._file, json.dumps(document) + "\n")

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from nodegate.common.errors import NodegateError
 from nodegate.common.ports import Clock
 from nodegate.gateway.cluster.members import Member
-from nodegate.gateway.cluster.standing import Standing, Verdict, judge, keeps_lease
+from nodegate.gateway.cluster.standing import Standing, Verdict, judge
 from nodegate.haproxy.runtime.standings import StandingsTable
 
 log = logging.getLogger("nodegate.cluster")
@@ -70,7 +70,6 @@ class Homes:
             self.me,
             standing=own.value,
             started=self.started,
-            renews_lease=keeps_lease(own, heartbeats.values()),
             exclusions={name: name in excluded for name in excluded | in_table},
         )
         # Close the WebSockets that were forwarded to excluded gateways. Repeat this after an HAProxy reload, because

@@ -9,7 +9,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -76,14 +76,12 @@ class LeaseMembership:
     Fields:
 
     - `describe` returns this gateway's metadata, and `health` why it is unhealthy, or "".
-    - `others` returns gateways that count as members without holding a Lease, as during a migration.
     - `listed` has the gateways whose Lease is current, by name."""
 
     keys: KubernetesKeys
     describe: Callable[[], Member]
     health: Callable[[], str]
     gateways: KnownGateways
-    others: Callable[[], Iterable[Member]] = tuple
     listed: Mapping[str, Member] = field(default_factory=dict)
     _slots: dict[str, Slot] = field(default_factory=dict)
     _held: str | None = None
@@ -133,9 +131,7 @@ class LeaseMembership:
         self._error = None
         current = (slot.member for slot in self._slots.values() if slot.expires_at > now())
         self.listed = {member.id: member for member in current if member is not None}
-        await self.gateways.update(
-            ({member.id: member for member in self.others()} | dict(self.listed)).values()
-        )
+        await self.gateways.update(self.listed.values())
 
     async def leave(self) -> None:
         """Release the Lease, so that the others need not wait until it expires."""

@@ -23,6 +23,13 @@ BANS = "nodegate/bans/"
 ALERTS = "nodegate/alerts/"
 CHAINS = "nodegate/chains/"
 SECRET = "nodegate/cluster/secret"  # noqa: S105 -- the key's name
+_NOUNS = {
+    "nodes": "node",
+    "policies": "the policy of",
+    "bans": "the ban of",
+    "api-keys": "the API key",
+    "key-plans": "the plan",
+}
 
 Time = Annotated[Instant, Field(ge=0, lt=1e12, strict=True)]
 _EPOCH = Instant(0.0)
@@ -47,7 +54,7 @@ class BanRecord:
 
     - `until`: when the ban ends; 0 for an unban.
     - `by`, `at`: the gateway that wrote the record, and the time.
-    - `node`: the node that requested the ban; None for an operator.
+    - `node`: None for an operator's ban. Otherwise, the node that requested it through the removed remote firewall.
     - `replaced`: when a longer ban, which this record has lifted or shortened, would have ended."""
 
     until: Time
@@ -60,6 +67,13 @@ class BanRecord:
 
 R = TypeVar("R", PolicyRecord, BanRecord)
 _ADAPTERS: Mapping[object, TypeAdapter[Any]] = {form: TypeAdapter(form) for form in (PolicyRecord, BanRecord)}
+
+
+def subject_of(key: str) -> str:
+    """Describe for operators what a shared key holds, such as "node eu-1". A key that only gateways use is returned as
+    it is."""
+    group, _, name = key.removeprefix("nodegate/").partition("/")
+    return f"{_NOUNS[group]} {unquote(name)}" if group in _NOUNS else key
 
 
 def record_json(record: PolicyRecord | BanRecord) -> bytes:

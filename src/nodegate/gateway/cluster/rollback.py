@@ -8,8 +8,7 @@ from __future__ import annotations
 from nodegate.common.errors import NotFound, Refused
 from nodegate.common.model import Instant
 from nodegate.common.ports import Clock
-from nodegate.gateway.cluster.lost_changes import subject_of
-from nodegate.gateway.cluster.records import BANS, POLICIES, BanRecord, PolicyRecord, record_json
+from nodegate.gateway.cluster.records import BANS, POLICIES, BanRecord, PolicyRecord, record_json, subject_of
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 from nodegate.nodes.registry.recovery.losses import revert
 from nodegate.nodes.registry.recovery.store import NODES_PREFIX
@@ -38,7 +37,7 @@ async def roll_back(keys: RecoveringKeys, clock: Clock) -> tuple[str, ...]:
             values[key] = older
     await revert(keys, values)
     await keys.report.close()
-    return tuple(subject_of(key) or key for key in values)
+    return tuple(map(subject_of, values))
 
 
 def _value_for_missing(key: str, gateway: str, now: Instant) -> bytes | None:

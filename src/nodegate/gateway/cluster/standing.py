@@ -7,7 +7,6 @@ off excludes no working peer."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import IntEnum
 
@@ -27,9 +26,6 @@ class Standing(IntEnum):
     change."""
 
     CUT_OFF = 1
-    HALF = 2
-    """The gateway reaches exactly half of all gateways, counting itself. This occurs only with the registry that the
-    gateways replicate (`gateways://`)."""
     CONNECTED = 3
 
 
@@ -42,28 +38,16 @@ class Verdict:
     contradicted_at: Instant | None = None
 
 
-def standing_among(heard: int, expected: int) -> Standing:
-    """Rate a gateway's connection to the replicated registry (`gateways://`) by whether it reaches a majority. It
-    reaches `heard` of the `expected` gateways, counting itself."""
-    if 2 * heard == expected:
-        return Standing.HALF
-    return Standing.CONNECTED if 2 * heard > expected else Standing.CUT_OFF
-
-
 def is_behind(own: Standing, other: Member, heartbeat: Heartbeat | None) -> bool | None:
     """Whether the `other` gateway misses changes that this one gets. None if that is unknown."""
     if heartbeat is not None and heartbeat.age < SILENT_AFTER:
         if heartbeat.standing != own:
             return heartbeat.standing < own
-        if own is Standing.CUT_OFF:
-            return None
-        # When a partition splits the cluster evenly, both halves accept changes. So a gateway in the other half misses
-        # this half's changes.
-        return own is Standing.HALF and not other.alive
+        return None if own is Standing.CUT_OFF else False
     if _is_from(other, heartbeat):
         return True
-    # The other gateway sends no heartbeats, as in release 0.6.0, so go by the member list. That list proves a gateway
-    # dead only if this gateway is not cut off itself.
+    # No heartbeat of the other gateway's daemon has arrived, so go by the member list. That list proves a gateway dead
+    # only if this gateway is not cut off itself.
     if other.alive:
         return False
     return None if own is Standing.CUT_OFF else True
@@ -86,15 +70,7 @@ def judge(
     return Verdict(before.is_excluded, since)
 
 
-def keeps_lease(own: Standing, heartbeats: Iterable[Heartbeat]) -> bool:
-    """Whether this gateway should renew its lease, the table entry that lets gateways of release 0.6.0 forward clients
-    to it. A gateway that is cut off from the registry renews it only if the `heartbeats` show that all others are cut
-    off too."""
-    standings = {each.standing for each in heartbeats if each.age < SILENT_AFTER}
-    return own is not Standing.CUT_OFF or standings == {Standing.CUT_OFF}
-
-
 def _is_from(member: Member, heartbeat: Heartbeat | None) -> bool:
-    """Whether the heartbeat comes from the daemon that the `member` gateway runs now. After a downgrade to a release
-    without heartbeats, the last heartbeat of the replaced daemon stays visible."""
+    """Whether the heartbeat comes from the daemon that the `member` gateway runs now. After a restart, the last
+    heartbeat of the replaced daemon stays visible until the new one sends its own."""
     return heartbeat is not None and heartbeat.started == int(member.started_at or 0)

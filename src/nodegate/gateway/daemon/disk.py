@@ -18,7 +18,7 @@ from nodegate.common.systemfile.private import DAMAGED, Fingerprint, TokenFile, 
 from nodegate.common.systemfile.reserve import Purpose
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.contract.paths import GUARD, NODES, Paths
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -53,7 +53,7 @@ class DiskWatch:
         state: StateDir,
         paths: Paths,
         tokens: Callable[[], Iterable[TokenFile]],
-        databases: Sequence[ReplicatedKeys],
+        databases: Sequence[SqliteKeys],
     ) -> None:
         self._databases = databases
         self._state = state
@@ -77,7 +77,7 @@ class DiskWatch:
             self.faults = tuple(faults)
             await sleep(CHECK_INTERVAL)
 
-    def _look(self, now: float) -> tuple[list[str], Sequence[ReplicatedKeys]]:
+    def _look(self, now: float) -> tuple[list[str], Sequence[SqliteKeys]]:
         """Check the state directory once, repair what can be repaired, and update `notes`. Returns the faults found,
         and the databases that are due for a check. Blocks."""
         # Read the files every `UPKEEP_INTERVAL` even if they look unchanged, because a failing disk can corrupt them

@@ -18,7 +18,6 @@ from nodegate.common.settings import CertificateSettings
 from nodegate.common.systemfile.pem import read_pem
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.context import GatewayContext
-from nodegate.core.views.cluster import SCALED_AWAY
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.log_sample import LogTail, Sample
 from nodegate.gateway.daemon.policies import Policies
@@ -124,7 +123,7 @@ class Watch:
         alerting = self.context.alerting
         gateways = self.context.gateways()
         ends = await asyncio.to_thread(_first_expiry, self.context.settings.gateway.all_certificates)
-        others = {row.name: row.alive for row in gateways.gateways if not row.this and row.why != SCALED_AWAY}
+        others = {row.name: row.alive for row in gateways.gateways if not row.this}
         facts = replace(
             alerting.facts,
             certificate_ends=ends,

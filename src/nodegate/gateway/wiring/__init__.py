@@ -15,12 +15,14 @@ from nodegate.common.event_loop import EventLoop
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.kept import keep
 from nodegate.common.systemfile.reserve import Purpose, release_inodes
+from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.config_source import ConfigSource
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.relay.process import RelayProcess
 from nodegate.gateway.wiring.daemon import Announce
 from nodegate.gateway.wiring.supervisor import Supervisor
 from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.nodes.registry.make import REPLICATED_FILE
 
 GC_THRESHOLDS = (20_000, 20, 20)
 """Thresholds that make Python's garbage collector run rarely. With 10,000 nodes there are some 300,000 objects, hardly
@@ -44,6 +46,10 @@ def run(
     place. Raises NodegateError if the daemon cannot start, and then leaves nothing half-started."""
     directory = StateDir(state)
     directory.prepare()
+    if (directory.path / REPLICATED_FILE).exists():
+        from nodegate.gateway.registry_move import require_moved
+
+        asyncio.run(require_moved(settings, directory, SystemClock()))
     release_inodes(directory.lock)
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)

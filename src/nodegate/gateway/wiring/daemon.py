@@ -63,11 +63,11 @@ from nodegate.monitoring.history import MAX_EVENTS, History
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.nodes.probe.exchange import Exchanger
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.nodes.registry.keys import KeyedRegistry
 from nodegate.nodes.registry.make import make_registry
 from nodegate.nodes.registry.records.node import declared_nodes
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
@@ -134,15 +134,15 @@ class Daemon:
         self.publisher: Publisher | None = None
         self._external: ConsulRegistry | KubernetesRegistry | None = None
         self._shared: RecoveringKeys | None = None
-        if not isinstance(self.inner, RecoverableRegistry | ReplicatedRegistry):
+        if not isinstance(self.inner, RecoverableRegistry):
             self._connect_external(self.inner)
         self.cluster = self._make_cluster()
-        self._revisions = ReplicatedKeys(directory.path / "policy-history.db", self.clock)
-        keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")
+        self._revisions = SqliteKeys(directory.path / "policy-history.db", self.clock)
+        keys, me = (self.cluster.shared, self.cluster.me) if self.cluster else (self._revisions, "")
         self.context.policies = VersionedPolicies(self.context.policies, keys, self.clock.system, me)
-        self._suspensions_file = ReplicatedKeys(directory.path / suspensions.FILE, self.clock)
+        self._suspensions_file = SqliteKeys(directory.path / suspensions.FILE, self.clock)
         self.suspensions = suspensions.Suspensions(
-            self.context, self.cluster.keys if self.cluster else self._suspensions_file
+            self.context, self.cluster.shared if self.cluster else self._suspensions_file
         )
         self.context.suspensions = self.suspensions
         self.disk = DiskWatch(
@@ -150,7 +150,7 @@ class Daemon:
         )
         self.audits = Audits(self.context, self.suspensions.report)
         self.api_keys = ApiKeyService(
-            self.context, self.driver.paths, self.cluster.keys if self.cluster else None, self.cluster
+            self.context, self.driver.paths, self.cluster.shared if self.cluster else None, self.cluster
         )
         self.context.api_keys = self.api_keys
         self.shared_registrations = self._make_shared_registrations()
@@ -177,7 +177,7 @@ class Daemon:
             stack.callback(self.driver.release)
             stack.callback(self.cache.close)
             await stack.enter_async_context(self._exchanger)
-            listeners = await self._open_listeners(stack)
+            portal = await self._open_portal(stack)
             self.haproxy_state = await self._start()
             if self.cluster is not None:
                 await self.cluster.first_sync.attempt(self._fetch_cluster_state)
@@ -185,20 +185,15 @@ class Daemon:
                 await self._take_over(self._previous)
                 # Drop the reference, so that reloads do not keep a chain of all earlier daemons in memory.
                 self._previous = None
-            yield self._jobs(listeners)
+            yield self._jobs(portal)
 
-    async def _open_listeners(self, stack: AsyncExitStack) -> dict[str, Run]:
-        """The jobs of the portal and the remote firewall. Their code is loaded only where they are configured."""
-        jobs: dict[str, Run] = {}
-        if (address := self.settings.portal.listen) is not None:
-            from nodegate.web.portal.service import portal_jobs
+    async def _open_portal(self, stack: AsyncExitStack) -> Mapping[str, Run]:
+        """The portal's jobs. Its code is loaded only where it is configured."""
+        if (address := self.settings.portal.listen) is None:
+            return {}
+        from nodegate.web.portal.service import portal_jobs
 
-            jobs |= await stack.enter_async_context(portal_jobs(self.context, address))
-        if (address := self.settings.remote_firewall.listen) is not None:
-            from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
-
-            jobs |= stack.enter_context(remote_firewall_jobs(self.context, address))
-        return jobs
+        return await stack.enter_async_context(portal_jobs(self.context, address))
 
     # Creating the daemon's components
 
@@ -300,7 +295,7 @@ class Daemon:
         cluster = Cluster(
             context=self.context,
             store=store,
-            shared=self._shared,
+            shared=self.inner.shared,
             add_observation=prober.add_observation,
             probe_soon=prober.probe_soon,
             own_usage=lambda: self.quotas.own,
@@ -311,8 +306,6 @@ class Daemon:
         )
         self.reconciler.sharing = cluster.sharing
         self.reconciler.awaits_cluster = lambda: not cluster.first_sync.done
-        if isinstance(self.inner, ReplicatedRegistry):
-            self.inner.on_confirm = cluster.confirm
         if cluster.shared_probes is not None:
             prober.shares_probes = True
             prober.may_skip = cluster.shared_probes.may_skip
@@ -330,7 +323,7 @@ class Daemon:
             return None
         max_bytes = MAX_KUBERNETES_BYTES if self.settings.registry.kubernetes else MAX_TOTAL_BYTES
         return SharedRegistrations(
-            self._validator_store, self.cluster.keys, self.clock.system, self.context.snapshot, max_bytes
+            self._validator_store, self.cluster.shared, self.clock.system, self.context.snapshot, max_bytes
         )
 
     def _peer_alerts(self, cluster: Cluster) -> PeerAlerts:

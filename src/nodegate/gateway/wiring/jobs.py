@@ -114,7 +114,6 @@ def banner(settings: Settings, directory: StateDir, url: str, haproxy_state: str
     """The startup banner: addresses, token and state directory."""
     https = settings.gateway.https_addresses
     portal = settings.portal
-    firewall = settings.remote_firewall.listen
     lines = [f"nodegate {__version__}: {haproxy_state}"]
     for address in settings.gateway.client_addresses:
         scheme = "https" if address in https else "http"
@@ -122,7 +121,5 @@ def banner(settings: Settings, directory: StateDir, url: str, haproxy_state: str
     lines.append(f"  admin    {url}  (token in {directory.token})")
     if portal.listen:
         lines.append(f"  portal   http://{portal.listen} as {portal.public_url}")
-    if firewall:
-        lines.append(f"  nodes    http://{firewall}  (their remote-fw-url)")
     lines.append(f"  state    {directory.path}")
     return lines

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 
 from nodegate.common.model import Seconds
 from nodegate.haproxy.config.cluster import forwarding
-from nodegate.haproxy.config.cluster.standings import Heartbeat, exclusion_key, heartbeat_key, lease_key
+from nodegate.haproxy.config.cluster.standings import Heartbeat, exclusion_key, heartbeat_key
 from nodegate.haproxy.config.firewall.sharing import STANDINGS, STANDINGS_EXPIRY
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol import wire
@@ -50,21 +50,15 @@ class StandingsTable:
         }
         return heartbeats, {name for name in others if tags.get(exclusion_key(me, name))}
 
-    async def write(
-        self, me: str, *, standing: int, started: int, renews_lease: bool, exclusions: Mapping[str, bool]
-    ) -> None:
+    async def write(self, me: str, *, standing: int, started: int, exclusions: Mapping[str, bool]) -> None:
         """Write this gateway's heartbeat, and the peers to which it forwards no clients, to the stick table.
 
         - `me`: this gateway's name.
         - `standing`: a code for whether its daemon is connected to the cluster.
         - `started`: its daemon's start time, in seconds.
-        - `renews_lease`: whether to also refresh an expiring entry that exists for peers of release 0.6.0. Without it,
-          this gateway's HAProxy fails their health checks.
         - `exclusions`: by gateway, True to stop forwarding clients there, or False to resume."""
         entries = {heartbeat_key(me): {"gpt0": started, "gpc0": standing}}
         entries |= {exclusion_key(me, name): {"gpt0": int(is_set)} for name, is_set in exclusions.items()}
-        if renews_lease:
-            entries[lease_key(me)] = {"gpt0": 0}
         commands = [wire.set_table(STANDINGS, key, values) for key, values in entries.items()]
         for reply in await self._runtime.send(commands):
             wire.check_reply(reply)

@@ -132,11 +132,11 @@ class Kind(StrEnum):
     DAEMON_HUNG = "daemon-hung", _W
     """The daemon was stopped or [hung](troubleshooting.md#the-daemon-hangs), and did not update the routing."""
     BANNED = "banned", _I, "ban"
-    """A client was banned by the policy, by an operator, or [by a node](guides/firewall.md#remote-firewall-for-iota-nodes)."""
+    """A client was banned by the policy or by an operator."""
     UNBANNED = "unbanned", _I, "ban"
     """A client's ban expired or was lifted."""
     BLOCK_REFUSED = "block-refused", _W
-    """A node asked to block a client, and the [remote firewall](guides/firewall.md#remote-firewall-for-iota-nodes) refused."""
+    """Only in stored events: the former remote firewall refused a node's request to block a client."""
     POLICY_APPLIED = "policy-applied", _I, "policy"
     """Another version of a policy became active."""
     POLICY_FAULT = "policy-fault", _W
@@ -184,10 +184,9 @@ class Kind(StrEnum):
     PEER_BACK = "peer-back", _I, "peer"
     """Another gateway of the cluster has joined, or is reachable again."""
     CHANGE_AT_RISK = "change-at-risk", _W
-    """Other gateways have [not confirmed](guides/high-availability.md#restrict-access-on-every-gateway) a change of a key, ban or policy,
-    or were unreachable during a change to a [`gateways://` registry](concepts/clustering.md#the-replicated-registry)."""
+    """Other gateways have [not confirmed](guides/high-availability.md#restrict-access-on-every-gateway) a change of a key, ban or policy."""
     CHANGE_LOST = "change-lost", _W
-    """A change to a `gateways://` registry was overwritten by a concurrent change on another gateway."""
+    """Only in stored events: a change to the former `gateways://` registry was overwritten by a concurrent one."""
     SCALED = "scaled"
     """[Autoscaling](guides/autoscaling.md) started, drained or stopped a node."""
     SCALING_FAILED = "scaling-failed", _W

@@ -16,7 +16,6 @@ from nodegate.common.settings import RegistrySettings, Settings
 from nodegate.common.systemfile.pem import client_context
 from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 
 if TYPE_CHECKING:
     from nodegate.nodes.consul.client import ConsulClient
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
 
 SQLITE_FILE = "registry.db"
 REPLICATED_FILE = "gateways.db"
+"""A gateway's stored copy of the removed registry `gateways://`, in the format of `SqliteKeys`."""
 CACHE_FILE = "inventory.json"
 KUBERNETES_CACHE_FILE = "kubernetes-inventory.json"
 """The file in which the Kubernetes registry caches its nodes. Like `CACHE_FILE`, it holds API keys, so its name must
@@ -33,15 +33,14 @@ contain `inventory.json`: support bundles leave such files out."""
 
 def make_registry(
     settings: Settings, directory: Path, clock: Clock, environ: Mapping[str, str]
-) -> RecoverableRegistry | ReplicatedRegistry | ConsulRegistry | KubernetesRegistry:
+) -> RecoverableRegistry | ConsulRegistry | KubernetesRegistry:
     """Create the registry without contacting it. Raises Unavailable for unusable certificates."""
     if settings.registry.kubernetes:
         return _make_kubernetes(settings.registry, directory, clock)
-    if settings.registry.gateways:
-        return ReplicatedRegistry(ReplicatedKeys(directory / REPLICATED_FILE, clock), clock)
-    if not settings.registry.consul_urls:
-        return RecoverableRegistry(directory / SQLITE_FILE, clock)
-    return _make_consul(settings, directory, clock, environ)
+    if settings.registry.consul_urls:
+        return _make_consul(settings, directory, clock, environ)
+    assert not settings.registry.is_replicated
+    return RecoverableRegistry(directory / SQLITE_FILE, clock)
 
 
 def _make_kubernetes(settings: RegistrySettings, directory: Path, clock: Clock) -> KubernetesRegistry:

@@ -107,7 +107,6 @@ def _addresses(settings: Settings) -> Iterator[tuple[str, str, bool]]:
     of_daemon = {
         "gateway.admin": (gateway.admin,),
         "portal.listen": (settings.portal.listen,),
-        "remote_firewall.listen": (settings.remote_firewall.listen,),
         "cluster.exchange": (settings.cluster.exchange,),
     }
     for key, addresses in (of_haproxy | of_daemon).items():

@@ -55,7 +55,7 @@ class GatewayPaths:
         """Return the paths of `gateway.tls_certificate` and of any `tls_key`.
 
         Raises BadDocument if `tls_certificate` is unset. With `acme`, `gateway.acme` must be set too."""
-        gateway = load_settings(self.config, {}, try_files=False).gateway
+        gateway = load_settings(self.config, {}, try_files=False, allow_removed=True).gateway
         if gateway.tls_certificate is None:
             message = 'is not set: name the certificate file, such as "certificate.pem"'
             raise BadDocument.at(str(self.config), message, key="gateway.tls_certificate")

@@ -419,13 +419,6 @@ KNOWN = f"known: {', '.join(adapters())}"
             "[pools.a]\npreserve_host = true\nupstream_host = 'h'",
             ["nodegate.toml:2: pools.a.preserve_host: conflicts with upstream_host: set only one of the two"],
         ),
-        (
-            "[registry]\nurl = 'gateways://gateways.example'\n[cluster]\nexchange = '*:14269'\n",
-            [
-                "nodegate.toml:2: registry.url: gateways:// needs cluster.secret_file: a file with the secret that "
-                "all of them have"
-            ],
-        ),
     ],
     ids=[
         "kinds that nobody has",
@@ -440,7 +433,6 @@ KNOWN = f"known: {', '.join(adapters())}"
         "host",
         "route of an unnamed pool",
         "two Host headers",
-        "gateways without a secret",
     ],
 )
 def test_errors_that_span_several_fields_are_found(write: Write, text: str, faults: list[str]) -> None:

@@ -44,8 +44,6 @@ def test_addresses(url: Any, base: tuple[str, ...]) -> None:
         {"url": "kubernetes://chain:443"},
         {"url": "kubernetes://chain/a.b"},
         {"url": ["kubernetes://chain", "consul://a:1"]},
-        {"url": "kubernetes://chain", "migrate_from": "consul://a:1"},
-        {"url": "consul://a:1", "migrate_from": "gateways://a:1"},
         {"kubeconfig": "config"},
         {"token": "a", "token_file": "b"},
         {"service": "a b"},
@@ -63,21 +61,10 @@ def test_a_cluster_in_kubernetes_has_a_default_name() -> None:
     assert RegistrySettings(url=("kubernetes://chain/gw",)).kubernetes == ("chain", "gw")
 
 
-@pytest.mark.parametrize(
-    ("toml", "message"),
-    [
-        ('[cluster]\npeers = "*:14268"', r"toml:2: registry.url: kubernetes:// needs cluster.address"),
-        (
-            'migrate_from = "gateways://a"',
-            r"toml:3: registry.migrate_from: gateways:// needs cluster.exchange",
-        ),
-    ],
-)
-def test_the_error_names_the_settings_that_a_kubernetes_registry_needs(
-    toml: str, message: str, tmp_path: Path
-) -> None:
-    (file := tmp_path / "nodegate.toml").write_text(f'[registry]\nurl = "kubernetes://chain"\n{toml}\n')
-    with pytest.raises(BadDocument, match=message):
+def test_the_error_names_the_settings_that_a_kubernetes_registry_needs(tmp_path: Path) -> None:
+    file = tmp_path / "nodegate.toml"
+    file.write_text('[registry]\nurl = "kubernetes://chain"\n[cluster]\npeers = "*:14268"\n')
+    with pytest.raises(BadDocument, match=r"toml:2: registry.url: kubernetes:// needs cluster.address"):
         load_settings(file, {})
 
 

@@ -14,7 +14,7 @@ from nodegate.common.ports import Entry, Listing
 from nodegate.gateway.cluster.bans import UNBAN_TTL, SharedBans
 from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, record_json
 from nodegate.haproxy.runtime.tables import Ban, Tables
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from support import running, until
 from support.daemon.daemon_double import MemoryFirewall, SetClock
 
@@ -92,7 +92,7 @@ async def test_a_missed_change_of_a_ban_is_applied_but_spares_a_newer_automatic_
 async def test_a_lifted_ban_that_a_peer_brings_back_is_lifted_again(tmp_path: Path) -> None:
     clock = SetClock()
     firewall = MemoryFirewall(clock)
-    keys = ReplicatedKeys(tmp_path / "keys", clock)
+    keys = SqliteKeys(tmp_path / "keys", clock)
     bans = shared(firewall, keys, clock)
     ban = await bans.ban(CLIENT, 86_400)
     assert await bans.unban(CLIENT)
@@ -110,8 +110,8 @@ async def test_an_unwritten_ban_survives_a_restart_and_yields_to_a_later_unban(
     clock = SetClock()
     file = tmp_path / "pending"
     firewall = MemoryFirewall(clock)
-    keys = ReplicatedKeys(tmp_path / "keys", clock)
-    cut_off = shared(firewall, ReplicatedKeys(tmp_path, clock), clock, file)  # a directory cannot be opened
+    keys = SqliteKeys(tmp_path / "keys", clock)
+    cut_off = shared(firewall, SqliteKeys(tmp_path, clock), clock, file)  # a directory cannot be opened
     await cut_off.ban(CLIENT, 900)
     assert cut_off.warning
     if is_overtaken:

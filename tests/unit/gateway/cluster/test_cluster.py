@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -27,30 +27,43 @@ from nodegate.common.settings import Settings
 from nodegate.core.views.cluster import GatewayRow
 from nodegate.gateway.cluster.cluster import PARTITIONED_RANK, Cluster
 from nodegate.gateway.cluster.lease import Lease
-from nodegate.gateway.cluster.members import Member
+from nodegate.gateway.cluster.members import Member, member_of, meta_of
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.standings import StandingsTable
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
+from nodegate.nodes.registry.make import make_client
+from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 from support import free_port, running, until
 from support.daemon.daemon_double import T0, DaemonDouble, MemoryPolicies, SetClock, a_verdict, an_iri
 
 NODES = tuple(an_iri(f"n{number}", url=f"http://192.0.2.{number}:1") for number in range(1, 9))
 
 
+class SharedKeys(SqliteKeys):
+    """Stands in for the keys in Consul."""
+
+    faults = ()
+
+
 class Gateway:
     """One gateway and what its cluster asks of the rest of it. All nodes are up there but those that are `down`."""
 
-    def __init__(self, name: str, folder: Path, places: Sequence[str], place: str, *down: str) -> None:
+    def __init__(self, name: str, folder: Path, keys: SharedKeys, *down: str) -> None:
         self.clock = SetClock()
-        self.keys = ReplicatedKeys(folder / f"{name}.db", SetClock())
         self.policies = MemoryPolicies("iri")
         self.seen = list[Observation]()
         self.to_probe = list[str]()
         (folder / "secret").write_text("s")
         (folder / name).mkdir()
-        cluster = {"name": name, "exchange": place, "peers": "*:7", "secret_file": str(folder / "secret")}
-        registry = {"url": [f"gateways://{each}" for each in places]}
+        cluster = {
+            "name": name,
+            "address": "127.0.0.1",
+            "exchange": f"127.0.0.1:{free_port()}",
+            "peers": "*:7",
+            "secret_file": str(folder / "secret"),
+        }
+        registry = {"url": f"consul://127.0.0.1:{free_port()}"}
         verdicts = {
             node.id: a_verdict(node.id, Status.DOWN if node.id in down else Status.UP) for node in NODES
         }
@@ -68,7 +81,8 @@ class Gateway:
         context.snapshot = lambda: self.snapshot
         self.cluster = Cluster(
             context=context,
-            store=self.keys,
+            store=make_client(settings.registry, {}),
+            shared=cast(RecoveringKeys, keys),
             add_observation=self.seen.append,
             probe_soon=self.to_probe.append,
             own_usage=lambda: {"paid": Usage(day=1, today=2, this_month=3)},
@@ -90,14 +104,17 @@ class Gateway:
             self.cluster.shared_probes.record_own(node, seen)
 
 
+def listed(gateway: Gateway) -> Member:
+    """The gateway as Consul would list it."""
+    member = gateway.cluster.membership.describe()
+    return member_of(meta_of(member), address=member.address, port=member.port, why="")
+
+
 @pytest.fixture
 async def pair(tmp_path: Path) -> AsyncIterator[tuple[Gateway, Gateway]]:
-    places = [f"127.0.0.1:{free_port()}" for _ in "ab"]
-    one = Gateway("a", tmp_path, places, places[0])
-    two = Gateway("b", tmp_path, places, places[1], "n1")
-    yield one, two
-    for gateway in (one, two):
-        await gateway.keys.close()
+    keys = SharedKeys(tmp_path / "shared.db", SetClock())
+    yield Gateway("a", tmp_path, keys), Gateway("b", tmp_path, keys, "n1")
+    await keys.close()
 
 
 async def test_a_gateway_without_others_leads_everything(pair: tuple[Gateway, Gateway]) -> None:
@@ -113,7 +130,12 @@ async def test_gateways_know_each_other_and_share_what_they_do(pair: tuple[Gatew
     for each in pair:
         await each.cluster.start()
         await each.cluster.first_sync.finish()
-    jobs = [job() for gateway in pair for job in gateway.cluster.jobs().values()]
+    jobs = []
+    for each in pair:
+        # The list of gateways is given by hand, in place of the jobs that talk to Consul.
+        membership = each.cluster.membership
+        await membership.gateways.update(map(listed, pair))
+        jobs += [job() for name, job in each.cluster.jobs().items() if name not in membership.jobs()]
     async with running(*jobs):
         await until(
             lambda: all(each.cluster.live_gateways() == {"a", "b"} for each in pair), what="both live"

@@ -11,12 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.core.views.cluster import SCALED_AWAY
 from nodegate.gateway.cluster import confirmations
 from nodegate.gateway.cluster.confirmations import PREFIX, Confirmations, Rule, unconfirmed_warning
 from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from support import running, until
 
 SUBJECT = "key/acme"
@@ -27,7 +26,7 @@ NEW = Rule(version="2")
 class Gateways:
     """Gateways a, b and c. Only a enforces the new rule."""
 
-    def __init__(self, keys: ReplicatedKeys) -> None:
+    def __init__(self, keys: SqliteKeys) -> None:
         self.keys = keys
         self.members = {name: Member(id=name, address="", port=1) for name in "abc"}
         self.rules: dict[str, Rule | None] = {"a": NEW, "b": OLD, "c": OLD}
@@ -51,7 +50,7 @@ class Gateways:
 async def gateways(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Gateways]:
     monkeypatch.setattr(confirmations, "TIMEOUT", 3600.0)
     async with AsyncExitStack() as stack:
-        keys = ReplicatedKeys(tmp_path / "keys.db", SteadyClock())
+        keys = SqliteKeys(tmp_path / "keys.db", SteadyClock())
         stack.push_async_callback(keys.close)
         cluster = Gateways(keys)
         for gateway in cluster.confirmations.values():
@@ -79,10 +78,9 @@ async def test_an_earlier_confirmation_does_not_count_for_a_later_change(
     assert await gateways.unconfirmed() == ["b", "c"]
 
 
-async def test_a_dead_gateway_is_named_without_waiting_unless_it_was_scaled_away(gateways: Gateways) -> None:
+async def test_a_dead_gateway_is_named_without_waiting(gateways: Gateways) -> None:
     gateways.rules["b"] = NEW
     gateways.members["c"] = replace(gateways.members["c"], alive=False, why="no response")
-    gateways.members["d"] = replace(gateways.members["c"], id="d", why=SCALED_AWAY)
     assert await gateways.unconfirmed() == ["c"]
 
 

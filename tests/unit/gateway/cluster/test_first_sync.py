@@ -9,8 +9,9 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.settings import RegistrySettings
 from nodegate.gateway.cluster.first_sync import FirstSync
 
-CONSUL, GATEWAYS = (
-    RegistrySettings(url=(url,)) for url in ("consul://127.0.0.1:8500", "gateways://gw:14269")
+CONSUL, KUBERNETES, GATEWAYS = (
+    RegistrySettings(url=(url,))
+    for url in ("consul://127.0.0.1:8500", "kubernetes://chain", "gateways://gw:14269")
 )
 
 
@@ -20,14 +21,14 @@ def leave_files(directory: Path) -> None:
 
 
 async def test_a_restart_does_not_end_the_wait_but_a_complete_read_does(tmp_path: Path) -> None:
-    first = FirstSync(tmp_path, GATEWAYS)
+    first = FirstSync(tmp_path, KUBERNETES)
     await first.save()
     await first.attempt(AsyncMock(side_effect=Unavailable("no API keys")))
     leave_files(tmp_path)
     assert "no API keys" in (first.fault or "")
-    assert not FirstSync(tmp_path, GATEWAYS).done
+    assert not FirstSync(tmp_path, KUBERNETES).done
     await first.attempt(AsyncMock())
-    assert FirstSync(tmp_path, GATEWAYS).done
+    assert FirstSync(tmp_path, KUBERNETES).done
     assert not FirstSync(tmp_path, CONSUL).done
 
 

@@ -17,12 +17,10 @@ from nodegate.gateway.cluster.standing import (
     Standing,
     Verdict,
     judge,
-    keeps_lease,
-    standing_among,
 )
 from nodegate.haproxy.config.cluster.standings import GRACE, Heartbeat
 
-CUT_OFF, HALF, CONNECTED = Standing
+CUT_OFF, CONNECTED = Standing
 ALIVE = Member(id="b", address="192.0.2.2", port=1, started_at=Instant(100.5))
 DEAD = replace(ALIVE, alive=False)
 LONG = int(3 * GRACE)
@@ -94,21 +92,8 @@ def test_a_returning_gateway_is_readmitted_after_it_has_caught_up(own: Standing,
 
 
 @pytest.mark.parametrize(
-    "heartbeat", [None, beat(age=LONG, started=50)], ids=["never upgraded", "rolled back"]
+    "heartbeat", [None, beat(age=LONG, started=50)], ids=["none yet", "from before its restart"]
 )
-def test_the_previous_release_is_judged_by_its_membership(heartbeat: Heartbeat | None) -> None:
+def test_a_gateway_without_heartbeats_is_judged_by_its_membership(heartbeat: Heartbeat | None) -> None:
     assert not any(excluded([(CONNECTED, ALIVE, heartbeat)] * LONG))
-    for own in (HALF, CONNECTED):
-        assert excluded([(own, DEAD, heartbeat)] * LONG).index(True) == GRACE
-
-
-def test_each_half_of_a_split_cluster_excludes_only_the_other() -> None:
-    assert [standing_among(heard, 4) for heard in (1, 2, 3)] == [CUT_OFF, HALF, CONNECTED]
-    assert [excluded([(HALF, member, beat(HALF))] * LONG)[-1] for member in (ALIVE, DEAD)] == [False, True]
-
-
-def test_a_gateway_that_is_cut_off_keeps_its_lease_only_in_a_general_outage() -> None:
-    assert keeps_lease(HALF, [])
-    assert keeps_lease(CUT_OFF, [beat(CUT_OFF), beat(age=LONG)])
-    for others in ([], [beat(CUT_OFF), beat()], [beat(CUT_OFF, age=LONG)]):
-        assert not keeps_lease(CUT_OFF, others)
+    assert excluded([(CONNECTED, DEAD, heartbeat)] * LONG).index(True) == GRACE

@@ -19,7 +19,7 @@ from nodegate.gateway.validators.sharing import (
     RENEWAL_SECONDS,
     SharedRegistrations,
 )
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.relay.validators.formats import BUILDER_REGISTRATIONS, FEE_RECIPIENTS, HOUR, Topic
 from nodegate.relay.validators.store import RegistrationStore, Scope
 from support.clients.validator_registrations import BOB, builder_registration, fee_recipient, parsed
@@ -37,7 +37,7 @@ class Cluster:
     time: float = START
 
     def __post_init__(self) -> None:
-        self.keys = ReplicatedKeys(self.directory / "shared.db", self)
+        self.keys = SqliteKeys(self.directory / "shared.db", self)
         self.stores = []
         for name in ("east", "west"):
             (self.directory / name).mkdir()

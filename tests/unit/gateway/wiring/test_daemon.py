@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,22 +17,33 @@ from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.wiring import shut_down
 from nodegate.gateway.wiring.supervisor import Supervisor
 from support import free_port, remove_folder, until
+from support.cluster.consul import ConsulAgent
+
+
+@pytest.fixture
+def consul() -> Iterator[ConsulAgent]:
+    with ConsulAgent() as agent:
+        yield agent
 
 
 async def test_a_gateway_serves_reports_on_all_its_parts_and_stops_with_its_haproxy(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, consul: ConsulAgent
 ) -> None:
     folder = Path(tempfile.mkdtemp(prefix="ng-"))
-    client, admin, exchange, firewall, node = (f"127.0.0.1:{free_port()}" for _ in range(5))
+    client, admin, exchange, node = (f"127.0.0.1:{free_port()}" for _ in range(4))
     (folder / "secret").write_text("s")
     scaling = {"size": 2, "start": ["true"], "stop": ["true"], "dry_run": True}
     settings = Settings.model_validate(
         {
             "gateway": {"listen": [client], "admin": admin, "access_log": False},
-            "registry": {"url": f"gateways://{exchange}"},
-            "cluster": {"name": "me", "exchange": exchange, "secret_file": str(folder / "secret")},
+            "registry": {"url": consul.url},
+            "cluster": {
+                "name": "me",
+                "join_wait": 0,
+                "exchange": exchange,
+                "secret_file": str(folder / "secret"),
+            },
             "pools": {"main": {"kind": "http", "scaling": scaling}},
-            "remote_firewall": {"listen": firewall, "networks": ["127.0.0.1"]},
             "dashboard": {"enabled": False},
             "nodes": [{"id": "n1", "url": f"http://{node}", "kind": "http"}],
         }
@@ -80,10 +92,8 @@ async def test_a_gateway_serves_reports_on_all_its_parts_and_stops_with_its_hapr
             assert "certificate" in await until(restarted_tasks, what="a job that fails is reported")
             (pool,) = (await get_json("/scaling"))["pools"]
             events = (await get_json("/events"))["events"]
-            listed = await api.get(f"http://{firewall}/list_addresses")
         assert pool["pool"] == "main"
         assert "started" in {each["kind"] for each in events}
-        assert listed.json() == {"addresses": []}
         assert directory.admin.read_text() == f"http://{admin}\n"
         assert await shut_down(directory.path) == "nodegate and its HAProxy are stopped"
         await working

@@ -25,7 +25,6 @@ OPTIONAL = {
     "httpx",
     "nicegui",
     "nodegate.gateway.cluster",
-    "nodegate.gateway.remote_firewall",
     "nodegate.nodes.consul.client",
     "nodegate.nodes.kubernetes",
     "nodegate.tools",

@@ -22,10 +22,6 @@ from support.daemon.daemon_double import NoEvents, SetClock
     [
         ({}, {"clients  http://127.0.0.1:14267", "admin    http://x  (token in /s/token)", "state    /s"}),
         ({"gateway": {"tls_certificate": "/c.pem"}}, {"clients  https://127.0.0.1:14267"}),
-        (
-            {"remote_firewall": {"listen": "10.0.0.1:9"}},
-            {"nodes    http://10.0.0.1:9  (their remote-fw-url)"},
-        ),
     ],
 )
 def test_the_startup_banner_lists_all_configured_addresses(sections: dict[str, Any], words: set[str]) -> None:
@@ -35,7 +31,6 @@ def test_the_startup_banner_lists_all_configured_addresses(sections: dict[str, A
     assert first.endswith(": HAProxy runs")
     found = {line.strip() for line in lines}
     assert words <= found
-    assert any(line.startswith("nodes") for line in found) is ("remote_firewall" in sections)
     assert not any(line.startswith("portal") for line in found)
 
 

@@ -227,11 +227,13 @@ def _peer_server(gateway: GatewaySpec, peer: PeerGateway) -> Words:
 
 
 def _checks_backend(gateway: GatewaySpec) -> Backend:
-    """Build the backend that health-checks the other gateways. A gateway also fails the check if it is too far away, or
-    if its release cannot accept forwarded requests."""
+    """Build the backend that health-checks the other gateways. A gateway also fails the check if it is too far
+    away."""
     check = words("check", "check-alpn", ALPN, "inter", "1s", "fall", 3, "rise", 2)
     lines = (
         words("option", "httpchk"),
+        # Without this header, a gateway of release 0.9.0 fails the check while its daemon is dead or cut off, which
+        # aborts the requests in flight. The heartbeats decide that instead.
         words("http-check", "send", "hdr", JUDGES_HOMES, 1),
         words("timeout", "check", "2s"),
         *((*_peer_server(gateway, peer), *check) for peer in _peers(gateway)),
@@ -299,12 +301,6 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     forward, and now serves itself. Those are never declined, and do not change their client's home gateway.
     """
     is_check = ("!", *cond(f"req.hdr({ROUTE})", "-m", "found"))
-    # Gateways normally learn from heartbeats that a peer's daemon is dead. Release 0.6.0, which is recognised by the
-    # lack of this header, does not: it forwards to every peer that passes its health check. So its check must fail once
-    # this gateway's daemon is dead or cut off.
-    is_trusting = ("!", *cond(f"req.hdr({JUDGES_HOMES})", "-m", "found"))
-    has_no_lease = standings.if_lease_has_expired(gateway.guarded.sharing.me)
-    yield from _respond(HTTPStatus.SERVICE_UNAVAILABLE.value, *is_check, *is_trusting, *has_no_lease)
     yield from _respond(HTTPStatus.OK.value, *is_check)
     yield set_var(
         Var.HOME_KEY, f"req.fhdr({HOME_KEY})", *cond(f"req.hdr({SERVER})", "-m", "beg", _PEER_SERVER)

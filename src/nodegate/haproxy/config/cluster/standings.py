@@ -9,7 +9,6 @@ works while the daemon is down.
 |---|---|---|
 | `heartbeat_key` | `gpt0`: the daemon's start time; `gpc0`: its connectivity | the other daemons |
 | `exclusion_key` | `gpt0`: 1 while the writer sends no client to the other gateway | the writer's HAProxy |
-| `lease_key` | none | the writer's HAProxy, for the checks of release 0.6.0 |
 """
 
 from __future__ import annotations
@@ -50,23 +49,9 @@ def exclusion_key(me: str, other: str) -> str:
     return f"exclusion-{gateway_number(me)}-{gateway_number(other)}"
 
 
-def lease_key(gateway: str) -> str:
-    return f"lease-{gateway_number(gateway)}"
-
-
 def if_excluded(me: str, other: str) -> Words:
     """Return the condition that the daemon of gateway `me` has stopped forwarding to gateway `other`."""
     key = exclusion_key(me, other)
     is_set = cond(f"str({key}),table_gpt0({STANDINGS})", "eq", 1)
-    return (*is_set, *_if_age(key, "lt", EXCLUSION_LIFETIME))
-
-
-def if_lease_has_expired(me: str) -> Words:
-    """Return the condition that this gateway's daemon is dead or cut off: it has not renewed its lease, an entry in a
-    stick table, within the grace period. The condition is false if the entry is missing, because a new HAProxy worker
-    serves requests before it has received the table."""
-    return _if_age(lease_key(me), "gt", GRACE)
-
-
-def _if_age(key: str, operator: str, seconds: float) -> Words:
-    return cond(f"str({key}),table_idle({STANDINGS})", operator, round(1000 * seconds))
+    is_recent = cond(f"str({key}),table_idle({STANDINGS})", "lt", round(1000 * EXCLUSION_LIFETIME))
+    return (*is_set, *is_recent)

@@ -19,9 +19,8 @@ from nodegate.nodes.registry.recovery.store import Repair, Write
 FORMAT = 1
 MAX_JSON_BYTES = 64 * 2**20
 """The most JSON that one ConfigMap or Secret of the registry may hold, before compression."""
-
-Change = tuple[str, bytes | None, int]
-"""A key, its value (None: deleted), and the version of that change."""
+MAX_MIGRATION_SECONDS = 7 * 86_400.0
+"""The age of a tombstone at which a migration counts as abandoned, so that tombstones do not pile up for ever."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,8 +30,9 @@ class Contents:
     `index` is a counter that grows with every change, and is never below any key's version. It is 0 if nothing was ever
     written.
 
-    `migration` is the state of a move from the replicated registry (`gateways://`). While that is running, `tombstones`
-    has the versions of deleted keys, so that a gateway on the old registry cannot bring them back.
+    `migration` is the state of release 0.9.0's import from `gateways://`, which its Helm chart starts in every
+    installation. It must be kept, or a pod of that release would import its outdated copy again. While the import is
+    running, `tombstones` has the versions of deleted keys, so that such a copy cannot bring them back.
     """
 
     index: int = 0
@@ -60,8 +60,11 @@ class Contents:
         if key not in entries:
             raise NotFound(f"there is no {key}")
         _check_version(key, entries.pop(key), expected)
-        tombstones = {**self.tombstones, key: index} if self.migration == "running" else {}
-        return replace(self, index=index, entries=entries, tombstones=tombstones)
+        if self.migration != "running":
+            return replace(self, index=index, entries=entries)
+        if min(self.tombstones.values(), default=index) < index - MAX_MIGRATION_SECONDS * 1_000_000:
+            return Contents(index=index, entries=entries, migration="done")
+        return replace(self, index=index, entries=entries, tombstones={**self.tombstones, key: index})
 
     def write_back(self, repairs: Iterable[Repair], now: Instant) -> Contents:
         """Return new contents with lost changes (`repairs`) applied again, skipping keys that have changed since the
@@ -80,47 +83,9 @@ class Contents:
             return self
         return replace(self, index=index, entries=entries)
 
-    def merge(self, changes: Iterable[Change], now: Instant) -> Contents:
-        """Return new contents with `changes` from the replicated registry (`gateways://`) merged in; for each key, the
-        higher version wins. The first call marks the migration from that registry as running. Once the migration is
-        done, calls have no effect."""
-        if self.migration == "done":
-            return self
-        entries = dict(self.entries)
-        tombstones = dict(self.tombstones)
-        newest = 0
-        for key, value, version in changes:
-            known_version = entries[key].version if key in entries else tombstones.get(key, 0)
-            if version <= known_version:
-                continue
-            newest = max(newest, version)
-            if value is None:
-                entries.pop(key, None)
-                tombstones[key] = version
-            else:
-                tombstones.pop(key, None)
-                entries[key] = Entry(key, value, version)
-        if self.migration and not newest:
-            return self
-        index = max(self._next_index(now), newest)
-        return Contents(index=index, entries=entries, migration="running", tombstones=tombstones)
-
-    def changes(self) -> list[Change]:
-        """The latest change of each key, including deletions, for sending to the replicated registry (`gateways://`)
-        during a migration."""
-        return [
-            *((key, entry.value, entry.version) for key, entry in self.entries.items()),
-            *((key, None, version) for key, version in self.tombstones.items()),
-        ]
-
-    def end_migration(self, now: Instant) -> Contents:
-        if self.migration == "done":
-            return self
-        return Contents(index=self._next_index(now), entries=self.entries, migration="done")
-
     def _next_index(self, now: Instant) -> int:
         # Base the counter on the time in microseconds, so that no value is used twice even if the Kubernetes object is
-        # lost. The replicated registry (`gateways://`) uses the same unit for its versions.
+        # lost.
         return max(self.index + 1, int(now * 1000) * 1000)
 
 

@@ -1,5 +1,1 @@
-"""The replicated registry, of which every gateway has a full copy.
-
-The module `keys` stores this gateway's copy, merges other gateways' changes into it, and reads the nodes from it.
-`nodegate.gateway.cluster.replication` exchanges the changes between gateways.
-"""
+"""The former place of `nodegate.nodes.registry.embedded.keys`."""

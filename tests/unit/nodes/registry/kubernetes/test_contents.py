@@ -9,7 +9,13 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import Instant
 from nodegate.common.ports import Entry
-from nodegate.nodes.registry.kubernetes.contents import Change, Contents, compress, decode, to_json
+from nodegate.nodes.registry.kubernetes.contents import (
+    MAX_MIGRATION_SECONDS,
+    Contents,
+    compress,
+    decode,
+    to_json,
+)
 from nodegate.nodes.registry.kubernetes.layout import GROUPS, shard_of, shards_below
 
 NOW = Instant(1000.0)
@@ -19,7 +25,7 @@ PREFIXES = [prefix for group in GROUPS for prefix in group.prefixes]
 @given(st.dictionaries(st.text(), st.binary()))
 def test_contents_survive_storage(values: dict[str, bytes]) -> None:
     writes = [(key, value, None) for key, value in values.items()]
-    contents = Contents().put(writes, NOW).merge([("deleted", None, 5)], NOW)
+    contents = Contents(migration="running", tombstones={"deleted": 5}).put(writes, NOW)
     assert decode(compress(to_json(contents))) == contents
 
 
@@ -65,21 +71,11 @@ def test_versions_grow_when_the_clock_steps_back() -> None:
     assert first.put([("a", b"2", first.index)], Instant(1.0)).entries["a"].version > first.index
 
 
-@given(st.data(), st.lists(st.tuples(st.sampled_from("abc"), st.none() | st.binary(max_size=2))))
-def test_imported_changes_converge_in_any_order(
-    data: st.DataObject, history: list[tuple[str, bytes | None]]
-) -> None:
-    changes: list[Change] = [(key, value, version) for version, (key, value) in enumerate(history, 1)]
-    contents = Contents()
-    for change in data.draw(st.permutations(changes)):
-        contents = contents.merge([change], NOW)
-    assert {key: value for key, value, _ in contents.changes()} == dict(history)
-
-
-def test_an_old_replica_brings_nothing_back_during_or_after_the_migration() -> None:
-    replica: list[Change] = [("a", b"old", 5)]
-    deleted = Contents().merge(replica, NOW).delete("a", 5, NOW)
-    assert deleted.merge(replica, NOW) is deleted
-    done = deleted.end_migration(NOW)
-    assert done.changes() == []
-    assert done.merge([*replica, ("b", b"new", 2**62)], NOW) is done
+def test_deletions_are_recorded_while_a_migration_runs_until_it_counts_as_abandoned() -> None:
+    filled = Contents(migration="running").put([(key, b"x", 0) for key in "abc"], NOW)
+    running = filled.delete("a", None, NOW)
+    assert (running.migration, running.tombstones) == ("running", {"a": running.index})
+    done = running.delete("b", None, Instant(NOW + MAX_MIGRATION_SECONDS + 1))
+    assert (done.migration, done.tombstones, list(done.entries)) == ("done", {}, ["c"])
+    later = done.delete("c", None, NOW).put([("d", b"x", 0)], NOW)
+    assert (later.migration, later.tombstones) == ("done", {})

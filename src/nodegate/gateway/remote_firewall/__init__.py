@@ -1,1 +1,0 @@
-"""The remote firewall: nodes submit the clients that they block, and all gateways ban them."""
