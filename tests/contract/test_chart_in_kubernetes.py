@@ -133,13 +133,17 @@ def test_an_upgrade_preserves_the_secret_that_0_3_0_rendered(server: ApiServer, 
     assert release.secret() == rendered
 
 
-def test_pods_on_the_removed_registry_are_replaced_only_after_a_move(server: ApiServer) -> None:
+def test_pods_on_the_removed_registry_are_replaced_only_after_a_move(
+    server: ApiServer, tmp_path: Path
+) -> None:
     release = Release(server)
-    release.deploy()
-    variables = release.pod()["containers"][0]["env"]
-    assert not [each for each in variables if "gateways://" in each.get("value", "")]
-    old = ("--set", "env[0].name=NODEGATE_REGISTRY__URL,env[0].value=gateways://gw:14269")
-    release.deploy(*old)
-    assert "gateways:// was removed" in release.helm("upgrade", "gw", str(CHART), "--reset-values").stderr
+    old = shutil.copytree(CHART, tmp_path / "old")
+    template = old / "templates" / "statefulset.yaml"
+    template.write_text(
+        template.read_text().replace('include "nodegate.registryUrl" .', '"gateways://gw:14269"')
+    )
+    release.deploy(chart=old)
+    assert "gateways:// was removed" in release.helm("upgrade", "gw", str(CHART)).stderr
     server.call("POST", f"{release.path}/secrets", {"metadata": {"name": "gw-nodegate.cluster"}})
-    release.deploy("--reset-values")
+    release.deploy()
+    assert "gateways://" not in json.dumps(release.pod())

@@ -282,7 +282,9 @@ async def test_a_shard_that_is_replaced_by_its_older_contents_is_written_back(
 async def test_a_finished_migration_stays_finished_after_a_data_loss(store: KubernetesStore) -> None:
     registry = store.registry()
     await registry.put(a_node())
-    await registry.keys.shards["nodes"].change(lambda contents: contents.end_migration(SteadyClock().now()))
+    await registry.keys.shards["nodes"].change(
+        lambda contents: replace(contents, index=contents.index + 1, migration="done")
+    )
     store.cluster.wipe()
     await registry.read()
     other = store.keys()

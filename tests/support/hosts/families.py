@@ -5,7 +5,7 @@
         port = await net.publish(node.url)     # the hosts reach it at services.test
         await net.run(net.hosts[0], "check", f"http://{SERVICES}:{port}")
 
-The test keeps both families. The names `services.test` (the test), `hostN.test` and `hosts.test` (all) have addresses of both,
+The test keeps both families. The names `services.test` (the test) and `hostN.test` have addresses of both,
 whatever the mode.
 """
 
@@ -174,7 +174,7 @@ async def dual_stack(folder: Path, count: int = 1) -> AsyncIterator[DualStack]:
         names = {"127.0.0.1": "localhost", "::1": "localhost", OWN_IPV6: SERVICES, net.net.address: SERVICES}
         for host in net.hosts:
             _ip(f"-n {host.name} address add {net.ipv6_of(host)}/32 dev eth0 nodad")
-            names |= dict.fromkeys((net.ipv6_of(host), host.address), f"{net.name_of(host)} hosts.test")
+            names |= dict.fromkeys((net.ipv6_of(host), host.address), net.name_of(host))
         net.hosts_file.write_text("".join(f"{address} {name}\n" for address, name in names.items()))
         yield net
 

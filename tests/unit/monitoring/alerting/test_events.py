@@ -271,7 +271,8 @@ def test_a_change_that_haproxy_refuses_emits_one_event_until_it_clears() -> None
 
 def test_rules_can_name_every_kind_that_just_happens() -> None:
     momentary = {kind.value for kind in Kind if not kind.topic}
-    assert momentary - {"alert-firing", "alert-resolved"} <= set(ALERT_EVENTS)
+    only_stored = {"block-refused", "change-lost"}
+    assert momentary - {"alert-firing", "alert-resolved", *only_stored} <= set(ALERT_EVENTS)
     assert set(ALERT_EVENTS) <= {kind.value for kind in Kind}
     assert not set(ALERT_EVENTS) & set(SIGNALS)
 
