@@ -547,7 +547,7 @@ async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_r
         async def has_history() -> bool:
             return len((await b.api("GET", "/api/v1/policies/iri/history"))["revisions"]) == 2
 
-        async def is_rolled_back(consul: ConsulAgent) -> bool:
+        async def is_rolled_back() -> bool:
             return bool((await a.api("GET", "/api/v1/policies/iri"))["source"] == "shipped")
 
         await until(has_history, what="b has the history")
