@@ -15,8 +15,7 @@ from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unava
 from nodegate.common.memo import Memo
 from nodegate.common.model import Instant, Node, Source
 from nodegate.common.ports import Clock, KeyValues, Registry
-from nodegate.common.settings import RegistrySettings, Settings
-from nodegate.common.settings.registry import REPLICATED
+from nodegate.common.settings import Settings
 from nodegate.common.settings.removed import move_command
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.gateway.api_keys import formats, notices, shared_usage
@@ -248,7 +247,9 @@ def _subjects(contents: Contents) -> set[str]:
 
 def _has_replicated_state(directory: StateDir) -> bool:
     """Whether `gateways://` is the last registry from which the gateway has received its cluster's state."""
-    return first_sync.FirstSync(directory.path, RegistrySettings(url=(REPLICATED,))).done
+    if (directory.path / first_sync.FILE).exists():
+        return first_sync.synced_registry(directory.path) == "gateways"
+    return (directory.path / MEMBERS_FILE).exists()  # its release kept no record of the first sync
 
 
 async def _read_replicated(directory: StateDir, clock: Clock) -> Contents:

@@ -15,7 +15,6 @@ from nodegate.common.ports import Entry
 from nodegate.common.settings import RegistrySettings, Settings
 from nodegate.gateway.backup.restrictions import LaterRestrictions
 from nodegate.gateway.backup.third_parties import suspended_owners
-from nodegate.gateway.cluster.first_sync import FirstSync
 from nodegate.gateway.daemon import suspensions
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir
@@ -156,7 +155,7 @@ async def test_a_move_from_an_outdated_registry_keeps_what_the_target_has_decide
     await write(tmp_path, "gateways.db", EARLIER, {})
     await write(tmp_path, "registry.db", LATER, SUSPENSION)
     source = Settings().model_copy(update={"registry": RegistrySettings(url=("gateways://gw:14269",))})
-    await FirstSync(tmp_path, source.registry).finish()
+    (tmp_path / "cluster-sync.json").write_text('{"format": 1, "registry": "gateways", "done": true}')
     with pytest.raises(Conflict):
         await move(source, Settings(), StateDir(tmp_path), CLOCK, overwrite=False, dry_run=False)
     moved = await move(source, Settings(), StateDir(tmp_path), CLOCK, overwrite=True, dry_run=False)

@@ -66,9 +66,6 @@ class ActivePolicy:
     document_digest: str = ""
     """A digest of the operator's policy document alone. Unlike `version`, it does not change when nodegate is
     upgraded."""
-    earlier_version: str = ""
-    """The policy's `version` before this gateway's last upgrade, with the same operator's document; empty if
-    unknown."""
 
 
 def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) -> ActivePolicy:

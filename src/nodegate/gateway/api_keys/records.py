@@ -24,7 +24,7 @@ from nodegate.common.ports import Clock, Entry, KeyValues, retention_time
 from nodegate.core.api_keys import KeyRecord, PlanRecord, day_of
 from nodegate.monitoring.telemetry.audit import acting
 from nodegate.monitoring.telemetry.events import Event
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 
 R = TypeVar("R", KeyRecord, PlanRecord)
 
@@ -46,7 +46,7 @@ class RecordStore(ABC, Generic[R]):
     def __init__(
         self,
         file: Path,
-        local: ReplicatedKeys,
+        local: SqliteKeys,
         shared: KeyValues | None,
         *,
         clock: Clock,

@@ -13,7 +13,7 @@ from nodegate.gateway.api_keys.formats import PLANS_PREFIX, PREFIX, decode_key, 
 from nodegate.gateway.api_keys.records import RecordStore
 from nodegate.monitoring.telemetry.audit import audit_event
 from nodegate.monitoring.telemetry.events import Event, Kind
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 
 _DERIVED_FIELDS = {"name", "source", "calls_today", "calls_this_month", "units_today", "units_this_month"}
 
@@ -72,7 +72,7 @@ class KeyStore(RecordStore[KeyRecord]):
         emit: Callable[[Event], None],
         changed: Callable[[], None],
     ) -> None:
-        local = ReplicatedKeys(file, clock)
+        local = SqliteKeys(file, clock)
         super().__init__(file, local, shared, clock=clock, emit=emit, changed=changed)
         self.plans = PlanStore(file, local, shared, clock=clock, emit=emit, changed=changed)
         self._effective: dict[str, tuple[KeyRecord, PlanRecord, KeyRecord]] = {}

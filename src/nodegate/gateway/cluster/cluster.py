@@ -284,11 +284,6 @@ class Cluster:
         others = (known for name, known in self._gateways.members.items() if name != self.me)
         return {known.id: known.since for known in others if not known.alive and known.why != GONE}
 
-    def has_gateway_without_plans(self) -> bool:
-        """True if another live gateway runs 0.4.0, the only release that has stored API keys but no plans."""
-        others = (known for name, known in self._gateways.members.items() if name != self.me)
-        return any(known.alive and known.version == "0.4.0" for known in others)
-
     def shared_usage(self) -> SharedUsage:
         return shared_usage(self._usage, len(self.live_gateways()))
 
@@ -347,10 +342,8 @@ class Cluster:
         own = self._describe()
         unregistered = replace(own, alive=False, why="not registered yet", since=self._started_at)
         members = {self.me: unregistered, **self._gateways.members}
-        earlier = {kind: policy.earlier_version for kind, policy in self._policies_by_kind().items()}
         rows = tuple(
-            self._row(member, differing_policies(own, member, earlier))
-            for _, member in sorted(members.items())
+            self._row(member, differing_policies(own, member)) for _, member in sorted(members.items())
         )
         skipped = None if self.shared_probes is None else self.shared_probes.skipped
         return GatewaysDocument(

@@ -13,7 +13,6 @@ from pathlib import Path
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.settings import RegistrySettings
 from nodegate.common.systemfile.private import read_private, write_private
-from nodegate.gateway.cluster.membership import MEMBERS_FILE
 from nodegate.nodes.registry.make import CACHE_FILE, REPLICATED_FILE, SQLITE_FILE
 
 log = logging.getLogger("nodegate.cluster")
@@ -34,23 +33,15 @@ class FirstSync:
 
     def __init__(self, directory: Path, registry: RegistrySettings) -> None:
         self._file = directory / FILE
-        if registry.is_replicated:
-            self._type = "gateways"
-        elif registry.consul_urls:
-            self._type = "consul"
-        else:
-            self._type = "kubernetes"
+        self._type = "consul" if registry.consul_urls else "kubernetes"
         self._error = "it has not been read yet"
-        try:
-            text = read_private(self._file)
-            if text is None:
-                self.done = _has_old_copy(directory, self._type)
-            else:
-                self.done = self._is_done(text)
-        except Unavailable:
-            text = None
-            self.done = False
-        self.has_moved = not self.done and _has_served(directory, text)
+        synced = synced_registry(directory)
+        self.done = synced == self._type
+        if synced is None:
+            files = (SQLITE_FILE, REPLICATED_FILE, CACHE_FILE)
+            self.has_moved = any((directory / name).exists() for name in files)
+        else:
+            self.has_moved = bool(synced) and not self.done
 
     @property
     def fault(self) -> str | None:
@@ -84,34 +75,23 @@ class FirstSync:
 
     async def save(self) -> None:
         """Record on disk whether the first sync is done. Call this before the registry's cache and the member list
-        are written. Otherwise a new gateway would look like a synced one from a release that kept no such record."""
+        are written. Otherwise a migration would take a new gateway for a synced one that has no such record."""
         document = {"format": FORMAT, "registry": self._type, "done": self.done}
         try:
             await asyncio.to_thread(write_private, self._file, json.dumps(document) + "\n")
         except Unavailable as error:
             log.error("%s", error)
 
-    def _is_done(self, text: str) -> bool:
-        try:
-            document = json.loads(text)
-            return document["registry"] == self._type and document["done"] is True
-        except (ValueError, KeyError, TypeError):
-            return False
 
-
-def _has_served(directory: Path, text: str | None) -> bool:
-    """Whether the gateway has served from any registry before. `text` is the content of the file that records its first
-    sync. If that file is missing (None), the registries' files in `directory` decide."""
-    if text is None:
-        return any((directory / name).exists() for name in (SQLITE_FILE, REPLICATED_FILE, CACHE_FILE))
+def synced_registry(directory: Path) -> str | None:
+    """The type of registry from which the gateway has received its cluster's state. Empty if it has not, or if the
+    record is damaged; None without a readable record."""
     try:
-        return json.loads(text)["done"] is True
+        if (text := read_private(directory / FILE)) is None:
+            return None
+        document = json.loads(text)
+        return str(document["registry"]) if document["done"] is True else ""
+    except Unavailable:
+        return None
     except (ValueError, KeyError, TypeError):
-        return False
-
-
-def _has_old_copy(directory: Path, registry: str) -> bool:
-    """Whether the state directory belongs to a cluster member of an older release, which did not record its first sync.
-    Such a directory has a member list, and a local copy of the registry."""
-    copy = {"gateways": REPLICATED_FILE, "consul": CACHE_FILE}.get(registry)
-    return copy is not None and (directory / copy).exists() and (directory / MEMBERS_FILE).exists()
+        return ""

@@ -190,7 +190,7 @@ def differing_digests(own: str, other: str) -> tuple[str, ...]:
     return ("*",) if "*" in kinds else tuple(sorted(kinds))
 
 
-def differing_policies(own: Member, other: Member, earlier_versions: Mapping[str, str]) -> tuple[str, ...]:
+def differing_policies(own: Member, other: Member) -> tuple[str, ...]:
     """The kinds whose policies differ between two gateways. Policies from the same document count as equal, even if two
     releases compile them to different versions."""
     different_documents = differing_digests(own.documents, other.documents)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.event_loop import EventLoop
+from nodegate.common.migrations import migrate_files
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.kept import keep
 from nodegate.common.systemfile.reserve import Purpose, release_inodes
@@ -54,6 +55,7 @@ def run(
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     with directory.locked(), asyncio.Runner(loop_factory=EventLoop) as runner:
+        migrate_files(directory.path)
         config_path = "" if source is None else f"{source.path.absolute()}\n"
         with suppress(Unavailable):  # a full disk must not prevent a start
             keep(directory.config, config_path, reserve=Purpose.SERVING)

@@ -96,10 +96,6 @@ class Ban:
     node: str | None = None
     """The node that has requested the ban, if any. Only the daemon's ban file stores this, not HAProxy."""
 
-    @property
-    def is_by_operator(self) -> bool:
-        return not self.automatic and self.node is None
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tables:

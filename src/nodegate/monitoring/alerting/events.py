@@ -114,10 +114,7 @@ class _ChangeDetector(NamedTuple):
             new = event(self.now, kind, subject, _END_MESSAGES[kind].format(name=subject.partition("/")[2]))
             if kind is Kind.UNBANNED:
                 new = replace(new, actor=AUTOMATIC)
-            # Earlier releases stored the ending event, such as `released`, as a state. That event has already been
-            # reported, so do not repeat it.
-            was_reported = self.reported[kind.topic, subject] == kind.value
-            yield StateChange(kind.topic, subject, GONE, None if was_reported else new)
+            yield StateChange(kind.topic, subject, GONE, new)
 
     def _state(self, kind: Kind, state: State) -> Iterator[StateChange]:
         """Yield a change if `kind` differs from the state last reported for the subject. If the subject's first state

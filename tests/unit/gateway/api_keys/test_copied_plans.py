@@ -14,8 +14,8 @@ from nodegate.gateway.backup.restrictions import KEYS_FILE, LaterRestrictions
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.registry_move import Contents, changes_for, move
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 
 CLOCK = SystemClock()
 WIDE = PlanRecord(name="basic", settings=PlanSettings(calls_per_day=5), created_at=1)
@@ -31,7 +31,7 @@ def values(*records: KeyRecord | PlanRecord) -> dict[str, bytes]:
 
 
 async def state_with(directory: Path, stored: dict[str, bytes]) -> StateDir:
-    keys = ReplicatedKeys(directory / KEYS_FILE, CLOCK)
+    keys = SqliteKeys(directory / KEYS_FILE, CLOCK)
     await keys.put_all([(key, value, None) for key, value in stored.items()])
     await keys.close()
     return StateDir(directory)
@@ -75,11 +75,10 @@ async def test_a_move_copies_plans_and_the_marks_of_emitted_events(tmp_path: Pat
     await registry.read()
     await registry.close()
     replicated = Settings().model_copy(update={"registry": RegistrySettings(url=("gateways://gw:14269",))})
-    await move(Settings(), replicated, directory, CLOCK, overwrite=False, dry_run=False)
-    (directory.path / KEYS_FILE).unlink()
+    (directory.path / KEYS_FILE).rename(directory.path / "gateways.db")
     await move(replicated, Settings(), directory, CLOCK, overwrite=False, dry_run=False)
     assert (
-        await move(Settings(), replicated, directory, CLOCK, overwrite=False, dry_run=True)
+        await move(Settings(), Settings(), directory, CLOCK, overwrite=False, dry_run=True)
     ).values == stored
 
 

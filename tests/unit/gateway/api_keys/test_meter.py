@@ -22,7 +22,7 @@ from nodegate.gateway.api_keys.meter import UsageMeter
 from nodegate.gateway.api_keys.usage import Period
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.key_files import KeyFiles
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 
 MARCH = date(2030, 3, 1), date(2030, 3, 31)
 BILL = [
@@ -92,7 +92,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     alive: set[str] = set()
     failed: dict[str, Instant] = {}
     async with AsyncExitStack() as stack:
-        shared = ReplicatedKeys(tmp_path / "shared.db", clock)
+        shared = SqliteKeys(tmp_path / "shared.db", clock)
         stack.push_async_callback(shared.close)
 
         def gateway(name: str) -> UsageMeter:

@@ -23,7 +23,7 @@ from nodegate.gateway.api_keys.notices import KeyNotices
 from nodegate.gateway.api_keys.plans import PlanService
 from nodegate.gateway.api_keys.store import KeyStore
 from nodegate.monitoring.telemetry.events import Event, Kind
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from support import until
 
 
@@ -36,7 +36,7 @@ class Clock:
 
 
 class Gateway:
-    def __init__(self, file: Path, shared: ReplicatedKeys | None, cluster: Cluster) -> None:
+    def __init__(self, file: Path, shared: SqliteKeys | None, cluster: Cluster) -> None:
         clock = cluster.clock
         self.keys = KeyStore(file, shared, clock=clock, emit=cluster.events.append, changed=lambda: None)
         self.plans = PlanService(self.keys, clock, publish=self.keys.load, check_pools=lambda pools: None)
@@ -66,7 +66,7 @@ class Gateway:
 class Cluster:
     directory: Path
     stack: AsyncExitStack
-    shared: ReplicatedKeys
+    shared: SqliteKeys
     clock: Clock = field(default_factory=Clock)
     events: list[Event] = field(default_factory=list)
     totals: dict[str, CallTotals] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class Cluster:
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     async with AsyncExitStack() as stack:
-        shared = ReplicatedKeys(tmp_path / "shared.db", Clock())
+        shared = SqliteKeys(tmp_path / "shared.db", Clock())
         stack.push_async_callback(shared.close)
         yield Cluster(tmp_path, stack, shared)
 

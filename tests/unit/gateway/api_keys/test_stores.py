@@ -26,7 +26,7 @@ from nodegate.gateway.api_keys.usage import Period, UsageStore
 from nodegate.haproxy.runtime.key_files import PART_RECORDS
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.monitoring.telemetry.key_metrics import MAX_LABELLED_KEYS, KeyCollector
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from support import until
 
 TODAY = date(2030, 3, 10)
@@ -47,8 +47,8 @@ async def stack() -> AsyncIterator[AsyncExitStack]:
 
 
 @pytest.fixture
-def shared(tmp_path: Path, stack: AsyncExitStack) -> ReplicatedKeys:
-    keys = ReplicatedKeys(tmp_path / "shared.db", Clock())
+def shared(tmp_path: Path, stack: AsyncExitStack) -> SqliteKeys:
+    keys = SqliteKeys(tmp_path / "shared.db", Clock())
     stack.push_async_callback(keys.close)
     return keys
 
@@ -63,7 +63,7 @@ def revoked(record: KeyRecord | None) -> KeyRecord:
 
 @asynccontextmanager
 async def key_store(
-    file: Path, shared: ReplicatedKeys | None, clock: Clock | None = None
+    file: Path, shared: SqliteKeys | None, clock: Clock | None = None
 ) -> AsyncIterator[KeyStore]:
     events: list[Event] = []
     keys = KeyStore(file, shared, clock=clock or Clock(), emit=events.append, changed=lambda: None)
@@ -79,7 +79,7 @@ async def key_store(
 
 
 async def test_a_gateway_brings_its_keys_to_a_cluster_and_keeps_a_copy_of_the_others(
-    tmp_path: Path, shared: ReplicatedKeys
+    tmp_path: Path, shared: SqliteKeys
 ) -> None:
     async with key_store(tmp_path / "a.db", None) as alone:
         await alone.change("acme", "added", lambda _: RECORD)
@@ -97,7 +97,7 @@ async def test_a_gateway_brings_its_keys_to_a_cluster_and_keeps_a_copy_of_the_ot
     ids=["lost", "restored from a snapshot", "changed during a partition"],
 )
 async def test_nothing_in_the_shared_store_undoes_a_revocation(
-    tmp_path: Path, shared: ReplicatedKeys, damage: KeyRecord | None
+    tmp_path: Path, shared: SqliteKeys, damage: KeyRecord | None
 ) -> None:
     key = store.PREFIX + "acme"
     async with key_store(tmp_path / "a.db", shared) as a:
@@ -114,7 +114,7 @@ async def test_nothing_in_the_shared_store_undoes_a_revocation(
 
 
 async def test_a_damaged_record_is_reported_and_its_last_version_stays(
-    tmp_path: Path, shared: ReplicatedKeys
+    tmp_path: Path, shared: SqliteKeys
 ) -> None:
     async with key_store(tmp_path / "a.db", shared) as a:
         await a.change("acme", "added", lambda _: RECORD)
@@ -125,7 +125,7 @@ async def test_a_damaged_record_is_reported_and_its_last_version_stays(
         assert (await a.change("acme", "revoked", revoked)).revoked_at, "it can still be revoked"
 
 
-async def test_a_revoked_key_is_forgotten_with_its_usage(tmp_path: Path, shared: ReplicatedKeys) -> None:
+async def test_a_revoked_key_is_forgotten_with_its_usage(tmp_path: Path, shared: SqliteKeys) -> None:
     clock = Clock()
     async with key_store(tmp_path / "a.db", shared, clock) as a:
         await a.change("acme", "revoked", lambda _: revoked(RECORD))
@@ -183,7 +183,7 @@ async def test_usage_is_summed_once_whatever_the_order_of_copies(
 
 
 async def test_usage_outlives_its_gateway_and_the_shared_store_and_expires_after_13_months(
-    tmp_path: Path, stack: AsyncExitStack, shared: ReplicatedKeys
+    tmp_path: Path, stack: AsyncExitStack, shared: SqliteKeys
 ) -> None:
     clock = Clock()
     stores = [usage_store(tmp_path / f"{name}.db", stack) for name in "abc"]

@@ -25,7 +25,7 @@ from nodegate.gateway.api_keys.formats import (
 from nodegate.gateway.api_keys.plans import PlanService
 from nodegate.gateway.api_keys.store import KeyStore
 from nodegate.gateway.daemon.clock import SystemClock
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.web.api.keys import NewKey
 
 CLOCK = SystemClock()
@@ -41,20 +41,20 @@ def from_newer_release(record: KeyRecord | PlanRecord, settings: dict[str, Any],
 
 
 @pytest.fixture
-async def shared(tmp_path: Path) -> AsyncIterator[ReplicatedKeys]:
-    keys = ReplicatedKeys(tmp_path / "shared.db", CLOCK)
+async def shared(tmp_path: Path) -> AsyncIterator[SqliteKeys]:
+    keys = SqliteKeys(tmp_path / "shared.db", CLOCK)
     yield keys
     await keys.close()
 
 
 @pytest.fixture
-async def store(tmp_path: Path, shared: ReplicatedKeys) -> AsyncIterator[KeyStore]:
+async def store(tmp_path: Path, shared: SqliteKeys) -> AsyncIterator[KeyStore]:
     keys = KeyStore(tmp_path / "own.db", shared, clock=CLOCK, emit=lambda _: None, changed=lambda: None)
     yield keys
     await keys.close()
 
 
-async def stored(shared: ReplicatedKeys, key: str = PREFIX + "acme") -> dict[str, Any]:
+async def stored(shared: SqliteKeys, key: str = PREFIX + "acme") -> dict[str, Any]:
     return json.loads((await shared.get(key)).value)
 
 
@@ -68,7 +68,7 @@ async def stored(shared: ReplicatedKeys, key: str = PREFIX + "acme") -> dict[str
     ],
     ids=["note", "quota", "rotation", "revocation"],
 )
-async def test_a_change_of_a_key_keeps_them(store: KeyStore, shared: ReplicatedKeys, change: Any) -> None:
+async def test_a_change_of_a_key_keeps_them(store: KeyStore, shared: SqliteKeys, change: Any) -> None:
     key = ACME.updated({"units_per_day": 9})
     await shared.put(PREFIX + "acme", from_newer_release(key, CONTRACTS, tenant="a"))
     changed = await store.change("acme", "changed", change)
@@ -77,7 +77,7 @@ async def test_a_change_of_a_key_keeps_them(store: KeyStore, shared: ReplicatedK
     assert decode_key(json.dumps(document).encode()) == changed
 
 
-async def test_a_change_of_a_plan_keeps_them(store: KeyStore, shared: ReplicatedKeys) -> None:
+async def test_a_change_of_a_plan_keeps_them(store: KeyStore, shared: SqliteKeys) -> None:
     await shared.put(PLANS_PREFIX + "basic", from_newer_release(BASIC, CONTRACTS, tenant="a"))
     plans = PlanService(store, CLOCK, publish=store.load, check_pools=lambda _: None)
     await plans.update("basic", {"note": "edited"})

@@ -6,17 +6,17 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.migrations import migrate_files
 from nodegate.common.settings import RegistrySettings
 from nodegate.gateway.cluster.first_sync import FirstSync
 
-CONSUL, KUBERNETES, GATEWAYS = (
-    RegistrySettings(url=(url,))
-    for url in ("consul://127.0.0.1:8500", "kubernetes://chain", "gateways://gw:14269")
+CONSUL, KUBERNETES = (
+    RegistrySettings(url=(url,)) for url in ("consul://127.0.0.1:8500", "kubernetes://chain")
 )
 
 
 def leave_files(directory: Path) -> None:
-    for name in ("cluster.json", "gateways.db"):
+    for name in ("cluster.json", "inventory.json"):
         (directory / name).touch()
 
 
@@ -25,6 +25,7 @@ async def test_a_restart_does_not_end_the_wait_but_a_complete_read_does(tmp_path
     await first.save()
     await first.attempt(AsyncMock(side_effect=Unavailable("no API keys")))
     leave_files(tmp_path)
+    migrate_files(tmp_path)
     assert "no API keys" in (first.fault or "")
     assert not FirstSync(tmp_path, KUBERNETES).done
     await first.attempt(AsyncMock())
@@ -34,16 +35,17 @@ async def test_a_restart_does_not_end_the_wait_but_a_complete_read_does(tmp_path
 
 def test_an_upgraded_gateway_has_the_state_of_its_former_registry(tmp_path: Path) -> None:
     leave_files(tmp_path)
-    assert FirstSync(tmp_path, GATEWAYS).done
-    assert not FirstSync(tmp_path, CONSUL).done
+    migrate_files(tmp_path)
+    assert FirstSync(tmp_path, CONSUL).done
+    assert not FirstSync(tmp_path, KUBERNETES).done
 
 
 async def test_only_a_gateway_that_has_served_from_another_registry_has_moved(tmp_path: Path) -> None:
     assert not FirstSync(tmp_path, CONSUL).has_moved
     (tmp_path / "registry.db").touch()
     assert FirstSync(tmp_path, CONSUL).has_moved
-    await FirstSync(tmp_path, GATEWAYS).save()
+    await FirstSync(tmp_path, KUBERNETES).save()
     assert not FirstSync(tmp_path, CONSUL).has_moved
-    await FirstSync(tmp_path, GATEWAYS).finish()
+    await FirstSync(tmp_path, KUBERNETES).finish()
     assert FirstSync(tmp_path, CONSUL).has_moved
-    assert not FirstSync(tmp_path, GATEWAYS).has_moved
+    assert not FirstSync(tmp_path, KUBERNETES).has_moved

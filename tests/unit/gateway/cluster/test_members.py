@@ -243,7 +243,7 @@ def test_the_same_document_is_the_same_policy_in_every_release(
     other: Member, comparison: Comparison, *, differs: bool
 ) -> None:
     own = with_policy("now", "same")
-    assert members.differing_policies(own, other, {}) == (("evm",) if differs else ())
+    assert members.differing_policies(own, other) == (("evm",) if differs else ())
     assert members.comparison_with(own, [other]) is comparison
 
 

@@ -220,8 +220,6 @@ def test_withheld_changes_emit_one_event_per_pool() -> None:
     [event] = log.see(held)
     assert (event.subject, event.text) == ("pool/main", "1 change withheld: a: last server: 1 of 1")
     assert [log.kinds(held), log.kinds(UP), log.kinds(UP)] == [[], ["released"], []]
-    log.reported["safety", "pool/main"] = "released"  # as earlier releases kept it
-    assert [log.kinds(UP), log.kinds(held), log.kinds(UP)] == [[], ["withheld"], ["released"]]
 
 
 def test_bans_emit_events_at_their_start_and_end_but_not_while_the_bans_are_unknown() -> None:

@@ -13,7 +13,7 @@ from nodegate.common.model import Intent, Node, Seconds
 from nodegate.common.model.suspensions import Lie
 from nodegate.common.model.trust import is_on_probation, owner_of
 from nodegate.gateway.daemon.suspensions import Suspensions
-from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.web.portal import queries
 from nodegate.web.portal.records import Registration, State, owner_address
 from support.daemon.portal_double import Browser, Rig, link_in
@@ -40,7 +40,7 @@ def nodes(rig: Rig) -> tuple[Node, ...]:
 
 @pytest.fixture
 async def suspensions(rig: Rig) -> AsyncIterator[Suspensions]:
-    keys = ReplicatedKeys(rig.directory / "suspensions.db", rig.clock)
+    keys = SqliteKeys(rig.directory / "suspensions.db", rig.clock)
     rig.context.suspensions = suspensions = Suspensions(rig.context, keys)
     yield suspensions
     await keys.close()
