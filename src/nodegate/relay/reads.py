@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 import aiohttp
+from cachetools import FIFOCache
 
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.attempts import parse_responder
@@ -121,7 +122,7 @@ class NodeClient:
         self.socket_target = "/"
         self.socket_protocols: tuple[str, ...] = ()
         """The subprotocols that this client requests when it opens a WebSocket to a node."""
-        self._sources: dict[str, str] = {}
+        self._sources: FIFOCache[str, str] = FIFOCache(MAX_SOURCES)
         """The server that last returned each recent block, by block hash, oldest first."""
         self.socket_servers: WeakKeyDictionary[aiohttp.ClientWebSocketResponse, str] = WeakKeyDictionary()
         """The name of the server to which each WebSocket is connected. It differs from the requested server if HAProxy
@@ -265,8 +266,5 @@ class NodeClient:
         self.node = response.node or self.node
         result = json_field(response.body, "result")
         if isinstance(result, dict) and (block_hash := optional_hash(result.get("hash"))):
-            self._sources.pop(block_hash, None)
             self._sources[block_hash] = response.server
-            if len(self._sources) > MAX_SOURCES:
-                del self._sources[next(iter(self._sources))]
         return result

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections import OrderedDict, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -20,6 +20,7 @@ from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
 
+from cachetools import FIFOCache
 from msgspec import Raw, structs
 
 from nodegate.relay.cache import evidence, logs, reports, roots, unconfirmed
@@ -110,7 +111,7 @@ class Admission:
         self._witnesses = Witnesses(nodes)
         self._sample = unconfirmed.Sample()
         self._markers = markers
-        self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()
+        self._heights: FIFOCache[tuple[str, str, str], int] = FIFOCache(MAX_KNOWN_HEIGHTS)
         """A memo of the heights that were looked up for finalized blocks and transactions. The key is the pool, a
         digest that identifies its chain, and the block's or transaction's hash."""
         self._pending: dict[tuple[str, str], asyncio.Task[None]] = {}
@@ -370,8 +371,6 @@ class Admission:
             height = height_in_fields(result, call.block, header.height)
         if isinstance(height, int) and height <= cache.finalized:
             self._heights[name] = height
-            if len(self._heights) > MAX_KNOWN_HEIGHTS:
-                self._heights.popitem(last=False)
         return height
 
 

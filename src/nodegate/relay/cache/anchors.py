@@ -7,10 +7,10 @@ anchor."""
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Collection
 
 import msgspec
+from cachetools import FIFOCache
 
 from nodegate.common.model import BlockRef
 from nodegate.common.placeholders import dig, fill
@@ -42,7 +42,7 @@ class Anchors:
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
-        self._hashes: OrderedDict[_Height, str] = OrderedDict()
+        self._hashes: FIFOCache[_Height, str] = FIFOCache(MAX_KNOWN_HASHES)
         self._lookups: dict[_Height, asyncio.Task[None]] = {}
         self._current: dict[str, tuple[str, BlockRef]] = {}
         """For each pool, its chain's identity and the finalized block whose hash is stored with new cache entries, so
@@ -107,9 +107,6 @@ class Anchors:
 
     def _remember(self, key: _Height, block_hash: str) -> None:
         self._hashes[key] = block_hash.lower()
-        self._hashes.move_to_end(key)
-        if len(self._hashes) > MAX_KNOWN_HASHES:
-            self._hashes.popitem(last=False)
 
 
 def _hash_query(state: PoolState, height: int) -> tuple[Query, str] | None:

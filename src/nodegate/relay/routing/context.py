@@ -7,7 +7,6 @@ import asyncio
 import math
 import random
 import zlib
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -15,6 +14,7 @@ from http import HTTPStatus
 from itertools import chain, repeat
 from typing import NamedTuple
 
+from cachetools import FIFOCache
 from msgspec.structs import replace
 
 from nodegate.common.model.call_stats import RetryReason
@@ -137,7 +137,9 @@ class HeadsRound:
 class Recent:
     """Recent probes and checks of nodes, which all routing decisions of one process share to avoid repeating them."""
 
-    probes: OrderedDict[tuple[str, str], tuple[int | None, float]] = field(default_factory=OrderedDict)
+    probes: FIFOCache[tuple[str, str], tuple[int | None, float]] = field(
+        default_factory=lambda: FIFOCache(MAX_REMEMBERED)
+    )
     """The block that a node was last asked for, and when; by pool and server."""
     log_checks: dict[str, dict[tuple[str, ...], LogCheck]] = field(default_factory=dict)
     """The latest result of asking servers whether they have indexed a block's logs, by pool and by the tuple of those
@@ -425,9 +427,6 @@ class RoutingContext:
         if (last := probes.get(key)) and last[0] == height and now - last[1] < PROBE_INTERVAL:
             return False
         probes[key] = (height, now)
-        probes.move_to_end(key)
-        if len(probes) > MAX_REMEMBERED:
-            probes.popitem(last=False)
         return (await self.ask(server, height)).height == height
 
     async def find_own_node(self) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections import OrderedDict, defaultdict
+from collections import defaultdict
 from collections.abc import Mapping
 from hashlib import blake2b
 from typing import NamedTuple
+
+from cachetools import FIFOCache
 
 from nodegate.common.model.trust import Trust
 from nodegate.nodes.kinds.differences import Comparison, Level, compact, differences_of
@@ -66,8 +68,8 @@ class Tally:
 
     def __init__(self, trust: Trust) -> None:
         self._trust = trust
-        self._sent: defaultdict[str, OrderedDict[bytes, int]] = defaultdict(OrderedDict)
-        self._published: OrderedDict[bytes, int] = OrderedDict()
+        self._sent: defaultdict[str, FIFOCache[bytes, int]] = defaultdict(lambda: FIFOCache(MAX_REMEMBERED))
+        self._published: FIFOCache[bytes, int] = FIFOCache(MAX_REMEMBERED)
 
     def confirms(self, node: str, notification: str) -> bool:
         """Record a third party's notification. Return True if it should be published now, because other owners' nodes
@@ -76,16 +78,10 @@ class Tally:
         Occurrences are counted, so a notification that the nodes all send twice, as after a reorg, is published
         twice."""
         digest = blake2b(notification.encode(), digest_size=16).digest()
-        _count(self._sent[node], digest)
+        self._sent[node][digest] = self._sent[node].get(digest, 0) + 1
         published = self._published.get(digest, 0)
         ahead = [name for name, sent in self._sent.items() if sent.get(digest, 0) > published]
         if not self._trust.confirms(ahead):
             return False
-        _count(self._published, digest)
+        self._published[digest] = published + 1
         return True
-
-
-def _count(counts: OrderedDict[bytes, int], digest: bytes) -> None:
-    counts[digest] = counts.pop(digest, 0) + 1
-    if len(counts) > MAX_REMEMBERED:
-        counts.popitem(last=False)

@@ -6,10 +6,12 @@ also has the logs of older blocks."""
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
+
+from cachetools import FIFOCache
 
 from nodegate.common.errors import Unavailable
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
@@ -63,7 +65,7 @@ class LogIndex:
         self._sources = sources
         self._logs = logs
         # The (server, block hash) pairs whose logs were found complete, oldest first.
-        self._verified: OrderedDict[tuple[str, str], None] = OrderedDict()
+        self._verified: FIFOCache[tuple[str, str], None] = FIFOCache(MAX_VERIFIED)
         # The running tasks that compare a node's eth_getLogs with a block's receipts or bloom, by server and
         # block hash.
         self._checks: dict[tuple[str, str], asyncio.Task[IndexState]] = {}
@@ -155,8 +157,6 @@ class LogIndex:
         state = await self._state_at(server, block)
         if state is IndexState.INDEXED:
             self._verified[server, block.hash] = None
-            if len(self._verified) > MAX_VERIFIED:
-                self._verified.popitem(last=False)
         return state
 
     async def _state_at(self, server: str, block: Block) -> IndexState:

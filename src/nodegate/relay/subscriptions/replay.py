@@ -13,6 +13,8 @@ from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
+from cachetools import FIFOCache
+
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.subscriptions.chain import Block, Change, parse_block
 from nodegate.relay.subscriptions.evidence import Log
@@ -65,7 +67,7 @@ class Replay:
         self._rounds = 0
         # The event loop's time at which catching up first failed, for each filter.
         self._failing_since: dict[Filter, float] = {}
-        self._blocks: dict[str, Block] = {}
+        self._blocks: FIFOCache[str, Block] = FIFOCache(MAX_KNOWN_BLOCKS)
         # The round-robin index of the node that last returned a block.
         self._turn = 0
         self._tasks = BackgroundTasks()
@@ -260,8 +262,6 @@ class Replay:
     async def _fetch(self, method: str, name: str) -> Block:
         self._turn, result = await self._follower.reads.call(method, [name, False], self._turn)
         block = replace(parse_block(result), header=b"", hashes="")
-        if len(self._blocks) >= MAX_KNOWN_BLOCKS:
-            del self._blocks[next(iter(self._blocks))]
         self._blocks[block.hash] = block
         return block
 
