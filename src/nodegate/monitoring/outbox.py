@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Generic, Protocol, TypeVar
 
+from nodegate.common.doubling import doubled
 from nodegate.common.errors import NodegateError, Refused, Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.ports import Clock
@@ -174,4 +175,4 @@ class Outbox(ABC, Generic[M]):
 
 def _backoff(failures: int) -> float:
     """The backoff in seconds after `failures` failed attempts, with jitter."""
-    return min(MAX_RETRY_DELAY, MIN_RETRY_DELAY * 2.0 ** min(failures - 1, 20)) * random.uniform(0.75, 1.0)
+    return doubled(MIN_RETRY_DELAY, failures - 1, limit=MAX_RETRY_DELAY) * random.uniform(0.75, 1.0)

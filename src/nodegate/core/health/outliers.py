@@ -11,6 +11,7 @@ import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from nodegate.common.doubling import doubled
 from nodegate.common.model import Instant, NodeHealth, Seconds, Status
 from nodegate.common.model.call_stats import CallCount, CallOutcome, CallStats, MethodStats
 from nodegate.core.facts import ReconcileFacts
@@ -133,7 +134,7 @@ def after_test(last: Ejection | None, methods: Iterable[str], failure: str, now:
         if last.returned_at is None:
             return replace(last, reason=failure, until=Instant(now + last.duration))
         if now - last.returned_at < FORGET_AFTER:
-            duration = Seconds(min(MAX_EJECTION, 2 * last.duration))
+            duration = doubled(last.duration, limit=MAX_EJECTION)
     until = Instant(now + duration)
     return Ejection(methods=frozenset(methods), reason=failure, since=now, until=until, duration=duration)
 

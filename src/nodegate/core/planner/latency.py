@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median_low
 
+from nodegate.common.doubling import doubled
 from nodegate.common.model import DeprioritisedReason, Instant, Node, NodeHealth, Seconds, Server
 from nodegate.common.model.lanes import UPGRADE_LANE
 from nodegate.common.model.latency import Votes
@@ -268,7 +269,7 @@ def _deprioritise(state: Slowness, now: Instant, reason: str, is_safe: bool) -> 
     hold = MIN_HOLD
     # The node is slow again soon after it was restored, so its backoff doubles.
     if age is not None and age <= MAX_HOLD:
-        hold = min(MAX_HOLD, Seconds(2 * state.hold))
+        hold = doubled(state.hold, limit=MAX_HOLD)
     return replace(state, reason=reason, changed_at=now, hold=hold, pending_since=None)
 
 

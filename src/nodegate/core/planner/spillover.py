@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from nodegate.common.doubling import doubled
 from nodegate.common.model import Instant, Node, Seconds, Server
 from nodegate.common.model.lanes import UPGRADE_LANE
 from nodegate.core.facts import ReconcileFacts
@@ -76,7 +77,7 @@ def _next_hold(before: Spillover, now: Instant) -> Seconds:
     if before.undone_at is None:
         return before.hold
     is_relapse = now - before.undone_at <= MAX_HOLD
-    return min(MAX_HOLD, Seconds(2 * before.hold)) if is_relapse else MIN_HOLD
+    return doubled(before.hold, limit=MAX_HOLD) if is_relapse else MIN_HOLD
 
 
 def _has_full_lane(serving: Sequence[Node], idle: Sequence[Node], servers: Iterable[Server]) -> bool:

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
+from nodegate.common.doubling import doubled
 from nodegate.common.model import Instant, Intent, Seconds, Status
 from nodegate.common.settings import ScalingSettings
 from nodegate.core.scaling.values import (
@@ -87,8 +88,8 @@ def wait_after(ledger: Ledger, rules: ScalingSettings) -> Seconds:
     """Seconds between two actions: the cooldown, with exponential backoff after failures."""
     if not ledger.failures:
         return Seconds(rules.cooldown)
-    doubled = max(MIN_BACKOFF, rules.cooldown) * 2 ** min(ledger.failures, 12)
-    return Seconds(max(rules.cooldown, min(MAX_BACKOFF, doubled)))
+    backoff = doubled(max(MIN_BACKOFF, rules.cooldown), ledger.failures, limit=MAX_BACKOFF)
+    return Seconds(max(rules.cooldown, backoff))
 
 
 def _situation(facts: ScalingFacts, ledger: Ledger) -> _Situation:

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
 
+from nodegate.common.doubling import doubled
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Answer, Intent, Node, Question, Snapshot, by_pool
 from nodegate.common.model.validators import (
@@ -197,7 +198,7 @@ class Replay:
         progress.error = error
         if error:
             progress.retry_at = self._clock.now() + progress.retry_delay
-            progress.retry_delay = min(MAX_RETRY_DELAY, 2 * progress.retry_delay)
+            progress.retry_delay = doubled(progress.retry_delay, limit=MAX_RETRY_DELAY)
             return
         progress.revision = revision
         progress.retry_delay = MIN_RETRY_DELAY

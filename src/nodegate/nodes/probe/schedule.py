@@ -12,6 +12,7 @@ import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from nodegate.common.doubling import doubled
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.settings import ProbeSettings
 
@@ -178,7 +179,7 @@ class Schedule:
         spread = settings.jitter * _fraction(node_id, entry.cycle)
         if entry.failing_since is not None and now - entry.failing_since >= settings.backoff_after:
             max_backoff = max(node_interval, settings.backoff_max)
-            backoff = min(max_backoff, settings.interval * 2.0 ** min(entry.doublings + 1, 32))
+            backoff = doubled(settings.interval, entry.doublings + 1, limit=max_backoff)
             entry.doublings += 1
             # Count the regular probe times from the end of the backoff, so that they resume there if the node recovers.
             entry.base = now + backoff

@@ -12,6 +12,7 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
+from nodegate.common.doubling import doubled
 from nodegate.common.errors import BadDocument, NodegateError
 from nodegate.common.model import Instant, Intent, Node, Source, SourceState, Status
 from nodegate.common.ports import Clock, NodeSource
@@ -286,7 +287,7 @@ class SourceWatch:
             if self.listed.read_at != before:
                 delay = MIN_RETRY_DELAY
             await asyncio.sleep(delay)
-            delay = min(MAX_RETRY_DELAY, delay * 2)
+            delay = doubled(delay, limit=MAX_RETRY_DELAY)
 
     def confirm(self) -> tuple[str, ...]:
         """Stop using the nodes that the source no longer lists, but that were kept because its list is empty or has no

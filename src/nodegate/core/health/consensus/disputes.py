@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from statistics import median_low
 
+from nodegate.common.doubling import doubled
 from nodegate.common.model import Check, Instant, Mismatch, Seconds
 from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.votes import Result
@@ -229,7 +230,7 @@ class Disputes:
             return MAX_EJECTION
         if passed:
             relapses = self.ejections.get(name, (0, 0.0))[0]
-            return min(MAX_EJECTION, MIN_EJECTION * 2.0 ** min(relapses, 10))
+            return doubled(MIN_EJECTION, relapses, limit=MAX_EJECTION)
         if responded:
             return MAX_EJECTION
         return inf
