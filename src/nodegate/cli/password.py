@@ -13,6 +13,7 @@ from typer import Option
 from nodegate.cli.common.audit import record_change
 from nodegate.cli.common.options import State
 from nodegate.common.errors import BadDocument, NotFound, Refused
+from nodegate.common.systemfile.text import UnusableFile, text_of
 from nodegate.core.access import PASSWORD_ROLES, Role
 from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
 from nodegate.monitoring.telemetry.events import Kind
@@ -53,7 +54,10 @@ def set_(*, role: RoleOption = "operator", state: State = None) -> None:
             value_proc=good,
         )
     else:
-        text = sys.stdin.readline().rstrip("\r\n")
+        try:
+            text = text_of(sys.stdin.buffer.readline()).rstrip("\r\n")
+        except UnusableFile as error:
+            raise error.of("standard input") from error
     was_set = parsed_role in known.hashes()
     known.put(parsed_role, text)
     action = "replaced" if was_set else "set"

@@ -24,6 +24,7 @@ from nodegate.common.addresses import bracketed
 from nodegate.common.backoff import Backoff, Throttled, retry_after
 from nodegate.common.errors import Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.systemfile.memory import memory_file
+from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.consul.client import describe_error
 
 SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -45,9 +46,9 @@ class Access:
         token = self.token
         if self.token_file is not None:
             try:
-                token = self.token_file.read_text().strip()
-            except OSError as error:
-                raise Unavailable(f"the token {self.token_file}: {error.strerror}") from error
+                token = read_text(self.token_file).strip()
+            except UnusableFile as error:
+                raise Unavailable(f"the token {self.token_file}: {error}") from error
         if not token:
             return {}
         return {"Authorization": f"Bearer {token}"}
@@ -80,7 +81,7 @@ def find_access(kubeconfig: str, context: str, environ: Mapping[str, str]) -> Ac
 
 def _load_kubeconfig(path: Path, context: str) -> Access:
     try:
-        document = yaml.safe_load(path.read_text(encoding="utf-8"))
+        document = yaml.safe_load(read_text(path))
         chosen = context or document.get("current-context") or ""
         entry = _named(document, "context", chosen)
         cluster = _named(document, "cluster", entry["cluster"])
@@ -104,7 +105,9 @@ def _load_kubeconfig(path: Path, context: str) -> Access:
             token_file=token_file,
             tls_name=cluster.get("tls-server-name"),
         )
-    except (yaml.YAMLError, UnicodeDecodeError, AttributeError, TypeError, KeyError, binascii.Error) as error:
+    except UnusableFile as error:
+        raise Unavailable(f"{path}: {error}") from error
+    except (yaml.YAMLError, AttributeError, TypeError, KeyError, binascii.Error) as error:
         raise Unavailable(f"{path} is not a valid kubeconfig: {' '.join(str(error).split())}") from error
 
 

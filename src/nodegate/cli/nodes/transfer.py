@@ -25,7 +25,7 @@ from nodegate.common.documents import Document
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Intent, Ownership, Source
 from nodegate.common.systemfile import write
-from nodegate.common.systemfile.text import UnusableFile, read_bytes, text_of
+from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.catalog import Catalog
 
@@ -233,15 +233,10 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
 
     name = "standard input" if file == "-" else file
     try:
-        raw = read_bytes(Path(file))
-        text = text_of(raw, errors="replace")
-        form = choose_format(given, FORMS) or form_of(text, file)
-        # Reject invalid bytes in JSON, YAML and TOML. The other formats allow only ASCII in their values, so invalid
-        # bytes elsewhere in the file do no harm.
-        if form in {"json", "yaml", "toml"}:
-            text = text_of(raw)
+        text = read_text(Path(file))
     except UnusableFile as error:
         raise error.of(name) from error
+    form = choose_format(given, FORMS) or form_of(text, file)
     if kind is None and form == "plain":
         from nodegate.cli.common.detection import with_kinds_in
 

@@ -15,7 +15,7 @@ from typer import Option
 from nodegate.cli.common.options import gateway_variable
 from nodegate.common.addresses import host_port
 from nodegate.common.model import Seconds
-from nodegate.common.systemfile.text import UnusableFile, read_bytes, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_bytes, text_of
 from nodegate.tools.openstack.cloud import connect
 from nodegate.tools.openstack.instance import Template
 from nodegate.tools.openstack.instance import start as start_server
@@ -94,7 +94,7 @@ def _encode_user_data(path: Path | None) -> str | None:
     except UnusableFile as error:
         raise error.of(path, "--user-data") from error
     with suppress(UnusableFile):  # binary data, such as an archive, stays as it is
-        text = read_text(path)
+        text = text_of(raw)
         if text.startswith("#"):
             raw = text.encode()
     return b64encode(raw).decode()

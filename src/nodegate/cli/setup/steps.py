@@ -23,7 +23,7 @@ from nodegate.common.families import loopback
 from nodegate.common.model import Failure, Node, Reading
 from nodegate.common.model.companions import url_at_port
 from nodegate.common.settings import ProbeSettings, Settings, load_settings
-from nodegate.common.systemfile import write
+from nodegate.common.systemfile import rewrite
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.views.formats import plural
 from nodegate.core.views.state_index import SNAPSHOT_ADVICE
@@ -122,13 +122,13 @@ def _write_files(draft: Draft) -> None:
     interruption, the next run must still find the previous ports and nodes in it."""
     CONFIG.parent.mkdir(exist_ok=True)
     if not has_text(FLEET, draft.fleet_text):
-        write(FLEET, draft.fleet_text)
+        rewrite(FLEET, draft.fleet_text)
     if not CONFIG.exists():
         write_private(CONFIG, draft.config)
     elif not has_text(CONFIG, draft.config):
         if draft.replaces_node:
             note(f"{CONFIG} is kept as {keep_copy(CONFIG)}")
-        write(CONFIG, draft.config)
+        rewrite(CONFIG, draft.config)
 
 
 def _store(answers: Answers) -> None:

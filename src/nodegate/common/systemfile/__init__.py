@@ -12,20 +12,20 @@ import tempfile
 from pathlib import Path
 
 from nodegate.common.errors import NotFound, Refused, Unavailable
-from nodegate.common.systemfile.text import STANDARD_INPUT, UnusableFile, decoded, read_bytes
+from nodegate.common.systemfile.text import STANDARD_INPUT, UnusableFile, decoded, is_missing, read_bytes
 
 _DENIED = {errno.EACCES, errno.EPERM, errno.EROFS}
 
 
 def read(path: Path) -> str:
-    """Read a file for editing: line endings become line feeds, and non-UTF-8 bytes are preserved.
+    """Read a file for editing: line endings become line feeds, and `replace` or `rewrite` restores all other bytes.
 
     Raises NotFound, Refused, Unavailable, or BadDocument if it is not text.
     """
     if path == STANDARD_INPUT:
         raise Refused("standard input cannot be edited; name a file")
     try:
-        return decoded(read_bytes(path), errors="surrogateescape")[0]
+        return decoded(read_bytes(path), any_bytes=True)[0]
     except UnusableFile as error:
         match error.__cause__:
             case FileNotFoundError():
@@ -40,23 +40,41 @@ def read(path: Path) -> str:
 def replace(target: Path, text: str, *, backup: Path) -> None:
     """Replace `target` (not a symlink) with `text` in the file's existing format; save the old content to `backup`.
 
-    Raises Refused without permission, Unavailable for other failures; the file is then unchanged.
+    Raises Refused without permission, BadDocument if the format cannot hold `text`, and Unavailable for other
+    failures; the file is then unchanged.
     """
     try:
         before = target.read_bytes()
-        _, form = decoded(before, errors="surrogateescape")
+        after = _encoded_like(target, before, text)
         _write_atomically(backup, before, like=target)
-        _overwrite(target, form.encoded(text))
+        _overwrite(target, after)
     except OSError as error:
         kind = Refused if error.errno in _DENIED else Unavailable
         raise kind(f"{target} cannot be written: {error.strerror}; it is as before") from error
 
 
-def write(path: Path, text: str) -> None:
+def rewrite(path: Path, text: str) -> None:
+    """Like `write`, for an edit: if the file exists, it keeps its encoding, byte-order mark and line endings. Raises
+    BadDocument if these cannot hold `text`."""
+    try:
+        before = b"" if is_missing(path.expanduser()) else read_bytes(path)
+    except UnusableFile as error:
+        raise Unavailable(f"{path} {error}") from error
+    write(path, _encoded_like(path, before, text))
+
+
+def _encoded_like(path: Path, before: bytes, text: str) -> bytes:
+    try:
+        return decoded(before, any_bytes=True)[1].encoded(text)
+    except UnusableFile as error:
+        raise error.of(path) from error
+
+
+def write(path: Path, text: str | bytes) -> None:
     """Atomically write an operator's file, keeping mode and owner. Expands `~`, follows symlinks. Raises
     Unavailable."""
     target = Path(os.path.expanduser(path)).resolve()
-    content = text.encode()
+    content = text.encode() if isinstance(text, str) else text
     try:
         if target.is_file() and os.access(target.parent, os.W_OK):
             _overwrite(target, content)

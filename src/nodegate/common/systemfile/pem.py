@@ -23,7 +23,7 @@ def read_pem(path: Path) -> str:
     """Extract the PEM blocks of a file; empty if it has none. Raises UnusableFile."""
     raw = read_bytes(path)
     try:
-        text, _ = decoded(raw, errors="replace")
+        text, _ = decoded(raw, any_bytes=True)
     except UnusableFile:
         return ""  # a binary keystore
     blocks = (found[0].splitlines() for found in _BLOCK.finditer(text))

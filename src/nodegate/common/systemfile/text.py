@@ -1,8 +1,7 @@
-"""Operators' text files: detects encoding and line endings, and restores them when a file is edited."""
+"""Operators' text files: decodes them, and restores their encoding and line endings when they are edited."""
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import sys
@@ -19,7 +18,7 @@ not exhaust memory."""
 
 STANDARD_INPUT = Path("-")
 
-_BOMS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
+_ENCODINGS = ("utf-8", "windows-1252")
 _LINE_END = re.compile(r"\r*\n\ufeff*")
 """A line ending, with any byte-order marks that follow it in concatenated files."""
 
@@ -46,8 +45,14 @@ class TextFormat:
     newline: str = "\n"
 
     def encoded(self, text: str) -> bytes:
-        errors = "surrogateescape" if self.encoding == "utf-8" else "strict"
-        return self.mark + text.replace("\n", self.newline).encode(self.encoding, errors)
+        """Raises UnusableFile if the encoding lacks one of the characters."""
+        try:
+            return self.mark + text.replace("\n", self.newline).encode(self.encoding)
+        except UnicodeEncodeError as error:
+            character = error.object[error.start]
+            raise UnusableFile(
+                f"its encoding, {self.encoding}, has no {character!r}; save it as UTF-8"
+            ) from error
 
 
 def is_missing(path: Path) -> bool:
@@ -61,22 +66,36 @@ def is_missing(path: Path) -> bool:
     return False
 
 
-def decoded(raw: bytes, *, errors: str = "strict") -> tuple[str, TextFormat]:
+def decoded(raw: bytes, *, any_bytes: bool = False) -> tuple[str, TextFormat]:
     """Decode a file's bytes. Returns the text, and its format, whose method `encoded` converts the text back to `raw`.
     Raises UnusableFile.
 
-    The byte-order mark selects the encoding; the default is UTF-8. If all lines have the same ending, it becomes a line
-    feed. `errors` is as in `bytes.decode`: "surrogateescape" lets an edit preserve non-UTF-8 bytes elsewhere in the
-    file."""
-    mark, encoding = next((known for known in _BOMS if raw.startswith(known[0])), (b"", "utf-8"))
-    if encoding == "utf-8" and b"\0" in raw:
+    The encoding is the one that a byte-order mark names, else UTF-8, else Windows-1252. If all lines have the same
+    ending, it becomes a line feed. `any_bytes` is for callers that use only the ASCII parts and keep or skip the rest:
+    it also accepts bytes that are not valid in these encodings."""
+    import logging
+
+    from bs4 import UnicodeDammit  # late, because it is slow to import
+
+    # It logs a warning for an empty file, and for bytes that are reported below.
+    logging.getLogger("bs4.dammit").disabled = True
+    encodings = [*_ENCODINGS, "latin-1"] if any_bytes else list(_ENCODINGS)
+    found = UnicodeDammit(raw, user_encodings=encodings)
+    text, encoding, marked = (
+        found.unicode_markup or "",
+        found.original_encoding,
+        found.detector.sniffed_encoding,
+    )
+    # When the expected encodings fail, the library guesses or replaces characters. An error is better.
+    is_exact = not (text and found.contains_replacement_characters)
+    if marked and not (is_exact and encoding == marked) and not (any_bytes and marked == "utf-8"):
+        problem = f"not {marked.upper()}, as its byte-order mark says; save the file as UTF-8"
+        raise UnusableFile(problem, _first_bad_line(found.markup, marked))
+    if "\0" in text or (not marked and b"\0" in raw):
         raise UnusableFile("contains NUL bytes: it is binary, or UTF-16 without a BOM; save it as UTF-8")
-    try:
-        text = raw[len(mark) :].decode(encoding, errors if encoding == "utf-8" else "strict")
-    except UnicodeDecodeError as error:
-        line = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
-        problem = "not UTF-8" if encoding == "utf-8" else "not UTF-16, as its byte-order mark says"
-        raise UnusableFile(f"{problem}; save the file as UTF-8", line) from error
+    if not is_exact or encoding is None or encoding not in {marked, *encodings}:
+        problem = "neither UTF-8 nor Windows-1252; save the file as UTF-8"
+        raise UnusableFile(problem, _first_bad_line(raw, "utf-8"))
     ends = text.count("\n")
     if ends and text.count("\r\n") == ends:
         newline = "\r\n"
@@ -84,18 +103,23 @@ def decoded(raw: bytes, *, errors: str = "strict") -> tuple[str, TextFormat]:
         newline = "\r"
     else:
         newline = "\n"
+    mark = raw[: len(raw) - len(found.markup)]
     return text.replace(newline, "\n"), TextFormat(mark=mark, encoding=encoding, newline=newline)
 
 
-def read_text(path: Path, *, errors: str = "strict") -> str:
-    """Read an operator's file with line feeds as line endings; `-` is standard input, and `~` is expanded.
-    Pass `errors="replace"` if non-ASCII characters occur only in comments. Raises UnusableFile."""
-    return text_of(read_bytes(path), errors=errors)
+def _first_bad_line(raw: bytes, encoding: str) -> int:
+    return raw.decode(encoding, "replace").partition("\N{REPLACEMENT CHARACTER}")[0].count("\n") + 1
 
 
-def text_of(raw: bytes, *, errors: str = "strict") -> str:
+def read_text(path: Path) -> str:
+    """Read an operator's file with line feeds as line endings; `-` is standard input, and `~` is expanded. Raises
+    UnusableFile."""
+    return text_of(read_bytes(path))
+
+
+def text_of(raw: bytes) -> str:
     """Decode bytes as `read_text` does. Raises UnusableFile."""
-    text, _ = decoded(raw, errors=errors)
+    text, _ = decoded(raw)
     return _LINE_END.sub("\n", text.lstrip("\ufeff"))
 
 

@@ -22,7 +22,7 @@ from nodegate.common.errors import BadDocument, Refused, Unavailable, Unsafe
 from nodegate.common.families import loopback
 from nodegate.common.model import Instant
 from nodegate.common.settings import load_settings
-from nodegate.common.systemfile import write
+from nodegate.common.systemfile import read, rewrite, write
 from nodegate.common.systemfile.pem import read_chain
 from nodegate.common.systemfile.private import write_private
 from nodegate.common.systemfile.text import UnusableFile
@@ -146,7 +146,7 @@ def lineages_without(names: Sequence[str], config: Path) -> list[str]:
 def detach(lineage: str) -> None:
     """Remove nodegate's deploy hook from a certbot lineage, so that its renewals are no longer installed."""
     settings = CERTBOT.with_name("renewal") / f"{lineage}.conf"
-    write(settings, _HOOK.sub("", text_of(settings)))
+    rewrite(settings, _HOOK.sub("", read(settings)))
 
 
 def retire(lineage: str) -> None:

@@ -19,7 +19,7 @@ BACKUP_SUFFIX = ".nodegate-backup"
 
 
 def digest(text: str) -> str:
-    return hashlib.sha256(text.encode(errors="surrogateescape")).hexdigest()
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def replace(path: Path, text: str, *, expected: str) -> Path:
@@ -41,9 +41,7 @@ def replace_as_root(path: Path, text: str, *, expected: str) -> None:
             f"{path} may only be written by root, and there is no sudo; `--file -` prints the block"
         )
     step = [sys.executable, "-P", "-m", "nodegate.tools.openstack.writefile", str(path), expected]
-    done = subprocess.run(
-        [sudo, "--", *step], input=text.encode(errors="surrogateescape"), stderr=subprocess.PIPE, check=False
-    )
+    done = subprocess.run([sudo, "--", *step], input=text.encode(), stderr=subprocess.PIPE, check=False)
     if done.returncode:
         message = done.stderr.decode(errors="replace").strip() or f"sudo exited with {done.returncode}"
         if done.returncode == Conflict.exit_code:
@@ -54,7 +52,7 @@ def replace_as_root(path: Path, text: str, *, expected: str) -> None:
 def main(arguments: list[str]) -> int:
     """The privileged step: arguments are FILE and its expected digest; the new text comes on stdin."""
     path, expected = arguments
-    text = sys.stdin.buffer.read().decode(errors="surrogateescape")
+    text = sys.stdin.buffer.read().decode()
     try:
         replace(Path(path), text, expected=expected)
     except NodegateError as error:

@@ -652,6 +652,23 @@ def test_a_dry_run_lists_the_nodes_that_would_be_added_or_skipped(
     assert daemon.registry.nodes["eu-1"].weight == 5
 
 
+def test_a_table_in_windows_1252_is_imported_like_one_in_utf_8(
+    daemon: DaemonDouble, command: Command, tmp_path: Path
+):
+    file = tmp_path / "nodes.csv"
+    table = "name;url;enabled;requests_per_day;price\na;http://192.0.2.1:8545;sí;100\xa0000;12,50 €\n"
+    exports = []
+    for encoding in ("cp1252", "utf-8"):
+        file.write_text(table, encoding)
+        done = command("nodes", "import", str(file), "--kind", "evm", "--update")
+        assert done.code == 0, done.err
+        exports.append(command("nodes", "export", "--format", "json").out)
+    assert exports[0] == exports[1]
+    assert "100000" in exports[0]
+    assert "12.5" in exports[0]
+    assert daemon.registry.nodes["a"].provider.currency == "€"
+
+
 def test_an_exported_file_is_replaced_whole_and_keeps_its_mode(
     daemon: DaemonDouble, command: Command, tmp_path: Path
 ):

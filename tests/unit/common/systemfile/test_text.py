@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common import systemfile
+from nodegate.common.documents import load
 from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
 from nodegate.common.systemfile import text as module
 from nodegate.common.systemfile.text import UnusableFile, decoded, is_missing, read_text
@@ -27,6 +28,8 @@ TEXT = "# Zürich\nkey = 1\n"
     [
         TEXT.encode(),
         TEXT.encode("utf-8-sig"),
+        TEXT.encode("cp1252"),
+        TEXT.encode("utf-32"),
         TEXT.encode("utf-16"),
         b"\xfe\xff" + TEXT.encode("utf-16-be"),
         TEXT.replace("\n", "\r\n").encode(),
@@ -36,7 +39,7 @@ TEXT = "# Zürich\nkey = 1\n"
         TEXT.replace("\n", "\r\n", 1).encode(),
         b"\xef\xbb\xbf".join(line.encode("utf-8-sig") for line in TEXT.splitlines(keepends=True)),
     ],
-    ids=["plain", "mark", "UTF-16", "UTF-16 big", "Windows", "Windows UTF-16", "old Mac", "twice converted", "mixed", "joined"],
+    ids=["plain", "mark", "Windows-1252", "UTF-32", "UTF-16", "UTF-16 big", "Windows", "Windows UTF-16", "old Mac", "twice converted", "mixed", "joined"],
 )  # fmt: skip
 def test_text_is_read_the_same_in_every_supported_encoding(tmp_path: Path, raw: bytes) -> None:
     path = tmp_path / "x"
@@ -47,22 +50,70 @@ def test_text_is_read_the_same_in_every_supported_encoding(tmp_path: Path, raw: 
 @pytest.mark.parametrize(
     ("raw", "line", "words"),
     [
-        (TEXT.encode("cp1252"), 1, "not UTF-8; save the file as UTF-8"),
-        (b"a\r\nb\r\n\xe4", 3, "not UTF-8"),
-        (TEXT.encode("utf-16")[:-1], 2, "not UTF-16, as its byte-order mark says"),
+        (b"a\r\nb\r\n\x81", 3, "neither UTF-8 nor Windows-1252; save the file as UTF-8"),
+        (b'<?xml version="1.0" encoding="koi8-r"?>\n\x81', 2, "neither UTF-8 nor Windows-1252"),
+        (("# 東京のノードです。\n" * 20).encode("shift_jis"), 1, "neither UTF-8 nor Windows-1252"),
+        (TEXT.encode("utf-8-sig") + b"\xe4", 3, "not UTF-8, as its byte-order mark says"),
+        (TEXT.encode("utf-16")[:-1], 2, "not UTF-16LE, as its byte-order mark says"),
+        (b"PK\x03\x04\x14\x00\x06\x00\x81\xff", None, "is binary"),
         (TEXT.encode("utf-16-le"), None, "UTF-16 without a BOM; save it as UTF-8"),
         (b"\x7fELF\x00", None, "is binary"),
     ],
-    ids=["Latin-1", "its last line", "cut off", "UTF-16 without mark", "a program"],
+    ids=[
+        "undefined",
+        "declared",
+        "guessable",
+        "damaged after mark",
+        "cut off",
+        "a workbook",
+        "UTF-16 without mark",
+        "a program",
+    ],
 )
 def test_an_ambiguous_encoding_is_an_error_and_is_not_guessed(
-    tmp_path: Path, raw: bytes, line: int | None, words: str
+    tmp_path: Path, raw: bytes, line: int | None, words: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "x"
     path.write_bytes(raw)
     with pytest.raises(UnusableFile, match=words) as caught:
         read_text(path)
     assert caught.value.line == line
+    assert not caplog.records
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "cp1252"])
+@pytest.mark.parametrize(
+    "text", ["", "“€” …\n", '<?xml version="1.0" encoding="koi8-r"?>ü', '<meta charset="koi8-r">ü']
+)
+def test_content_neither_selects_the_encoding_nor_is_changed(
+    text: str, encoding: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert decoded(text.encode(encoding))[0] == text
+    assert not caplog.records
+
+
+def test_toml_in_windows_1252_is_read_like_utf_8(tmp_path: Path) -> None:
+    path = tmp_path / "x.toml"
+    path.write_bytes('# München\ncity = "München"\n'.encode("cp1252"))
+    assert load(path).data == {"city": "München"}
+
+
+@pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"])
+@pytest.mark.parametrize("comment", [b"M\xfcnchen \x80", b"\x81\x8d\xff", b"\xc3\x81 \xe4"])
+def test_an_edit_keeps_the_bytes_of_any_code_page(tmp_path: Path, mark: bytes, comment: bytes) -> None:
+    path = tmp_path / "hosts"
+    before = mark + b"# " + comment + b"\r\n192.0.2.1 old\r\n"
+    path.write_bytes(before)
+    systemfile.rewrite(path, systemfile.read(path).replace("old", "new"))
+    assert path.read_bytes() == before.replace(b"old", b"new")
+
+
+def test_an_edit_that_the_encoding_cannot_hold_changes_nothing(tmp_path: Path) -> None:
+    path = tmp_path / "x"
+    path.write_bytes(TEXT.encode("cp1252"))
+    with pytest.raises(BadDocument, match="windows-1252, has no 'ł'; save it as UTF-8"):
+        systemfile.rewrite(path, TEXT + "ł")
+    assert path.read_bytes() == TEXT.encode("cp1252")
 
 
 @given(
@@ -73,7 +124,7 @@ def test_an_ambiguous_encoding_is_an_error_and_is_not_guessed(
 @settings(max_examples=300)
 def test_any_file_that_is_taken_is_written_back_as_it_was(raw: bytes) -> None:
     try:
-        text, form = decoded(raw, errors="surrogateescape")
+        text, form = decoded(raw, any_bytes=True)
     except UnusableFile:
         assert b"\0" in raw or raw[:2] in {b"\xff\xfe", b"\xfe\xff"}
         return
@@ -105,7 +156,7 @@ def test_a_directory_a_missing_file_and_an_oversized_file_are_errors(
         read_text(tmp_path / "x")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32", "cp1252"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_an_edited_file_keeps_its_form(tmp_path: Path, encoding: str, newline: str) -> None:
     path = tmp_path / "x"

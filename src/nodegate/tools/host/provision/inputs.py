@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import hashlib
 import json
 import re
@@ -22,7 +21,7 @@ from nodegate.common.documents.lines import explain_json_error
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.settings import Settings, load_settings
 from nodegate.common.systemfile.pem import check_plain
-from nodegate.common.systemfile.text import UnusableFile, read_bytes, read_text
+from nodegate.common.systemfile.text import UnusableFile, read_bytes, read_text, text_of
 from nodegate.tools.host.provision.acl import policies
 from nodegate.tools.host.provision.document import Fleet
 from nodegate.tools.host.provision.downloads import Report, downloaded_files
@@ -35,7 +34,6 @@ from nodegate.tools.host.provision.wheel import own_wheel
 
 T = TypeVar("T")
 _KEY = re.compile(r"((?:ssh|ecdsa|sk-ssh|sk-ecdsa)-[a-z0-9@.-]+) ([A-Za-z0-9+/=]{40,})( [^\x00-\x1f]*)?")
-_BOMS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 MAX_DIFF_BYTES = 1 << 16
 """Files of this many bytes or more are not diffed."""
@@ -115,7 +113,7 @@ def read_inputs(
     settings = read(("gateway", "config"), config, lambda path: load_settings(path, {}))
     config_text = read(("gateway", "config"), config, read_text) if settings and is_completed(fleet) else ""
     secret = consul.gossip_key if consul else None
-    gossip = read(("consul", "gossip_key"), secret, partial(read_text, errors="replace"))
+    gossip = read(("consul", "gossip_key"), secret, read_text)
     if consul is not None and consul.ca in uploads:
         read(("consul", "ca"), consul.ca, lambda path: check_plain(path, "Consul"))
     own = read(("ssh", "key"), fleet.ssh.key, own_key)
@@ -187,7 +185,7 @@ def own_key(path: Path) -> str | None:
     public = path.with_name(path.name + ".pub")
     if process.returncode == 0:
         text = process.stdout
-    elif (raw := read_bytes(path)).startswith(_BOMS) or b"\r" in raw or not raw.endswith(b"\n"):
+    elif (raw := read_bytes(path)) != text_of(raw).encode() or not raw.endswith(b"\n"):
         raise UnusableFile(
             "ssh cannot read the key as it was saved: it needs Unix line ends, also after the last line, "
             "and no byte-order mark"
@@ -204,7 +202,7 @@ def own_key(path: Path) -> str | None:
 
 def _public_keys(path: Path) -> list[str]:
     found = []
-    for number, line in enumerate(read_text(path, errors="replace").splitlines(), start=1):
+    for number, line in enumerate(read_text(path).splitlines(), start=1):
         text = line.strip()
         if not text or text.startswith("#"):
             continue
@@ -225,7 +223,7 @@ def _public_keys(path: Path) -> list[str]:
 def _addresses(path: Path) -> list[IPv4Address | IPv6Address]:
     found = set()
     faults = []
-    for number, line in enumerate(read_text(path, errors="replace").splitlines(), start=1):
+    for number, line in enumerate(read_text(path).splitlines(), start=1):
         text = line.partition("#")[0].strip()
         if not text:
             continue

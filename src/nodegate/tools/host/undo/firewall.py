@@ -9,7 +9,8 @@ from functools import partial
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.systemfile import write
+from nodegate.common.systemfile import read, rewrite
+from nodegate.common.systemfile.text import is_missing
 from nodegate.tools.host.commands import run
 from nodegate.tools.host.provision.role.roles.nodehost.files import firewalls
 from nodegate.tools.host.survey import text_of
@@ -60,9 +61,9 @@ def _but(ssh_ports: list[int]) -> str:
 
 
 def _leave_nftables() -> None:
-    text = text_of(_NFTABLES)
+    text = "" if is_missing(_NFTABLES) else read(_NFTABLES)
     if firewalls.INCLUDE in text:
-        write(_NFTABLES, text.replace(f"\n{firewalls.INCLUDE}", "").replace(firewalls.INCLUDE, ""))
+        rewrite(_NFTABLES, text.replace(f"\n{firewalls.INCLUDE}", "").replace(firewalls.INCLUDE, ""))
         if text_of(_NFTABLES_BEFORE) == text_of(_NFTABLES):
             delete(_NFTABLES_BEFORE)
     elif f"table inet {firewalls.NAME}" in text:
@@ -86,7 +87,7 @@ def _leave_ufw(ssh_ports: list[int], *, reopens: bool) -> None:
         wanted = {"openings": openings, "trusted_interfaces": [], f"tor{version}": []}
         rules = "".join(firewalls.ufw_rules(wanted, version)) if openings else ""
         # Strip the comment that marks provisioning's rules, so that the SSH rules count as the owner's from now on.
-        write(path, firewalls.ufw_merged(text_of(path), rules.replace(firewalls.UFW_COMMENT, "\n")))
+        rewrite(path, firewalls.ufw_merged(read(path), rules.replace(firewalls.UFW_COMMENT, "\n")))
     if firewalls.ufw_runs():
         run("ufw", "reload")
 
@@ -96,7 +97,7 @@ def _leave_firewalld(files: list[Path], ssh_ports: list[int]) -> None:
         text = text_of(zone)
         ports = (f'  <port port="{port}" protocol="tcp"/>\n' for port in ssh_ports if not _allows(text, port))
         if _FIREWALLD_SERVICE in text:
-            write(zone, text.replace(_FIREWALLD_SERVICE, "".join(ports)))
+            rewrite(zone, read(zone).replace(_FIREWALLD_SERVICE, "".join(ports)))
     for path in files:
         delete(path)
     if "firewalld" in firewalls.front_ends():

@@ -39,6 +39,16 @@ def put(*items: dict[str, Any], code: int = 0, **how: Any) -> tuple[list[dict[st
     return [json.loads(line) for line in done.stdout.splitlines()], done.stderr
 
 
+def test_an_edit_keeps_the_bytes_of_lines_that_are_not_utf_8(tmp_path: Path) -> None:
+    path = tmp_path / "nftables.conf"
+    before = b"# B\xfcro\n# B\xe4ro\nflush ruleset\n"
+    path.write_bytes(before)
+    edited = item(path, before.decode(errors="replace") + "include\n")
+    put(edited)
+    assert path.read_bytes() == before + b"include\n"
+    assert put(edited) == ([], "")
+
+
 def test_differences_are_written_and_reported_once_without_revealing_secrets(tmp_path: Path) -> None:
     folder = tmp_path / "a"
     plain = tmp_path / "a/plain"

@@ -78,12 +78,25 @@ def differs(item: Item) -> bool:
     return (facts.st_uid, facts.st_gid) != owners
 
 
+def bytes_for(file: str, text: str) -> bytes:
+    """Encode `text` as the new content of `file`. A line of the file that is not UTF-8, and that `text_of` has therefore
+    changed, gets its bytes back."""
+    originals: dict[str, list[bytes]] = {}
+    if "\N{REPLACEMENT CHARACTER}" in text and os.path.isfile(file):
+        with open(file, "rb") as stream:
+            for line in stream.read().split(b"\n"):
+                originals.setdefault(line.decode(errors="replace"), []).append(line)
+    return b"\n".join(
+        originals[line].pop(0) if originals.get(line) else line.encode() for line in text.split("\n")
+    )
+
+
 def has_other_content(item: Item) -> bool:
     """True if `item` specifies a file's content or checksum, and its path holds no regular file that matches."""
     path = at(item["path"])
     wanted = item.get("sha256")
     if not wanted and "content" in item:
-        wanted = hashlib.sha256(item["content"].encode()).hexdigest()
+        wanted = hashlib.sha256(bytes_for(path, item["content"])).hexdigest()
     return bool(wanted) and (os.path.islink(path) or not os.path.isfile(path) or digest(path) != wanted)
 
 

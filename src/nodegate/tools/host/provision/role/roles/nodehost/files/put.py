@@ -19,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 
-from .facts import Item, differs, text_of
+from .facts import Item, bytes_for, differs, text_of
 
 
 def own(path: str, item: Item) -> None:
@@ -31,8 +31,8 @@ def write(item: Item, text: str) -> None:
     """Replace the file, once its `validate` command accepts the new content."""
     descriptor, draft = tempfile.mkstemp(prefix=".nodehost-", dir=os.path.dirname(item["path"]))
     try:
-        with open(descriptor, "w", encoding="utf-8", newline="") as stream:
-            stream.write(text)
+        with open(descriptor, "wb") as stream:
+            stream.write(bytes_for(item["path"], text))
             stream.flush()
             os.fsync(descriptor)
         own(draft, item)
