@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TypeVar
 
-import httpx
 from pydantic import BaseModel, ValidationError
 
 from nodegate.common.errors import Malformed, Refused, Unavailable
+from nodegate.common.http_client import RequestFailed, Response, blocking, fetch
 from nodegate.core.joining import Member, Offer
 
 M = TypeVar("M", bound=BaseModel)
@@ -49,13 +49,12 @@ class PoolPage:
 
     def _call(self, model: type[M], verb: str, path: str, form: Mapping[str, str] | None = None) -> M:
         try:
-            status, body = asyncio.run(self._send(verb, path, form))
+            response = blocking(self._send(verb, path, form))
         except TimeoutError as error:
             raise Unavailable(f"{self.url} did not respond within {self.timeout:g} s") from error
-        except (httpx.HTTPError, httpx.InvalidURL) as error:
-            raise Unavailable(
-                f"cannot reach {self.url}: {str(error) or 'the connection was lost'}"
-            ) from error
+        except RequestFailed as error:
+            raise Unavailable(f"cannot reach {self.url}: {error}") from error
+        status, body = response.status, response.body
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             raise Unavailable(f"{self.url} is unavailable (status {status}); try again in a minute")
         with suppress(ValidationError):
@@ -68,19 +67,17 @@ class PoolPage:
             "give the URL that the pool's page shows, such as https://pool.example.org/join"
         )
 
-    async def _send(self, verb: str, path: str, form: Mapping[str, str] | None) -> tuple[int, bytes]:
+    async def _send(self, verb: str, path: str, form: Mapping[str, str] | None) -> Response:
         """Send one request. This is asynchronous so that one timeout covers the whole exchange. No proxy is used,
         because the pool must see this gateway's address."""
-        transport = httpx.AsyncHTTPTransport(local_address=self.local_address)
-        headers = {"Accept-Encoding": "identity"}
-        body = b""
-        async with (
-            httpx.AsyncClient(transport=transport, headers=headers, timeout=2 * self.timeout) as client,
-            asyncio.timeout(self.timeout),
-            client.stream(verb, f"{self.url}/api/{path}", data=form) as response,
-        ):
-            async for chunk in response.aiter_raw():
-                body += chunk
-                if len(body) > MAX_RESPONSE_BYTES:
-                    break
-        return response.status_code, body
+        async with asyncio.timeout(self.timeout):
+            return await fetch(
+                verb,
+                f"{self.url}/api/{path}",
+                data=form,
+                headers={"Accept-Encoding": "identity"},
+                auto_decompress=False,
+                limit=MAX_RESPONSE_BYTES,
+                local_address=self.local_address,
+                timeout=self.timeout,
+            )

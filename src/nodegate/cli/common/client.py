@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Mapping
 from typing import Any, Self, TypeVar
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, urlencode, urlsplit
 
-import httpx
 from pydantic import BaseModel, ValidationError
 
 from nodegate.cli.common.audit import user_name
@@ -23,7 +23,7 @@ from nodegate.common.errors import (
     Unavailable,
     Unsafe,
 )
-from nodegate.common.http_transport import DualStackTransport
+from nodegate.common.http_client import CannotConnect, RequestFailed, Response, blocking, fetch
 from nodegate.common.model.actor import USER_HEADER
 from nodegate.core.views.cluster import WARNING_HEADER
 from nodegate.core.views.models import NodeDetail, NodesDocument, StatusDocument
@@ -51,28 +51,23 @@ class AdminClient:
         self.last_warning = ""
         """The last warning header from the daemon that was printed to stderr. It is kept so that the same warning is
         not printed twice in a row."""
-        self._http = httpx.Client(
-            base_url=target.url,
-            transport=DualStackTransport(),
-            headers={
-                "Authorization": f"Bearer {target.token}",
-                USER_HEADER: quote(user_name(), errors="replace"),
-            },
-            trust_env=False,  # an HTTP proxy must not see the token, and could not reach the loopback
-        )
+        self._headers = {
+            "Authorization": f"Bearer {target.token}",
+            USER_HEADER: quote(user_name(), errors="replace"),
+        }
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._http.close()
+        """Each request has closed its own connection."""
 
     def call(self, model: type[M], verb: str, /, *path: str, **more: Any) -> M:
         """Send a request, and parse the response as `model`. `path` has the URL's segments, such as "nodes", "eu-1".
         `more` may have a JSON body (`document`), `headers`, `timeout` and query parameters."""
         response = self.send(verb, *path, **more)
         try:
-            return model.model_validate_json(response.content)
+            return model.model_validate_json(response.body)
         except ValidationError as error:
             raise self._not_nodegate(response) from error
 
@@ -85,16 +80,20 @@ class AdminClient:
         headers: Mapping[str, str] | None = None,
         timeout: float | None = None,
         **query: Any,
-    ) -> httpx.Response:
+    ) -> Response:
         """Send `document` as JSON, omitting None values from `query`. Raises NotFound for an empty path segment."""
         if not all(path):  # e.g. an unset shell variable: the path would address the whole collection
             raise NotFound(f"there is nothing named '' in {path[0]}")
         url = "/".join(("/api/v1", *(quote(part, safe="") for part in path)))
-        params = {name: value for name, value in query.items() if value is not None}
-        return self._request(verb, url, timeout, json=document, headers=headers, params=params)
+        params = {
+            name: str(value).lower() if isinstance(value, bool) else value
+            for name, value in query.items()
+            if value is not None
+        }
+        return self._request(verb, url, params, document=document, headers=headers, timeout=timeout)
 
     def text(self, path: str, **query: str) -> str:
-        return self._request("GET", path, params=query).text
+        return self._request("GET", path, query).text
 
     def nodes(self, **filters: str | list[str] | None) -> NodesDocument:
         return self.call(NodesDocument, "GET", "nodes", **filters)
@@ -120,46 +119,58 @@ class AdminClient:
     def status(self) -> StatusDocument:
         return self.call(StatusDocument, "GET", "status")
 
-    def _request(self, verb: str, path: str, timeout: float | None = None, **more: Any) -> httpx.Response:
+    def _request(
+        self,
+        verb: str,
+        path: str,
+        query: Mapping[str, Any],
+        *,
+        document: Mapping[str, Any] | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+    ) -> Response:
         timeout = timeout or self._timeout
+        url = f"{self.url.rstrip('/')}{path}?{urlencode(query, doseq=True)}"
+        sent = {**self._headers, **(headers or {})}
         try:
-            response = self._http.request(verb, path, timeout=timeout, **more)
-        except httpx.TimeoutException as error:
+            # No proxy: it must not see the token, and could not reach the loopback.
+            response = blocking(fetch(verb, url, json=document, headers=sent, timeout=timeout))
+        except TimeoutError as error:
             raise Unavailable(f"nodegate at {self.url} did not respond within {timeout:g} s") from error
-        except httpx.ConnectError as error:
+        except CannotConnect as error:
             advice = "start it with `nodegate up`, or select another gateway with --state DIR or --admin URL"
             if SERVICE_STATE.is_dir():
                 advice = "if it is this host's service, see `sudo systemctl status nodegate`"
             if urlsplit(self.url).port is None:
                 advice = f"did you mean {self.url}:{ADMIN_PORT}?"
             raise Unavailable(f"cannot connect to nodegate at {self.url} ({error}); {advice}") from error
-        except (httpx.HTTPError, httpx.InvalidURL) as error:
+        except RequestFailed as error:
             raise Unavailable(f"the connection to nodegate at {self.url} failed: {error}") from error
-        if response.status_code >= 300:
+        if response.status >= 300:
             raise self._failure(response)
         if (warning := response.headers.get(WARNING_HEADER)) and warning != self.last_warning:
             self.last_warning = warning
             print(f"warning: {warning}", file=sys.stderr)
         return response
 
-    def _failure(self, response: httpx.Response) -> NodegateError:
+    def _failure(self, response: Response) -> NodegateError:
         try:
-            error = response.json()["error"]
+            error = json.loads(response.body)["error"]
             message = str(error["message"])
             faults = list(error["faults"])
-            if response.status_code == 422 and faults:
+            if response.status == 422 and faults:
                 return BadDocument(
                     Fault(file="not accepted", line=None, key=str(item["key"]), message=str(item["message"]))
                     for item in faults
                 )
         except (ValueError, KeyError, TypeError):
             return self._not_nodegate(response)
-        if response.status_code == 401:
+        if response.status == 401:
             message = f"nodegate at {self.url} rejected this token; on its machine `nodegate token` prints the right one"
-        return ERRORS.get(response.status_code, NodegateError)(message)
+        return ERRORS.get(response.status, NodegateError)(message)
 
-    def _not_nodegate(self, response: httpx.Response) -> Malformed:
+    def _not_nodegate(self, response: Response) -> Malformed:
         return Malformed(
             f"the server at {self.url} does not have nodegate's API "
-            f"({response.request.method} {response.request.url.path}: status {response.status_code})"
+            f"({response.method} {response.url.path}: status {response.status})"
         )

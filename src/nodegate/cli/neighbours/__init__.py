@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import typer
 from typer import Argument, Option
@@ -84,15 +84,8 @@ class NodeOptions:
             raise BadDocument.at("--node", str(error)) from error
         return node(self.kind, validated, jwt=_token(self.jwt_file), timeout=self.timeout)
 
-    def do(self, act: Callable[[Node], Awaitable[T]]) -> T:
-        async def run() -> T:
-            there = self.open()
-            try:
-                return await act(there)
-            finally:
-                await there.close()
-
-        return asyncio.run(run())
+    def do(self, act: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
+        return asyncio.run(act(self.open()))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -269,7 +262,7 @@ def _change(
     node: NodeOptions,
     file: FileOptions,
     edit: Edit,
-    act: Callable[[Node], Awaitable[int]],
+    act: Callable[[Node], Coroutine[Any, Any, int]],
     *,
     as_json: bool,
 ) -> None:

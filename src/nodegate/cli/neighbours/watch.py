@@ -125,7 +125,6 @@ def run(
                     output.note(f"metrics at {url}")
                 await watched.run(None if seconds is None else Instant(now() + seconds))
         finally:
-            await node.close()
             if reporting is not None and reporter is not None:
                 reporting.cancel()
                 await asyncio.wait({reporting})

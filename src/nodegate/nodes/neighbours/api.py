@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-import httpx
-
 from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
+from nodegate.common.http_client import CannotConnect, RequestFailed, Response, fetch
 
 TIMEOUT = 10.0
 MAX_RESPONSE_BYTES = 8 * 1024 * 1024
@@ -22,7 +21,8 @@ class Access:
     """How to connect to a node's API, and which advice to add to error messages when that fails. The defaults suit the
     command line, which connects directly to the node's URL."""
 
-    transport: httpx.AsyncBaseTransport | None = None
+    send: Callable[..., Awaitable[Response]] = fetch
+    """Sends one request; it takes the arguments of `fetch`."""
     if_unreachable: str = "name its API with --node URL"
     if_refused: str | None = None
     """The advice in the error message if the node denies access. None selects the client class's default advice."""
@@ -32,7 +32,7 @@ DIRECT = Access()
 
 
 class Api:
-    """A client for one node; close it after use. Methods raise Unavailable, Refused (with advice) or Malformed."""
+    """A client for one node. Methods raise Unavailable, Refused (with advice) or Malformed."""
 
     refusal = "see its log"
     """Advice shown when the node refuses access."""
@@ -41,13 +41,7 @@ class Api:
         self.url = url.rstrip("/")
         self._timeout = timeout
         self._access = access
-        # Ignore proxy variables: a proxy must not see the token or intercept loopback traffic.
-        self._http = httpx.AsyncClient(
-            headers=headers, timeout=timeout, trust_env=False, transport=access.transport
-        )
-
-    async def close(self) -> None:
-        await self._http.aclose()
+        self._headers = headers
 
     async def _body(self, method: str, path: str, document: object = None) -> bytes:
         """Send a request to the node, and return the response's body. Raises Refused if access is denied, NotFound for
@@ -79,21 +73,25 @@ class Api:
 
     async def _exchange(self, method: str, path: str, document: object) -> tuple[int, bytes]:
         try:
-            async with self._http.stream(method, self.url + path, json=document) as response:
-                body = b""
-                async for chunk in response.aiter_bytes():
-                    body += chunk
-                    if len(body) > MAX_RESPONSE_BYTES:
-                        raise Malformed(f"{self.url} returned more than {MAX_RESPONSE_BYTES >> 20} MiB")
-                return response.status_code, body
-        except httpx.TimeoutException as error:
+            # No proxy: it must not see the token or intercept loopback traffic.
+            response = await self._access.send(
+                method,
+                self.url + path,
+                json=document,
+                headers=self._headers,
+                timeout=self._timeout,
+                limit=MAX_RESPONSE_BYTES,
+            )
+        except TimeoutError as error:
             raise Unavailable(f"{self.url} did not respond within {self._timeout:g} s") from error
-        except httpx.ConnectError as error:
+        except CannotConnect as error:
             message = f"no node responds at {self.url} ({error}); {self._access.if_unreachable}"
             raise Unavailable(message) from error
-        except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
-            reason = str(error) or type(error).__name__
-            raise Unavailable(f"the connection to {self.url} failed: {reason}") from error
+        except RequestFailed as error:
+            raise Unavailable(f"the connection to {self.url} failed: {error}") from error
+        if len(response.body) > MAX_RESPONSE_BYTES:
+            raise Malformed(f"{self.url} returned more than {MAX_RESPONSE_BYTES >> 20} MiB")
+        return response.status, response.body
 
 
 def _error_suffix(body: bytes) -> str:

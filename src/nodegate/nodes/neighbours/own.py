@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
-
-import httpx
+from typing import Any
+from urllib.parse import urlsplit
 
 from nodegate.common.addresses import host_port, with_query
 from nodegate.common.errors import BadDocument, Refused, Unavailable
+from nodegate.common.http_client import Response, fetch
 from nodegate.common.model import Node, Ownership, Source
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.text import UnusableFile, read_text
@@ -19,7 +20,7 @@ from nodegate.nodes.neighbours import clients
 from nodegate.nodes.neighbours.api import TIMEOUT, Access
 from nodegate.nodes.neighbours.rebased import Peers, RebasedMetrics
 from nodegate.nodes.neighbours.values import NodeKind, validate_token
-from nodegate.nodes.probe.target import Target, tls_context, upstreams_of
+from nodegate.nodes.probe.target import Target, upstreams_of
 
 _IF_REFUSED = {
     NodeKind.IRI: "add this gateway's address to the node's REMOTE_TRUSTED_API_HOSTS, or run `nodegate neighbours` on its host",
@@ -36,9 +37,8 @@ def has_neighbour_api(node: Node) -> bool:
     return is_own(node) and node.kind in tuple(NodeKind)
 
 
-@asynccontextmanager
-async def client_for(node: Node, settings: Settings, address: str | None) -> AsyncIterator[clients.Node]:
-    """Open a client for the neighbour API of an IRI or HORNET node that the operator runs. `address` is the IP address
+async def client_for(node: Node, settings: Settings, address: str | None) -> clients.Node:
+    """A client for the neighbour API of an IRI or HORNET node that the operator runs. `address` is the IP address
     at which probes have reached the node; None uses the node's configured host.
 
     Raises Refused for any other node, and Unavailable or BadDocument if the node's token file cannot be used.
@@ -49,18 +49,14 @@ async def client_for(node: Node, settings: Settings, address: str | None) -> Asy
     target = Target.of(node, upstreams_of(settings).get(node.pool))
     jwt = await asyncio.to_thread(_token, node)
     access = Access(
-        transport=_TargetTransport(target, address or target.connect_host),
+        send=partial(_fetch_from, target, address or target.connect_host),
         if_unreachable="check that it runs",
         if_refused=_IF_REFUSED[kind],
     )
     # Leave the path and the query out of the client's URL: error messages show it, and they may hold an API key.
-    client = clients.node(
+    return clients.node(
         kind, f"{target.scheme}://{host_port(target.host, target.port)}", jwt=jwt, access=access
     )
-    try:
-        yield client
-    finally:
-        await client.close()
 
 
 async def rebased_peers(node: Node, address: str | None) -> Peers:
@@ -74,10 +70,7 @@ async def rebased_peers(node: Node, address: str | None) -> Peers:
         "let this gateway reach the node's `metrics-address`, and name its port in the option `metrics_port`"
     )
     client = RebasedMetrics(url, headers={}, timeout=TIMEOUT, access=Access(if_unreachable=advice))
-    try:
-        return await client.peers()
-    finally:
-        await client.close()
+    return await client.peers()
 
 
 def _token(node: Node) -> str | None:
@@ -96,22 +89,18 @@ def _token(node: Node) -> str | None:
         raise BadDocument.at(str(path), str(error)) from error
 
 
-class _TargetTransport(httpx.AsyncHTTPTransport):
-    """Sends each request to one address of a node, with the node's path, query, headers and TLS settings."""
-
-    def __init__(self, target: Target, address: str) -> None:
-        super().__init__(verify=tls_context(None) if target.tls is True else target.tls, trust_env=False)
-        self._target = target
-        self._address = address
-
-    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        target = self._target
-        path = target.path_of(request.url.raw_path.decode().removesuffix("/")) or "/"
-        request.url = request.url.copy_with(
-            host=self._address, raw_path=with_query(path, target.query).encode()
-        )
-        for name, value in target.headers.items():
-            request.headers.setdefault(name, value)  # does not overwrite the header with HORNET's token
-        request.headers["Host"] = target.host_header
-        request.extensions["sni_hostname"] = target.host
-        return await super().handle_async_request(request)
+async def _fetch_from(
+    target: Target, address: str, method: str, url: str, *, headers: Mapping[str, str], **options: Any
+) -> Response:
+    """Send a request to one address of a node, with the node's path, query, headers and TLS settings."""
+    path = target.path_of(urlsplit(url).path.removesuffix("/")) or "/"
+    # The client's headers win, because one of them has HORNET's token.
+    sent = {name.lower(): value for name, value in (*target.headers.items(), *headers.items())}
+    return await fetch(
+        method,
+        f"{target.scheme}://{host_port(address, target.port)}{with_query(path, target.query)}",
+        headers=sent | {"host": target.host_header},
+        ssl=target.tls,
+        server_hostname=target.host if target.scheme == "https" else None,
+        **options,
+    )

@@ -20,11 +20,9 @@ from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
 
-import httpx
-
 from nodegate import __version__
 from nodegate.common.errors import Unavailable
-from nodegate.common.http_transport import DualStackTransport
+from nodegate.common.http_client import RequestFailed, blocking, fetch
 from nodegate.common.model import Instant
 from nodegate.common.redaction import Redactor
 from nodegate.common.systemfile.text import UnusableFile, decoded
@@ -88,7 +86,7 @@ def read_plain(path: Path, *, end: bool = False) -> str:
             file.seek(-MAX_FILE_BYTES, os.SEEK_END)
         raw = file.read(MAX_FILE_BYTES)
     try:
-        text, _ = decoded(raw, errors="replace")
+        text, _ = decoded(raw, any_bytes=True)
     except UnusableFile:  # UTF-16 without a BOM, in which secrets would not be recognised
         text = raw.replace(b"\0", b"").decode("utf-8", "replace")
     # Drop the partial first line: a truncated secret would not be recognised.
@@ -123,25 +121,17 @@ def state_files(state: Path) -> Iterator[Item]:
 
 def daemon(url: str, token: str) -> Iterator[Item]:
     """Yield the responses of a running nodegate's admin API."""
-    with httpx.Client(
-        base_url=url,
-        headers={"Authorization": f"Bearer {token}"},
-        timeout=15.0,
-        trust_env=False,
-        transport=DualStackTransport(),
-    ) as client:
-        for name, path in DAEMON.items():
-            file = f"daemon/{name}.{'txt' if name == 'metrics' else 'json'}"
-            try:
-                response = client.get(path)
-                text = response.text[:MAX_FILE_BYTES]
-                missing = f"status {response.status_code}"
-            except httpx.HTTPError as error:
-                response = None
-                text = ""
-                missing = f"no response: {error}"
-            good = response is not None and response.is_success
-            yield Item(name=file, source=f"{url}{path}", text=text, missing=None if good else missing)
+    headers = {"Authorization": f"Bearer {token}"}
+    for name, path in DAEMON.items():
+        file = f"daemon/{name}.{'txt' if name == 'metrics' else 'json'}"
+        source = url.rstrip("/") + path
+        try:
+            response = blocking(fetch("GET", source, headers=headers, timeout=15.0, limit=MAX_FILE_BYTES))
+        except (RequestFailed, TimeoutError) as error:
+            yield Item(name=file, source=source, missing=f"no response: {error}")
+        else:
+            missing = None if response.status < 300 else f"status {response.status}"
+            yield Item(name=file, source=source, text=response.text[:MAX_FILE_BYTES], missing=missing)
 
 
 def node_unit(named: str | None) -> str | None:

@@ -6,9 +6,8 @@ import asyncio
 import gzip
 import re
 from collections.abc import Iterable
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
-import httpx
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -53,12 +52,9 @@ class Files:
     async def _fetch(self, path: str, gzipped: bool) -> Response:
         """Fetch a static file from NiceGUI with an internal request, and compress it if `gzipped`. The browser's own
         request is not used, because a disconnect would leave a truncated file in the cache."""
-        async with _client(self._app) as client:
-            found = await client.get(quote(path), headers={"Accept-Encoding": "identity"})
-        headers = {**found.headers}
-        content = found.content
+        status, headers, content = await _get(self._app, path)
         headers.pop("content-length", None)
-        if found.status_code == 200:
+        if status == 200:
             headers |= {"cache-control": ASSET_CACHE_CONTROL, "vary": "Accept-Encoding"}
             if (
                 gzipped
@@ -67,11 +63,38 @@ class Files:
             ):
                 content = await asyncio.to_thread(gzip.compress, content, 9, mtime=0)
                 headers["content-encoding"] = "gzip"
-        return Response(content, found.status_code, headers)
+        return Response(content, status, headers)
 
 
-def _client(app: ASGIApp) -> httpx.AsyncClient:
-    return httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost")
+async def _get(app: ASGIApp, path: str, *, encoding: str = "identity") -> tuple[int, dict[str, str], bytes]:
+    """Call `app` with a GET request that accepts `encoding`. Returns the response's status, headers and body."""
+    scope = {
+        "type": "http",
+        "asgi": {"version": "3.0"},
+        "http_version": "1.1",
+        "method": "GET",
+        "scheme": "http",
+        "path": path,
+        "raw_path": quote(path).encode(),
+        "root_path": "",
+        "query_string": b"",
+        "headers": [(b"host", b"localhost"), (b"accept-encoding", encoding.encode())],
+        "client": ("127.0.0.1", 0),
+        "server": ("localhost", 80),
+    }
+    received = asyncio.Queue[Message]()
+    received.put_nowait({"type": "http.request"})
+    sent: list[Message] = []
+
+    async def send(message: Message) -> None:
+        sent.append(message)
+        if message["type"] == "http.response.body" and not message.get("more_body"):
+            received.put_nowait({"type": "http.disconnect"})
+
+    await app(scope, received.get, send)
+    start, *parts = sent
+    headers = dict(Headers(raw=start.get("headers", [])))
+    return start["status"], headers, b"".join(part.get("body", b"") for part in parts)
 
 
 class ScriptNonces:
@@ -130,9 +153,9 @@ async def preload(app: ASGIApp, paths: Iterable[str], session: str) -> None:
         await app({**scope, SESSION: session, NONCE: "none", PRELOAD: True}, receive, send)
 
     names: set[str] = set()
-    async with _client(viewed) as client:
-        for path in paths:
-            names |= set(_FILE.findall((await client.get(path)).text))
-            await asyncio.sleep(0)  # let probes run between two pages
-        for name in sorted(names):
-            await client.get(name)
+    for path in paths:
+        _, _, page = await _get(viewed, path)
+        names |= set(_FILE.findall(page.decode()))
+        await asyncio.sleep(0)  # let probes run between two pages
+    for name in sorted(names):
+        await _get(viewed, unquote(name), encoding="gzip")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 
 from nodegate.common.errors import Refused, Unavailable
 from nodegate.common.model import Node, Snapshot
@@ -26,8 +26,8 @@ def verified_address(snapshot: Snapshot, node_id: str) -> str | None:
     return None if health is None else health.address
 
 
-def client_of(context: GatewayContext, node: Node) -> AbstractAsyncContextManager[clients.Node]:
-    return own.client_for(node, context.settings, verified_address(context.snapshot(), node.id))
+async def client_of(context: GatewayContext, node: Node) -> clients.Node:
+    return await own.client_for(node, context.settings, verified_address(context.snapshot(), node.id))
 
 
 def is_lasting(snapshot: Snapshot, node: Node) -> bool:
@@ -41,10 +41,10 @@ async def add(context: GatewayContext, node_id: str, address: str, alias: str = 
     """Add a neighbour to an IRI or HORNET node, or update the address of an existing HORNET peer. Raises NotFound for
     an unknown node, BadDocument for an invalid address, and any error from the node's API."""
     node = require_node(context.snapshot().nodes, node_id)
-    async with client_of(context, node) as client:
-        (uri,) = validate_uris(NodeKind(node.kind), [address.strip()], to_add=True, origin="address")
-        async with _audited_if_unknown(context, Kind.NEIGHBOUR_ADDED, node, uri):
-            (addition,) = await client.add([uri], alias)
+    client = await client_of(context, node)
+    (uri,) = validate_uris(NodeKind(node.kind), [address.strip()], to_add=True, origin="address")
+    async with _audited_if_unknown(context, Kind.NEIGHBOUR_ADDED, node, uri):
+        (addition,) = await client.add([uri], alias)
     if not addition.is_new:
         return ActionResult(text=f"{uri} is already a neighbour of {node.id}")
     text = _record(context, Kind.NEIGHBOUR_ADDED, node, uri)
@@ -59,14 +59,14 @@ async def remove(context: GatewayContext, node_id: str, address: str) -> ActionR
     """Remove a neighbour from an IRI or HORNET node. Raises NotFound for an unknown node, BadDocument for an invalid
     address, Refused if the neighbour's host name does not resolve, and any error from the node's API."""
     node = require_node(context.snapshot().nodes, node_id)
-    async with client_of(context, node) as client:
-        kind = NodeKind(node.kind)
-        listed = {each.uri: each for each in await client.neighbours()}
-        if address in listed and not listed[address].resolved:
-            raise Refused(f"{address}: {UNRESOLVED}")
-        (uri,) = validate_uris(kind, [address], to_add=False, origin="address")
-        async with _audited_if_unknown(context, Kind.NEIGHBOUR_REMOVED, node, uri):
-            removal = await client.remove([uri])
+    client = await client_of(context, node)
+    kind = NodeKind(node.kind)
+    listed = {each.uri: each for each in await client.neighbours()}
+    if address in listed and not listed[address].resolved:
+        raise Refused(f"{address}: {UNRESOLVED}")
+    (uri,) = validate_uris(kind, [address], to_add=False, origin="address")
+    async with _audited_if_unknown(context, Kind.NEIGHBOUR_REMOVED, node, uri):
+        removal = await client.remove([uri])
     if not removal.count:
         return ActionResult(text=f"{uri} is no longer a neighbour of {node.id}")
     before = listed.get(uri)

@@ -126,11 +126,11 @@ class _Neighbours:
 
     async def _read(self, node: Node) -> None:
         context = self._frame.context
-        async with neighbour_actions.client_of(context, node) as client:
-            self._lifetime.set_text(
-                STORED if neighbour_actions.is_lasting(context.snapshot(), node) else FORGOTTEN
-            )
-            found = await client.neighbours()
+        client = await neighbour_actions.client_of(context, node)
+        self._lifetime.set_text(
+            STORED if neighbour_actions.is_lasting(context.snapshot(), node) else FORGOTTEN
+        )
+        found = await client.neighbours()
         now = context.clock.now()
         self._tracks = tracks.observed(self._tracks, found, now, max_gap=MAX_GAP, grace=tracks.GRACE)
         self._grid.show(self._tracks)

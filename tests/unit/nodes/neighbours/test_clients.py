@@ -66,7 +66,6 @@ async def test_iri_neighbours_are_read_added_and_removed() -> None:
         await until(moves, what="counters move")
         assert (await there.remove([NEW, "tcp://never.example.net:1"])).count == 1
         assert len(await there.neighbours()) == 3
-        await there.close()
 
 
 @pytest.mark.parametrize(
@@ -99,7 +98,6 @@ async def test_a_refusal_by_iri_says_what_to_do() -> None:
         for act in (there.neighbours(), there.add([NEW]), there.remove([NEW])):
             with pytest.raises(Refused, match=r"COMMAND \w+ is not available.*REMOTE_TRUSTED_API_HOSTS"):
                 await act
-        await there.close()
 
 
 @pytest.mark.parametrize("generation", [1, 2])
@@ -115,7 +113,6 @@ async def test_hornet_peers_are_read_added_and_removed_in_both_generations(gener
         assert (added.name, added.address) == ("nine", "/ip4/192.0.2.9/tcp/15600")
         assert (await there.remove([address_of(9), first.uri, "12D3KooWnobodynobodynobody"])).count == 2
         assert len(await there.neighbours()) == 1
-        await there.close()
 
 
 @pytest.mark.parametrize("jwt", [None, "wrong"])
@@ -124,7 +121,6 @@ async def test_a_refusal_by_hornet_says_where_the_token_goes(jwt: str | None) ->
         there = Hornet(simulated.url, jwt=jwt)
         with pytest.raises(Refused, match=r"(unauthorized|malformed jwt).*--jwt-file.*NODEGATE_JWT"):
             await there.neighbours()
-        await there.close()
 
 
 async def test_querying_iri_as_hornet_raises_not_found() -> None:
@@ -132,21 +128,18 @@ async def test_querying_iri_as_hornet_raises_not_found() -> None:
         there = Hornet(url)
         with pytest.raises(NotFound, match="/api/core/v2/peers"):
             await there.neighbours()
-        await there.close()
 
 
 async def test_an_unreachable_and_an_unresponsive_node_are_unavailable() -> None:
     there = Iri(f"http://127.0.0.1:{free_port()}")
     with pytest.raises(Unavailable, match=r"no node responds.*--node"):
         await there.neighbours()
-    await there.close()
     async with Lab(LabOptions()) as lab:
         (one,) = await lab.start(1)
         await lab.fault(one.id, "hang")
         there = Iri(one.url, timeout=1)
         with pytest.raises(Unavailable, match=r"within 1 s"):
             await there.neighbours()
-        await there.close()
 
 
 @pytest.mark.parametrize(
@@ -171,7 +164,6 @@ async def test_an_unexpected_response_is_a_clear_error_and_never_an_empty_list(
         there = node(NodeKind(kind), url)
         with pytest.raises(error, match=words):
             await there.neighbours()
-        await there.close()
 
 
 IRI, HORNET = Iri("http://n"), Hornet("http://n")  # once: each makes a TLS context
@@ -205,5 +197,4 @@ async def test_a_peer_keeps_its_address_if_hornet_rejects_the_new_one() -> None:
         there = Hornet(simulated.url)
         with pytest.raises(Malformed, match="invalid multiAddress"):
             await there.add([address_of(1).replace("192.0.2.1", "192.0.2.999")])
-        await there.close()
         assert [(peer.address, peer.alias) for peer in simulated.peers] == [(address_of(1), "peer-1")]

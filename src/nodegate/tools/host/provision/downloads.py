@@ -7,6 +7,7 @@ import re
 import shutil
 import ssl
 import stat
+import string
 import tarfile
 import tempfile
 import zipfile
@@ -14,15 +15,18 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path, PurePosixPath
 from typing import IO
+from urllib.parse import quote
 
-import httpx
+from yarl import URL
 
+from nodegate.common import systemfile
 from nodegate.common.addresses import is_loopback
+from nodegate.common.http_client import RequestFailed, blocking, proxy_for, stream
 from nodegate.common.redaction import shown_url
-from nodegate.common.systemfile import write
-from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.common.systemfile.text import UnusableFile
 from nodegate.tools.host.provision.document import Download
 from nodegate.tools.host.provision.reading import FleetFile
 
@@ -30,12 +34,14 @@ CACHE = "downloads"
 """The name of the cache directory beside the fleet file. Each download is stored there under its checksum."""
 MAX_FILE_BYTES = 8 << 30
 """The limit for a download, and for a file in an archive."""
-CONNECT_TIMEOUT = 10.0
-"""Seconds allowed for connecting to each of the server's addresses, which are tried in turn."""
+CONNECT_TIMEOUT = 20.0
+"""Seconds allowed for resolving the server's name and connecting to it."""
 IDLE_TIMEOUT = 60.0
+MAX_REDIRECTS = 20
 
 Report = Callable[[str], None]
 
+_REDIRECTS = {301, 302, 303, 307, 308}
 _UNPINNED = re.compile(r"""^([ \t]*sha256[ \t]*=[ \t]*)(?:""|'')(?=\s|#|$)""", re.MULTILINE)
 
 
@@ -68,16 +74,16 @@ def pin_checksums(source: FleetFile, path: Path, report: Report) -> int:
 
     Returns the number of those downloads. Raises BadDocument; the checksums written until then stay."""
     unpinned = [(number, each) for number, each in enumerate(source.fleet.downloads) if not each.sha256]
-    text = read_text(path)
+    text = systemfile.read(path)
     if len(_UNPINNED.findall(text)) != len(unpinned):
         raise source.fault(("downloads",), '--pin needs each sha256 = "" on a line of its own')
     for number, download in unpinned:
         with _located_errors(source, number):
             checksum = _fetch(download, source.folder / CACHE, report).name
-        if read_text(path) != text:
+        if systemfile.read(path) != text:
             raise source.fault(("downloads",), "the file was edited during the download: run --pin again")
         text = _UNPINNED.sub(rf'\g<1>"{checksum}"', text, count=1)
-        write(path, text)
+        systemfile.rewrite(path, text)
         report(f"sha256 {checksum}")
     return len(unpinned)
 
@@ -90,7 +96,7 @@ def _located_errors(source: FleetFile, number: int) -> Iterator[None]:
         yield
     except UnusableFile as error:
         raise source.fault(key, str(error)) from error
-    except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
+    except (RequestFailed, OSError) as error:
         raise source.fault(key, f"the download failed: {str(error) or type(error).__name__}") from error
 
 
@@ -103,42 +109,63 @@ def _fetch(download: Download, cache: Path, report: Report) -> Path:
     cache.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="partial-", dir=cache) as folder:
         draft = Path(folder, "file")
-        with draft.open("wb") as stream:
-            _receive(download, stream)
+        with draft.open("wb") as file:
+            blocking(_receive(download, file))
         checksum = _checksum(draft)
         if download.sha256 and checksum != download.sha256:
             raise UnusableFile(f"the file's SHA-256 is {checksum}, not {download.sha256}, so it is not used")
         return draft.replace(cache / checksum)
 
 
-def _receive(download: Download, stream: IO[bytes]) -> None:
-    def require_authentic(request: httpx.Request) -> None:
+async def _receive(download: Download, file: IO[bytes]) -> None:
+    tls = ssl.create_default_context()
+    url = _resolved(URL(), download.url)
+    for _ in range(MAX_REDIRECTS + 1):
         # Without a checksum, only TLS protects the download. Require HTTPS for every request, including redirects.
-        if not download.sha256 and request.url.scheme != "https" and not is_loopback(request.url.host):
-            raise UnusableFile(
-                f"--pin needs https, but {request.url.host} is plain HTTP: enter sha256 yourself"
-            )
+        if not download.sha256 and url.scheme != "https" and not is_loopback(url.host or ""):
+            raise UnusableFile(f"--pin needs https, but {url.host} is plain HTTP: enter sha256 yourself")
+        async with stream(
+            "GET",
+            url,
+            timeout=IDLE_TIMEOUT,
+            connect_timeout=CONNECT_TIMEOUT,
+            proxy=proxy_for(url),
+            ssl=tls,
+            headers={"Accept-Encoding": "identity"},
+            # Some servers label a .tgz as gzip-encoded, and published checksums are those of the .tgz.
+            auto_decompress=False,
+        ) as response:
+            if response.status == HTTPStatus.OK:
+                async for chunk in response.content.iter_any():
+                    if file.tell() + len(chunk) > MAX_FILE_BYTES:
+                        raise RequestFailed(f"the file is larger than {MAX_FILE_BYTES:,} bytes")
+                    file.write(chunk)
+                return
+        if response.status not in _REDIRECTS or "Location" not in response.headers:
+            raise UnusableFile(f"the server responds with status {response.status}: check the URL")
+        url = _resolved(url, response.headers["Location"])
+    raise RequestFailed(f"more than {MAX_REDIRECTS} redirects")
 
-    client = httpx.Client(
-        follow_redirects=True,
-        timeout=httpx.Timeout(IDLE_TIMEOUT, connect=CONNECT_TIMEOUT),
-        verify=ssl.create_default_context(),
-        headers={"Accept-Encoding": "identity"},
-        event_hooks={"request": [require_authentic]},
-    )
-    with client, client.stream("GET", download.url) as response:
-        if response.status_code != httpx.codes.OK:
-            raise UnusableFile(f"the server responds with status {response.status_code}: check the URL")
-        # Raw, because some servers label a .tgz as gzip-encoded, and published checksums are those of the .tgz.
-        for chunk in response.iter_raw():
-            if stream.tell() + len(chunk) > MAX_FILE_BYTES:
-                raise UnusableFile(f"the file is larger than {MAX_FILE_BYTES:,} bytes")
-            stream.write(chunk)
+
+def _resolved(base: URL, location: str) -> URL:
+    """The URL that `location` names, relative to `base`. The credentials of `base` go only to the same server."""
+    try:
+        # A signed URL is valid only with the percent-encoding that it was given, which yarl would normalise.
+        url = base.join(URL(quote(location, safe=string.punctuation), encoded=True))
+        if url.is_absolute():
+            url = url.with_host(URL(location).host or base.host or "")
+        is_upgrade = (base.port, url.port, url.scheme) == (80, 443, "https")
+        is_same_port = (base.scheme, base.port) == (url.scheme, url.port)
+        if base.user and not url.user and url.host == base.host and (is_same_port or is_upgrade):
+            return url.with_user(base.user).with_password(base.password)
+    except ValueError as error:
+        raise RequestFailed("the URL is not valid") from error
+    return url
 
 
 def _checksum(path: Path) -> str:
-    with path.open("rb") as stream:
-        return hashlib.file_digest(stream, "sha256").hexdigest()
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _extract(archive: Path, names: Sequence[str], folder: Path) -> None:
@@ -155,8 +182,8 @@ def _extract(archive: Path, names: Sequence[str], folder: Path) -> None:
                 raise UnusableFile(f"{name} is larger than {MAX_FILE_BYTES:,} bytes")
             content = open_member()
             assert content is not None
-            with content, (folder / name).open("wb") as stream:
-                shutil.copyfileobj(content, stream)
+            with content, (folder / name).open("wb") as file:
+                shutil.copyfileobj(content, file)
             missing.remove(name)
     except (tarfile.TarError, zipfile.BadZipFile, EOFError, zlib.error) as error:
         raise UnusableFile(
@@ -168,8 +195,8 @@ def _extract(archive: Path, names: Sequence[str], folder: Path) -> None:
 
 def _regular_files(archive: Path) -> Iterator[tuple[str, int, Callable[[], IO[bytes] | None]]]:
     """Each regular file of a tar or zip archive: its path, its size, and a function that opens it."""
-    with archive.open("rb") as stream:
-        is_zip = stream.read(2) == b"PK"
+    with archive.open("rb") as file:
+        is_zip = file.read(2) == b"PK"
     if is_zip:
         with zipfile.ZipFile(archive) as entries:
             for entry in entries.infolist():

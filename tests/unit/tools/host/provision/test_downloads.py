@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from nodegate.common.errors import BadDocument
 from nodegate.tools.host.provision import downloads
@@ -98,6 +100,30 @@ def test_plain_http_to_another_machine_is_not_pinned(site: Site, monkeypatch: py
     monkeypatch.setattr(downloads, "is_loopback", lambda _: False)
     with pytest.raises(BadDocument, match="--pin needs https"):
         site.pin()
+
+
+def test_pinning_keeps_the_files_encoding_and_line_ends(site: Site) -> None:
+    drafted = f"# München\n{site.fleet.read_text()}".replace("\n", "\r\n").encode("cp1252")
+    site.fleet.write_bytes(drafted)
+    assert site.pin() == 4
+    assert re.sub(rb"[0-9a-f]{64}", b"", site.fleet.read_bytes()) == drafted
+
+
+async def test_a_redirect_is_followed_as_written_and_the_login_stays_with_its_server(site: Site) -> None:
+    seen = []
+
+    async def respond(request: web.BaseRequest) -> web.Response:
+        seen.append((request.raw_path, "Authorization" in request.headers))
+        onward = {"/a": "b", "/b": f"http://127.0.0.1:{second.port}/c%2B?sig=%2F%3B%7E"}.get(request.path)
+        return web.Response(status=302, headers={"Location": onward}) if onward else web.Response(text="x")
+
+    async with RawTestServer(respond) as first, RawTestServer(respond) as second:
+        url = f"http://me:secret@127.0.0.1:{first.port}/a"
+        with (site.served / "copy").open("wb") as file:
+            await downloads._receive(
+                read_fleet(site.fleet).fleet.downloads[0].model_copy(update={"url": url}), file
+            )
+    assert seen == [("/a", True), ("/b", True), ("/c%2B?sig=%2F%3B%7E", False)]
 
 
 def test_a_download_has_a_size_limit(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
