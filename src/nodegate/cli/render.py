@@ -16,6 +16,7 @@ from nodegate.cli.up import ConfigFile
 from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.settings import load_settings
 from nodegate.common.settings.checks import checked_address
+from nodegate.common.systemfile.private import write_private
 from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.tools.host.services import CONFIG, closed_to, own_program, uses_jit
 from nodegate.tools.render import Rendered
@@ -40,14 +41,10 @@ def deliver(files: Iterable[Rendered], output: Path | None) -> None:
             print(file.text)
             continue
         path = output / file.path
-        draft = path.with_name(f".{path.name}.new")
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            draft.unlink(missing_ok=True)
-            draft.touch(mode=0o600, exist_ok=False)  # a secret must never be readable by others, even briefly
-            draft.write_text(file.text, encoding="utf-8")
-            draft.chmod(file.mode)
-            draft.replace(path)
+            write_private(path, file.text)  # a secret must never be readable by others, even briefly
+            path.chmod(file.mode)
         except OSError as error:
             raise Unavailable(f"{path} cannot be written: {error.strerror}") from error
         typer.echo(f"{path} -> {file.install}", err=True)
