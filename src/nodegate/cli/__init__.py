@@ -296,6 +296,8 @@ def main() -> None:
         if error.errno != errno.EPIPE:
             _print_error(f"the output is incomplete: {error.strerror}")
             code = Unavailable.exit_code
+    # At exit, Python would search all modules and classes for garbage, which takes a tenth of a short command's time.
+    gc.freeze()
     sys.exit(code)
 
 

@@ -10,9 +10,9 @@ from typing import Annotated
 import typer
 from typer import Argument
 
-from nodegate.cli.common import output
 from nodegate.cli.common.kinds import tunnel_warnings
 from nodegate.cli.common.options import AsJson
+from nodegate.cli.common.plain import print_json
 from nodegate.cli.common.settings import checked_settings
 from nodegate.common.errors import BadDocument
 from nodegate.core.views.formats import plural
@@ -37,12 +37,12 @@ def check(
         faults = list(map(asdict, error.faults))
         # `findings` repeats the errors in the JSON format of `nodegate policy check`.
         findings = [{"level": "error", **fault} for fault in faults]
-        output.print_json({"file": str(file), "ok": False, "faults": faults, "findings": findings})
+        print_json({"file": str(file), "ok": False, "faults": faults, "findings": findings})
         raise typer.Exit(error.exit_code) from None
     warnings = tunnel_warnings()
     if as_json:
         findings = [{"level": "warning", **asdict(each)} for each in warnings]
-        output.print_json({"file": str(file), "ok": True, "faults": [], "findings": findings})
+        print_json({"file": str(file), "ok": True, "faults": [], "findings": findings})
     else:
         for each in warnings:
             print(f"warning: {each}")

@@ -24,7 +24,6 @@ from nodegate.core.views.formats import plural, span
 from nodegate.core.views.models import MembershipRow, PlanDocument, StatusDocument
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.nodes.pool_page import PoolPage
 
 EXIT_UNHEALTHY = 1
 """Exit code when the gateway is starting or impaired."""
@@ -47,6 +46,8 @@ def status(*, options: JsonOptions) -> None:
 
 
 def _with_status(membership: MembershipRow) -> MembershipRow:
+    from nodegate.nodes.pool_page import PoolPage
+
     try:
         member = PoolPage(membership.page, POOL_TIMEOUT).member(membership.key)
         text = member.status if member.status == "up" else f"{member.status}: {member.text}"

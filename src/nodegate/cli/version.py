@@ -6,8 +6,8 @@ import platform
 from datetime import UTC, datetime
 
 from nodegate import __version__
-from nodegate.cli.common import output
 from nodegate.cli.common.options import AsJson
+from nodegate.cli.common.plain import print_json
 from nodegate.haproxy.runtime.binary import NoHaproxy, find_haproxy
 
 
@@ -35,7 +35,7 @@ def version(as_json: AsJson = False) -> None:
             "haproxy_passed_over": list(passed_over),
             "haproxy_lacks": shortcomings,
         }
-        output.print_json(versions | details)
+        print_json(versions | details)
         return
     for name, text in versions.items():
         print(f"{name} {text or 'not found'}")

@@ -127,7 +127,7 @@ def built_in_kind_files() -> Mapping[str, Path]:
 
 @dataclass(slots=True)
 class _Slot:
-    files: KindFiles
+    files: KindFiles | Callable[[], KindFiles]
 
 
 _PROCESS_SLOT = _Slot(KindFiles())
@@ -135,12 +135,15 @@ _slot = ContextVar("kind_files", default=_PROCESS_SLOT)
 
 
 def active_kind_files() -> KindFiles:
-    return _slot.get().files
+    slot = _slot.get()
+    if not isinstance(slot.files, KindFiles):
+        slot.files = slot.files()
+    return slot.files
 
 
-def use_kind_files(files: KindFiles) -> None:
+def use_kind_files(files: KindFiles | Callable[[], KindFiles]) -> None:
     """Activate the operator's definitions of node kinds for all threads. Inside a `kind_files_on_trial` block, they are
-    active only within that block."""
+    active only within that block. A function is called when the definitions are first needed."""
     _slot.get().files = files
 
 

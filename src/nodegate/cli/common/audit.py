@@ -11,8 +11,6 @@ from nodegate.cli.common import output
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant
 from nodegate.common.model.actor import Actor, ActorType
-from nodegate.gateway.audit.spool import spool
-from nodegate.monitoring.telemetry.audit import acting, audit_event
 from nodegate.monitoring.telemetry.events import Kind
 
 
@@ -28,6 +26,9 @@ def user_name() -> str:
 def record_change(directory: Path, kind: Kind, subject: str, text: str, **data: str) -> None:
     """Record in the audit log a change that a command has made in the state directory. A failure only prints a warning,
     because the change has already been made."""
+    from nodegate.gateway.audit.spool import spool
+    from nodegate.monitoring.telemetry.audit import acting, audit_event
+
     with acting(Actor(ActorType.OPERATOR, user_name(), via="cli")):
         try:
             spool(directory, audit_event(Instant(time.time()), kind, subject, text, **data))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 from nodegate.common.errors import BadDocument, Fault
@@ -19,14 +20,15 @@ from nodegate.gateway.daemon.state import StateDir, default_state_dir
 
 
 def use_gateway_kinds(state: Path | None) -> None:
-    """Load the kind files (the operator's definitions of node kinds) of the gateway whose state directory is `state`
-    (None: the default directory). An invalid file causes an error only in commands that need its kind."""
+    """Use the kind files (the operator's definitions of node kinds) of the gateway whose state directory is `state`
+    (None: the default directory). They are read when a command first needs a kind.
+    An invalid file causes an error only in commands that need its kind."""
     try:
         recorded = StateDir(state or default_state_dir(os.environ)).config.read_text(encoding="utf-8").strip()
     except (OSError, UnicodeDecodeError):
         recorded = ""
     config = Path(recorded) if recorded else None
-    use_kind_files(read_kind_files(kind_folder(config, os.environ)))
+    use_kind_files(partial(read_kind_files, kind_folder(config, os.environ)))
 
 
 def use_config_kinds(config: Path | None, environ: Mapping[str, str]) -> None:

@@ -17,7 +17,6 @@ from nodegate.common.model import Node
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NodeSettings, Settings, load_settings
 from nodegate.common.settings.checks import checked_node_url
-from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.registry.records.node import declared_nodes
 from nodegate.nodes.sources.make import make_sources
@@ -39,7 +38,10 @@ def checked_settings(config: Path | None, environ: Mapping[str, str]) -> tuple[S
         document = load(config)
     nodes = declared_nodes(settings, document)
     make_sources(settings, document)
-    rules_of(settings.alerts, document)
+    if settings.alerts.rules:
+        from nodegate.monitoring.alerting.defaults import rules_of  # late, because it is slow to import
+
+        rules_of(settings.alerts, document)
     return settings, nodes
 
 

@@ -14,7 +14,7 @@ from typing import Any, TypeVar, get_args
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-from nodegate.common.documents.lines import KeyPath, key_lines
+from nodegate.common.documents.lines import KeyLines, KeyPath
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.suggestions import did_you_mean
 from nodegate.common.systemfile.text import STANDARD_INPUT, UnusableFile, read_text
@@ -32,7 +32,7 @@ class Document:
 
     file: str
     data: dict[str, Any]
-    lines: dict[KeyPath, int]
+    lines: Mapping[KeyPath, int]
     text: str = ""
 
     def line_of(self, key: Sequence[str | int]) -> int | None:
@@ -69,7 +69,7 @@ def parse(text: str, *, file: str) -> Document:
     """Parse TOML; `file` is the name used in messages. Raises BadDocument with the line of a syntax error."""
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
     try:
-        return Document(file=file, data=tomllib.loads(text), lines=key_lines(text), text=text)
+        return Document(file=file, data=tomllib.loads(text), lines=KeyLines(text), text=text)
     except tomllib.TOMLDecodeError as error:
         position = _TOML_POSITION.search(str(error))
         if position:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 import tomllib
+from collections.abc import Iterator, Mapping
+from functools import cached_property
 from typing import NamedTuple
 
 KeyPath = tuple[str | int, ...]
@@ -19,9 +21,26 @@ _TOKEN = re.compile(
 )
 
 
-def key_lines(text: str) -> dict[KeyPath, int]:
-    """The 1-based line of each table, key and array element. `text` must be valid TOML."""
-    return _Lines(text).walk()
+class KeyLines(Mapping[KeyPath, int]):
+    """The 1-based line of each table, key and array element. `text` must be valid TOML.
+
+    It is scanned at the first lookup, because only error messages need lines."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    @cached_property
+    def _lines(self) -> dict[KeyPath, int]:
+        return _Lines(self._text).walk()
+
+    def __getitem__(self, key: KeyPath) -> int:
+        return self._lines[key]
+
+    def __iter__(self) -> Iterator[KeyPath]:
+        return iter(self._lines)
+
+    def __len__(self) -> int:
+        return len(self._lines)
 
 
 class _Token(NamedTuple):

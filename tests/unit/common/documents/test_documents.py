@@ -200,7 +200,7 @@ def documents(draw: st.DrawFn) -> tuple[str, list[int]]:
             )
             add(header)
         for key in draw(
-            st.lists(keys, max_size=3, unique_by=lambda key: parse(f"{key} = 0", file="").lines.popitem()[0])
+            st.lists(keys, max_size=3, unique_by=lambda key: [*parse(f"{key} = 0", file="").lines][-1])
         ):
             add(f"{draw(gaps)}{key}{draw(gaps)}={draw(gaps)}{draw(values)}{draw(gaps)}")
         line = sum(chunk.count("\n") + 1 for chunk in chunks) + 1
@@ -293,7 +293,7 @@ def test_a_file_is_loaded_under_its_name(tmp_path: Path) -> None:
     ("content", "text"),
     [
         (None, ": cannot be read: No such file or directory"),
-        (b"a = 1\n\nb = '\xff'\n", ":3: not UTF-8; save the file as UTF-8"),
+        (b"a = 1\n\nb = '\x81'\n", ":3: neither UTF-8 nor Windows-1252; save the file as UTF-8"),
     ],
 )
 def test_an_unreadable_file_is_reported_with_its_path(
