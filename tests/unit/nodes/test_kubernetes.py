@@ -62,7 +62,7 @@ def test_a_kubeconfig_is_read_by_its_context_with_a_token_that_is_renewed(tmp_pa
     first = api.find_access("", "", {"KUBECONFIG": file})
     assert (first.server, first.headers()) == ("https://192.0.2.1", {"Authorization": "Bearer one"})
     second = api.find_access(file, "second", {"KUBERNETES_SERVICE_HOST": "192.0.2.9"})
-    with pytest.raises(Unavailable, match="token: No such file"):
+    with pytest.raises(Unavailable, match="token: cannot be read: No such file"):
         second.headers()
     for token in ("old", "new"):
         (tmp_path / "token").write_text(f"{token}\n")

@@ -36,8 +36,8 @@ def named(index):
 
 
 async def listed(context):
-    async with neighbour_actions.client_of(context, context.snapshot().nodes[0]) as client:
-        return {each.uri: each for each in await client.neighbours()}
+    client = await neighbour_actions.client_of(context, context.snapshot().nodes[0])
+    return {each.uri: each for each in await client.neighbours()}
 
 
 @asynccontextmanager
