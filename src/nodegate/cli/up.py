@@ -24,7 +24,7 @@ from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.error_output import queue_stderr, unblock_output
 from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.families import own_families
-from nodegate.common.heap import use_one_arena
+from nodegate.common.heap import long_lived, use_one_arena
 from nodegate.common.listener import bind_listener
 from nodegate.common.redaction import shown_url
 from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
@@ -100,13 +100,14 @@ def up(
     signal.signal(
         signal.SIGHUP, lambda *_: None
     )  # ignore SIGHUP until the daemon installs its handler, after the slow imports
-    from nodegate.cli.common.detection import mixed_chains, mixed_chains_text, with_kinds
-    from nodegate.cli.common.kinds import use_config_kinds
-    from nodegate.cli.common.settings import settings_for
-    from nodegate.common.settings.listeners import fit_listeners
-    from nodegate.gateway.daemon.config_source import ConfigSource
-    from nodegate.gateway.wiring import run
-    from nodegate.haproxy.runtime.adoption import require_adoptable
+    with long_lived():
+        from nodegate.cli.common.detection import mixed_chains, mixed_chains_text, with_kinds
+        from nodegate.cli.common.kinds import use_config_kinds
+        from nodegate.cli.common.settings import settings_for
+        from nodegate.common.settings.listeners import fit_listeners
+        from nodegate.gateway.daemon.config_source import ConfigSource
+        from nodegate.gateway.wiring import run
+        from nodegate.haproxy.runtime.adoption import require_adoptable
 
     use_one_arena()
     faulthandler.enable(STDERR_DESCRIPTOR)  # a crash of the interpreter would otherwise leave no trace

@@ -9,6 +9,8 @@ import asyncio
 import ctypes
 import gc
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 COLLECTION_INTERVAL = 30.0
 """The minimum number of seconds between two full garbage collections."""
@@ -32,6 +34,18 @@ def use_one_arena() -> None:
     arena costs little, because the GIL runs only one thread at a time."""
     if IS_GLIBC:
         LIBC.mallopt(M_ARENA_MAX, 1)
+
+
+@contextmanager
+def long_lived() -> Iterator[None]:
+    """Exempt all objects that exist at the end of the block from garbage collection. This is for imports, whose objects
+    would be scanned several times in vain."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def collect() -> None:

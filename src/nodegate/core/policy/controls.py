@@ -7,9 +7,10 @@ allow these methods.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
+from fnmatch import translate
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -230,9 +231,15 @@ def _keys_name_methods(policy: Policy) -> bool:
 def _control_by_name(kind: str, name: str) -> str | None:
     for patterns, effect in _METHODS.get(kind, {}).items():
         # Some nodes ignore the case of a method's name.
-        if any(fnmatchcase(name.lower(), pattern) for pattern in patterns.lower().split()):
+        if _any_of(patterns).fullmatch(name.lower()):
             return effect
     return None
+
+
+@lru_cache
+def _any_of(patterns: str) -> re.Pattern[str]:
+    """One expression for wildcard patterns that are separated by spaces. One for each would be slow to compile."""
+    return re.compile("|".join(map(translate, patterns.lower().split())))
 
 
 def _controls_by_path(policy: Policy, name: str) -> Iterator[str]:
