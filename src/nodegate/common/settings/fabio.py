@@ -98,7 +98,7 @@ def htpasswd_users(text: str) -> tuple[tuple[str, str], ...]:
 
 def read_htpasswd(path: Path) -> tuple[tuple[str, str], ...]:
     """Read the users of an htpasswd file. Raises UnusableFile."""
-    return htpasswd_users(read_text(path, errors="replace"))
+    return htpasswd_users(read_text(path))
 
 
 def read_users(fabio: FabioSettings) -> tuple[tuple[str, tuple[tuple[str, str], ...]], ...]:
