@@ -186,7 +186,7 @@ class Node(Section):
     """
 
     name: User = "iri"
-    kind: Literal["iri", "hornet", "rebased", "geth", "command"] = "iri"
+    kind: Literal["iri", "hornet", "rebased", "geth", "command"]
     jar: str | None = None
     java: RemotePath = "/usr/bin/java"
     java_package: Package | Literal[""] = "default-jre-headless"

@@ -24,7 +24,7 @@ user = "ops"
 name = "node1"
 address = "192.0.2.11"
 """
-NODE = SMALL + '\n[node]\njar = "iri.jar"\n'
+NODE = SMALL + '\n[node]\nkind = "iri"\njar = "iri.jar"\n'
 
 
 def read(folder: Path, text: str) -> FleetFile:
@@ -65,7 +65,8 @@ def test_an_unknown_key_is_named_with_its_line_and_the_one_that_was_meant(tmp_pa
         (SMALL + SMALL.partition("\n\n")[2], "hosts[1].address", "named twice"),
         (SMALL + 'runs = ["node"]\n', "hosts[0].runs", "[node]"),
         (SMALL + 'neighbours = ["tcp://a:1"]\n', "hosts[0].neighbours", "runs no node"),
-        (SMALL + "[node]\n", "node.jar", "is missing"),
+        (SMALL + '[node]\njar = "iri.jar"\n', "node.kind", "missing"),
+        (SMALL + '[node]\nkind = "iri"\n', "node.jar", "is missing"),
         (SMALL + '[node]\nkind = "command"\ncommand = ["hornet"]\n', "node.command", "absolute path"),
         (NODE + 'command = ["/bin/true"]\n', "node.kind", "command"),
         (NODE + 'name = "root"\n', "node.name", "not root"),

@@ -31,9 +31,9 @@ def test_ssh_is_open_to_all_or_to_those_who_are_named() -> None:
 
 
 def test_a_nodes_api_is_closed_until_a_gateway_is_named() -> None:
-    closed = fleet(node={"jar": "iri.jar"})
+    closed = fleet(node={"kind": "iri", "jar": "iri.jar"})
     assert accept_rules(closed, closed.hosts[0], None) == ["tcp dport 15600 accept"]
-    named = fleet(node={"jar": "iri.jar", "api_from": ["192.0.2.9"]})
+    named = fleet(node={"kind": "iri", "jar": "iri.jar", "api_from": ["192.0.2.9"]})
     assert "ip saddr 192.0.2.9 tcp dport 14265 accept" in accept_rules(named, named.hosts[0], None)
 
 
@@ -45,7 +45,7 @@ def test_the_gateways_listeners_are_open_and_its_admin_api_is_not() -> None:
 
 def test_a_port_has_the_sources_of_all_its_openings() -> None:
     more = [{"port": 14265, "sources": ["192.0.2.8/32"]}, {"port": 15600, "sources": ["192.0.2.8"]}]
-    some = fleet(node={"jar": "iri.jar", "api_from": ["192.0.2.9"]}, firewall={"open": more})
+    some = fleet(node={"kind": "iri", "jar": "iri.jar", "api_from": ["192.0.2.9"]}, firewall={"open": more})
     assert [(each["port"], each["sources"]) for each in openings_by_port(some, some.hosts[0], None)] == [
         (19522, []),
         (15600, []),

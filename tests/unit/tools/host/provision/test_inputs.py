@@ -29,6 +29,7 @@ name = "a"
 address = "192.0.2.1"
 
 [node]
+kind = "iri"
 jar = "iri.jar"
 
 [firewall]
@@ -50,7 +51,7 @@ def test_every_missing_file_is_named_at_its_key(tmp_path: Path) -> None:
     assert {(fault.key, fault.line) for fault in caught.value.faults} == {
         ("ssh.keys[0]", 3),
         ("ssh.key", 4),
-        ("node.jar", 11),
+        ("node.jar", 12),
         ("firewall.tor_exits", 14),
     }
 
@@ -78,7 +79,7 @@ def test_a_key_with_options_and_an_html_page_instead_of_a_jar_are_errors(tmp_pat
     key, jar = caught.value.faults
     assert (Path(key.file).name, key.line) == ("ops.pub", 2)
     assert "with options" in key.message
-    assert (jar.key, jar.line) == ("node.jar", 11)
+    assert (jar.key, jar.line) == ("node.jar", 12)
     assert "begins with '<!DOCTYPE html>'" in jar.message
 
 

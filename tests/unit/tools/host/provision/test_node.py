@@ -28,7 +28,7 @@ LINE = st.text(
 
 
 def test_iri_listens_on_the_loopback_unless_other_clients_are_allowed() -> None:
-    node = Node(jar="iri.jar", port=14265, options=("--testnet", "true"))
+    node = Node(kind="iri", jar="iri.jar", port=14265, options=("--testnet", "true"))
     line = start_line(node)
     assert line.startswith("/usr/bin/java -Xmx2g -jar /opt/iri/iri.jar --port 14265 --api-host 127.0.0.1 ")
     assert '--neighbors "${NEIGHBORS}" --testnet true' in line
@@ -94,8 +94,8 @@ def variables(folder: Path, node: str, host: str = "", address: str = "192.0.2.1
 @pytest.mark.parametrize(
     ("node", "start", "packages", "paths"),
     [
-        ('jar = "iri.jar"', "/usr/bin/java -Xmx2g -jar /opt/iri/iri.jar", {"default-jre-headless"}, {"/opt/iri/iri.jar"}),
-        ('jar = "iri.jar"\njava_package = ""', "/usr/bin/java", set(), {"/opt/iri/iri.jar"}),
+        ('kind = "iri"\njar = "iri.jar"', "/usr/bin/java -Xmx2g -jar /opt/iri/iri.jar", {"default-jre-headless"}, {"/opt/iri/iri.jar"}),
+        ('kind = "iri"\njar = "iri.jar"\njava_package = ""', "/usr/bin/java", set(), {"/opt/iri/iri.jar"}),
         ('kind = "hornet"', "/opt/hornet/hornet --config config.json --restAPI.bindAddress=127.0.0.1:14265", set(),
          {"/opt/hornet/hornet", "/var/lib/hornet/config.json"}),
         ('kind = "rebased"', "/opt/iota-node/iota-node --config-path /opt/iota/config/fullnode.yaml", set(),
@@ -132,14 +132,14 @@ def test_an_iota_rebased_node_advertises_the_hosts_own_address(tmp_path: Path) -
 
 
 def test_a_hosts_own_neighbours_win_and_those_of_the_host_stay_where_none_are_named(tmp_path: Path) -> None:
-    node = 'jar = "iri.jar"\nneighbours = ["tcp://192.0.2.9:1"]'
+    node = 'kind = "iri"\njar = "iri.jar"\nneighbours = ["tcp://192.0.2.9:1"]'
     for host, neighbours in (
         ("", ["tcp://192.0.2.9:1"]),
         ('neighbours = ["tcp://192.0.2.8:1"]', ["tcp://192.0.2.8:1"]),
     ):
         node_vars = variables(tmp_path, node, host)["nodehost_node"]
         assert (node_vars["neighbours"], node_vars["neighbours_kept"]) == (neighbours, False)
-    assert variables(tmp_path, 'jar = "iri.jar"')["nodehost_node"]["neighbours_kept"]
+    assert variables(tmp_path, 'kind = "iri"\njar = "iri.jar"')["nodehost_node"]["neighbours_kept"]
     peers = ["/dns/a.example.org/tcp/1/p2p/12D3", "/dns/b.example.org/tcp/1/p2p/12D3"]
     node_vars = variables(tmp_path, f'kind = "hornet"\nneighbours = {peers}')["nodehost_node"]
     assert node_vars["start"].endswith(f" --p2p.peers={','.join(peers)}")
@@ -148,7 +148,7 @@ def test_a_hosts_own_neighbours_win_and_those_of_the_host_stay_where_none_are_na
 
 
 def test_iri_gets_what_newer_javas_need_unless_the_document_says_otherwise(tmp_path: Path) -> None:
-    node_vars = variables(tmp_path, 'jar = "iri.jar"\nmemory = "2G"\nenvironment = {A = "1"}')[
+    node_vars = variables(tmp_path, 'kind = "iri"\njar = "iri.jar"\nmemory = "2G"\nenvironment = {A = "1"}')[
         "nodehost_node"
     ]
     assert [line.partition("=")[0] for line in node_vars["environment"]] == ["A", "JDK_JAVA_OPTIONS"]

@@ -39,6 +39,7 @@ name = "gate2"
 address = "192.0.2.2"
 
 [node]
+kind = "iri"
 jar = "iri.jar"
 options = ["{{ lookup('pipe', 'id') }}", "{% raw", "50%"]
 environment = {MODE = "a \\"b\\" $c"}
