@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from nodegate.common.addresses import host_port
+from nodegate.common.doubling import doubled
 from nodegate.common.errors import Malformed, NodegateError, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.ports import Clock
@@ -142,7 +143,7 @@ class Membership:
                 self._watch_error = f"the list of gateways cannot be read: {error}"
                 index = 0
                 await asyncio.sleep(delay)
-                delay = min(MAX_RETRY_DELAY, 2 * delay)
+                delay = doubled(delay, limit=MAX_RETRY_DELAY)
                 continue
             self._watch_error = None
             delay = MIN_RETRY_DELAY
@@ -164,7 +165,7 @@ class Membership:
                     await self._keep_registered()
             except NodegateError as error:
                 self._write_error = f"this gateway cannot be registered: {error}"
-                delay = min(MAX_RETRY_DELAY, 2 * delay)
+                delay = doubled(delay, limit=MAX_RETRY_DELAY)
             else:
                 self._write_error = None
                 delay = CHECK_INTERVAL

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 
 from nodegate import __version__
+from nodegate.common.doubling import doubled
 from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
 from nodegate.common.pace import Sleep
 from nodegate.common.ports import Clock
@@ -46,7 +47,7 @@ async def keep_running(name: str, run: Run, *, restarted: Callable[[str], None])
         if loop.time() - began > STABLE_AFTER:
             delay = MIN_RESTART_DELAY
         await asyncio.sleep(delay)
-        delay = min(MAX_RESTART_DELAY, delay * 2)
+        delay = doubled(delay, limit=MAX_RESTART_DELAY)
         restarted(name)
 
 

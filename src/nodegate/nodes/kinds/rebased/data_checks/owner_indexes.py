@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 
+from nodegate.common.doubling import doubled
 from nodegate.common.model import INDEXES_FEATURE, Consensus, Reading, Seconds
 from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.schedule import Candidate, metered_interval, witnesses
@@ -144,7 +145,7 @@ class OwnerIndexTests(DataChecks[OwnerIndex]):
             first_indexed=member.reading.first_indexed or old.first_indexed,
             repeats=repeats,
             misses=old.misses + (not is_conclusive),
-            due_at=pool.link.now() + max(min_delay, min(MAX_DELAY, FIRST_DELAY * 2 ** min(repeats, 10))),
+            due_at=pool.link.now() + max(min_delay, doubled(FIRST_DELAY, repeats, limit=MAX_DELAY)),
         )
         return new, passes != old.passes
 
