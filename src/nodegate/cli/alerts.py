@@ -96,14 +96,14 @@ def silence(
     """
     if node is not None and subject != "*":
         raise typer.BadParameter("give --node or --subject, not both")
-    with options.client() as daemon:
-        _warn(daemon, rule, node, subject)
-        if node is None:
-            pattern = subject
-        else:
-            pattern = f"node/{node}"
-        payload = {"rule": rule, "subject": pattern, "seconds": parse_span(span), "reason": reason}
-        row = daemon.call(SilenceRow, "POST", "alerts", "silences", document=payload)
+    daemon = options.client()
+    _warn(daemon, rule, node, subject)
+    if node is None:
+        pattern = subject
+    else:
+        pattern = f"node/{node}"
+    payload = {"rule": rule, "subject": pattern, "seconds": parse_span(span), "reason": reason}
+    row = daemon.call(SilenceRow, "POST", "alerts", "silences", document=payload)
     options.report(row, f"silence {row.id}: {row.rule} of {row.subject} until {row.until}")
 
 
@@ -116,8 +116,7 @@ def unsilence(
     options: DaemonOptions,
 ) -> None:
     """End a silence early."""
-    with options.client() as daemon:
-        daemon.send("DELETE", "alerts", "silences", str(silence_id))
+    options.client().send("DELETE", "alerts", "silences", str(silence_id))
     output.note(f"silence {silence_id} ended")
 
 

@@ -59,18 +59,18 @@ def events(
     if unknown := [name for name in kind or () if name not in known]:
         hint = f"known: {', '.join(sorted(known))}{did_you_mean(unknown[0], known)}"
         raise BadDocument.at("--kind", f"{unknown[0]!r} is not a kind of event; {hint}")
-    with options.client(timeout=LONG_POLL_TIMEOUT + 15) as daemon:
-        fetch = partial(daemon.call, EventsDocument, "GET", "events", kind=kind, node=node, actor=actor)
-        document = fetch(since=begin, limit=limit)
-        if as_json and not follow:
-            output.print_json(document)
-            return
+    daemon = options.client(timeout=LONG_POLL_TIMEOUT + 15)
+    fetch = partial(daemon.call, EventsDocument, "GET", "events", kind=kind, node=node, actor=actor)
+    document = fetch(since=begin, limit=limit)
+    if as_json and not follow:
+        output.print_json(document)
+        return
+    _print(document.events, as_json)
+    if not document.events and not follow:
+        output.note("nothing has happened")
+    while follow:
+        document = _next(fetch, document.last)
         _print(document.events, as_json)
-        if not document.events and not follow:
-            output.note("nothing has happened")
-        while follow:
-            document = _next(fetch, document.last)
-            _print(document.events, as_json)
 
 
 def _next(fetch: Callable[..., EventsDocument], last: int) -> EventsDocument:

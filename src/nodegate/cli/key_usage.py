@@ -63,8 +63,7 @@ def usage(
         "until": _day(until, "--until"),
     }
     if as_csv:
-        with options.client() as client:
-            sys.stdout.write(client.send("GET", "usage", format="csv", **query).text)
+        sys.stdout.write(options.client().send("GET", "usage", format="csv", **query).text)
         return
     document = options.call(UsageDocument, "GET", "usage", **query)
     if not options.printed(document):

@@ -241,11 +241,11 @@ def rotate(
     if name.startswith(POOL_KEY_PREFIX):
         from nodegate.cli.join.rotation import rotate_pool_key
 
-        with options.client() as daemon:
-            for membership in daemon.status().memberships:
-                if membership.key == name:
-                    _print_secret(rotate_pool_key(daemon, membership, seconds, yes=yes), options)
-                    return
+        daemon = options.client()
+        for membership in daemon.status().memberships:
+            if membership.key == name:
+                _print_secret(rotate_pool_key(daemon, membership, seconds, yes=yes), options)
+                return
     rotation = {"grace_seconds": seconds}
     _print_secret(options.call(views.IssuedKey, "POST", *_path(name), "rotate", document=rotation), options)
 

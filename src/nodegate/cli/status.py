@@ -187,8 +187,7 @@ def routes(*, options: JsonOptions) -> None:
 
     With --json, the format is that of Fabio's `/api/routes`: one object per target, or null if there are none.
     """
-    with options.client() as daemon:
-        text = daemon.text("/api/routes", **({} if options.as_json else {"raw": ""}))
+    text = options.client().text("/api/routes", **({} if options.as_json else {"raw": ""}))
     if options.as_json:
         sys.stdout.write(json.dumps(json.loads(text), ensure_ascii=False) + "\n")
     else:

@@ -90,8 +90,7 @@ def _steps(*, purge: bool, restore_ssh: bool) -> Iterator[Step]:
 
 def _pool_steps() -> Iterator[Step]:
     try:
-        with SERVICE.client() as daemon:
-            pages = sorted({each.page for each in daemon.status().memberships})
+        pages = sorted({each.page for each in SERVICE.client().status().memberships})
     except NodegateError:
         if Survey().has_unit(CONTROL):
             yield Step(

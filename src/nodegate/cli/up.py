@@ -276,8 +276,8 @@ def wait_until_healthy(gateway: DaemonOptions) -> bool:
     deadline = time.monotonic() + READY_TIMEOUT
     status = None
     while time.monotonic() < deadline:
-        with suppress(Unavailable), gateway.client() as daemon:
-            status = daemon.status()
+        with suppress(Unavailable):
+            status = gateway.client().status()
             if status.state == "ok" and not status.changes:
                 break
         time.sleep(0.2)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Mapping
-from typing import Any, Self, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 from pydantic import BaseModel, ValidationError
@@ -42,7 +42,7 @@ ERRORS = {error.code: error for error in (Unavailable, Refused, NotFound, Confli
 
 
 class AdminClient:
-    """Client for one daemon; use it in a `with` block. All methods raise Unavailable if the daemon is unreachable,
+    """Client for one daemon. All methods raise Unavailable if the daemon is unreachable,
     Malformed if another server responds, and otherwise the error that the daemon returns."""
 
     def __init__(self, target: Target, *, timeout: float = TIMEOUT) -> None:
@@ -55,12 +55,6 @@ class AdminClient:
             "Authorization": f"Bearer {target.token}",
             USER_HEADER: quote(user_name(), errors="replace"),
         }
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        """Each request has closed its own connection."""
 
     def call(self, model: type[M], verb: str, /, *path: str, **more: Any) -> M:
         """Send a request, and parse the response as `model`. `path` has the URL's segments, such as "nodes", "eu-1".

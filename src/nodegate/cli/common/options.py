@@ -76,8 +76,7 @@ class DaemonOptions:
     def call(self, model: type[M], *request: str, **more: Any) -> M:
         """Send one admin API request, and parse the response as `model`. `request` is the HTTP method, followed by the
         path's segments. Raises NodegateError if the daemon cannot be found or reached, or returns an error."""
-        with self.client() as daemon:
-            return daemon.call(model, *request, **more)
+        return self.client().call(model, *request, **more)
 
     def target(self) -> Target:
         """The daemon's address and token, from the options or else the state directory. Raises NodegateError if either
@@ -162,8 +161,8 @@ def kinds(incomplete: str) -> list[str]:
 def _complete(field: str, context: typer.Context, incomplete: str) -> list[str]:
     typed = {name: context.params.get(name) for name in DaemonOptions.__dataclass_fields__}
     try:
-        with DaemonOptions(**typed).client(timeout=COMPLETION_TIMEOUT) as client:
-            values = {str(getattr(row, field)) for row in client.nodes().nodes}
+        client = DaemonOptions(**typed).client(timeout=COMPLETION_TIMEOUT)
+        values = {str(getattr(row, field)) for row in client.nodes().nodes}
     except NodegateError:
         return []
     return sorted(value for value in values if value.startswith(incomplete))

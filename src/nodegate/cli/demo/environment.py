@@ -228,8 +228,8 @@ class DemoGateway:
         """Call the admin API in a thread, so that it never blocks the client load."""
 
         def call() -> T:
-            with AdminClient(find_daemon(self.state, None, None, environ={}), timeout=TIMEOUT) as client:
-                return operation(client)
+            client = AdminClient(find_daemon(self.state, None, None, environ={}), timeout=TIMEOUT)
+            return operation(client)
 
         return await asyncio.to_thread(call)
 

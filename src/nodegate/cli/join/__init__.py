@@ -67,41 +67,37 @@ def join(
     email = _checked("--email", checked_mailbox, email)
     url = url and _checked("--url", checked_url, url)
     seconds = parse_span(wait, "--wait")
-    with options.client() as daemon:
-        status = daemon.status()
-        offer = remote.offer()
-        # The typed URL must equal the URL that the registration page states for itself. The API key that is issued
-        # below is bound to that URL, which keeps one pool from using the key to register this gateway with another.
-        if offer.page != remote.url:
-            raise BadDocument.at(
-                "URL", f"this page's address is {offer.page}; use that if it is the pool you mean"
-            )
-        local = matching_pool(offer, status.pools, pool)
-        if not local.up + local.degraded:
-            raise Unavailable(
-                f"the pool {local.name} has no healthy node yet; `nodegate nodes list` says why"
-            )
-        for node in daemon.nodes(pool=local.name).nodes:
-            if advice := state_index_advice(node.has_state_index, node.features):
-                note(f"{node.id}: {' '.join(advice)}")
-        earlier = [
-            each for each in status.memberships if each.page == remote.url and local.name in each.pools
-        ]
-        capacity = capacity or next((each.capacity for each in earlier), DEFAULT_CAPACITY)
-        urls = [url] if url else _own_urls(status.endpoints.get(local.name, ""), remote, offer)
-        applications = [
-            Application(daemon=daemon, page=remote, pool=local, url=each, email=email, capacity=capacity)
-            for each in urls
-        ]
-        keys = [each.key for each in earlier]
-        application, key = _apply(applications, keys, offer.title, seconds)
-        kept = key in keys
-        for each in earlier:
-            if each.key != key and (problem := withdraw(daemon, remote, each.key)):
-                note(f"The pool still lists your earlier registration: {problem}")
-                note(_how_to_remove(remote.url))
-        note(f"{'Already a member of' if kept else 'Joined'} {remote.url}.")
-        note(application.first_check(key).text)
+    daemon = options.client()
+    status = daemon.status()
+    offer = remote.offer()
+    # The typed URL must equal the URL that the registration page states for itself. The API key that is issued
+    # below is bound to that URL, which keeps one pool from using the key to register this gateway with another.
+    if offer.page != remote.url:
+        raise BadDocument.at(
+            "URL", f"this page's address is {offer.page}; use that if it is the pool you mean"
+        )
+    local = matching_pool(offer, status.pools, pool)
+    if not local.up + local.degraded:
+        raise Unavailable(f"the pool {local.name} has no healthy node yet; `nodegate nodes list` says why")
+    for node in daemon.nodes(pool=local.name).nodes:
+        if advice := state_index_advice(node.has_state_index, node.features):
+            note(f"{node.id}: {' '.join(advice)}")
+    earlier = [each for each in status.memberships if each.page == remote.url and local.name in each.pools]
+    capacity = capacity or next((each.capacity for each in earlier), DEFAULT_CAPACITY)
+    urls = [url] if url else _own_urls(status.endpoints.get(local.name, ""), remote, offer)
+    applications = [
+        Application(daemon=daemon, page=remote, pool=local, url=each, email=email, capacity=capacity)
+        for each in urls
+    ]
+    keys = [each.key for each in earlier]
+    application, key = _apply(applications, keys, offer.title, seconds)
+    kept = key in keys
+    for each in earlier:
+        if each.key != key and (problem := withdraw(daemon, remote, each.key)):
+            note(f"The pool still lists your earlier registration: {problem}")
+            note(_how_to_remove(remote.url))
+    note(f"{'Already a member of' if kept else 'Joined'} {remote.url}.")
+    note(application.first_check(key).text)
 
 
 def leave(
@@ -119,20 +115,20 @@ def leave(
     """
     if page is not None:
         page = _checked("URL", _page_url, page)
-    with options.client() as daemon:
-        memberships = daemon.status().memberships
-        chosen = [each for each in memberships if page in {None, each.page} and pool in {None, *each.pools}]
-        joined = ", ".join(sorted({each.page for each in memberships}))
-        if not chosen:
-            raise NotFound(f"there is no such membership; this gateway has joined {joined or 'no pool'}")
-        if len({each.page for each in chosen}) > 1:
-            raise BadDocument.at("URL", f"name the pool to leave: {joined}")
-        for each in chosen:
-            problem = withdraw(daemon, PoolPage(each.page), each.key)
-            note(f"Left {each.page}. Its key is revoked.")
-            if problem:
-                note(f"The pool lists your node until it notices that: {problem}")
-                note(_how_to_remove(each.page))
+    daemon = options.client()
+    memberships = daemon.status().memberships
+    chosen = [each for each in memberships if page in {None, each.page} and pool in {None, *each.pools}]
+    joined = ", ".join(sorted({each.page for each in memberships}))
+    if not chosen:
+        raise NotFound(f"there is no such membership; this gateway has joined {joined or 'no pool'}")
+    if len({each.page for each in chosen}) > 1:
+        raise BadDocument.at("URL", f"name the pool to leave: {joined}")
+    for each in chosen:
+        problem = withdraw(daemon, PoolPage(each.page), each.key)
+        note(f"Left {each.page}. Its key is revoked.")
+        if problem:
+            note(f"The pool lists your node until it notices that: {problem}")
+            note(_how_to_remove(each.page))
 
 
 def _how_to_remove(page: str) -> str:

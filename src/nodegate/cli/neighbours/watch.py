@@ -40,9 +40,8 @@ class GatewayReporter:
     """
 
     def __init__(self, target: Target, node: str) -> None:
-        with AdminClient(target) as gateway:
-            gateway.node(node)
-        self._target = target
+        self._gateway = AdminClient(target)
+        self._gateway.node(node)
         self._node = node
         self._queue: deque[dict[str, Any]] = deque(maxlen=MAX_QUEUED_REPORTS)
         self._wakeup = asyncio.Event()
@@ -87,8 +86,7 @@ class GatewayReporter:
             raise Unavailable("the gateway has not received all reports")
 
     def _send(self, report: dict[str, Any]) -> None:
-        with AdminClient(self._target) as gateway:
-            gateway.send("POST", "events", "neighbours", document={"node": self._node, **report})
+        self._gateway.send("POST", "events", "neighbours", document={"node": self._node, **report})
 
 
 MAX_SHOWN_EVENTS = 5

@@ -81,25 +81,24 @@ def list_nodes(
     if pool or kind or status or label:
         empty_message = "no node matches; `nodegate nodes list` shows all"
     screen = output.console()
-    with options.client() as daemon:
-        fetch = partial(daemon.nodes, pool=pool, kind=kind, status=status, label=label)
-        if watch and screen.is_terminal and not options.as_json:
-            with Live(console=screen, auto_refresh=False, vertical_overflow="crop") as live:
-                while True:
-                    try:
-                        live.update(nodes_listing(fetch().nodes, wide=wide), refresh=True)
-                    except Unavailable as error:  # the daemon may be restarting
-                        live.update(output.cell(str(error)), refresh=True)
-                    time.sleep(interval)
-        while True:
-            document = fetch()
-            if not options.printed(document) and document.nodes:
-                output.show(nodes_listing(document.nodes, wide=wide))
-            elif not options.as_json:
-                output.note(empty_message)
-            if not watch:
-                return
-            time.sleep(interval)
+    fetch = partial(options.client().nodes, pool=pool, kind=kind, status=status, label=label)
+    if watch and screen.is_terminal and not options.as_json:
+        with Live(console=screen, auto_refresh=False, vertical_overflow="crop") as live:
+            while True:
+                try:
+                    live.update(nodes_listing(fetch().nodes, wide=wide), refresh=True)
+                except Unavailable as error:  # the daemon may be restarting
+                    live.update(output.cell(str(error)), refresh=True)
+                time.sleep(interval)
+    while True:
+        document = fetch()
+        if not options.printed(document) and document.nodes:
+            output.show(nodes_listing(document.nodes, wide=wide))
+        elif not options.as_json:
+            output.note(empty_message)
+        if not watch:
+            return
+        time.sleep(interval)
 
 
 @nodes.command("show")
@@ -109,11 +108,11 @@ def show_node(
     options: JsonOptions,
 ) -> None:
     """Show one node's settings, health, last probe, and state in HAProxy."""
-    with options.client() as daemon:
-        try:
-            detail = daemon.node(node_id)
-        except NotFound:
-            raise no_such_nodes([node_id], daemon.nodes().nodes) from None
+    daemon = options.client()
+    try:
+        detail = daemon.node(node_id)
+    except NotFound:
+        raise no_such_nodes([node_id], daemon.nodes().nodes) from None
     if not options.printed(detail):
         output.console().print(output.facts_table(node_facts(detail)))
         if advice := state_index_advice(detail.has_state_index, detail.features):
@@ -203,30 +202,29 @@ def add_node(
     document |= {key: value for key, value in optional.items() if value is not None}
     if limits := provider.given():
         document["provider"] = merge_provider({}, limits)
-    with options.client() as daemon:
-        known = daemon.nodes().nodes
-        node = added = daemon.call(NodeDetail, "POST", "nodes", document=document)
-        warn_duplicate_addresses([node], known)
+    daemon = options.client()
+    known = daemon.nodes().nodes
+    node = added = daemon.call(NodeDetail, "POST", "nodes", document=document)
+    warn_duplicate_addresses([node], known)
 
-        def look() -> NodeDetail:
-            # Until the daemon has reread the registry, which a reload can delay, it does not find the new node. Use the
-            # response to the POST meanwhile.
-            with suppress(NotFound):
-                return daemon.node(added.id)
-            return added
+    def look() -> NodeDetail:
+        # Until the daemon has reread the registry, which a reload can delay, it does not find the new node. Use the
+        # response to the POST meanwhile.
+        with suppress(NotFound):
+            return daemon.node(added.id)
+        return added
 
-        def serves(row: NodeDetail) -> bool:
-            return row.status is Status.UP and row.serving is True
+    def serves(row: NodeDetail) -> bool:
+        return row.status is Status.UP and row.serving is True
 
-        if wait:
-            with note_on_interrupt(f"{node.id} stays added, and serves as soon as it is healthy"):
-                node = until(look, serves, timeout, f"{node.id} does not serve")
+    if wait:
+        with note_on_interrupt(f"{node.id} stays added, and serves as soon as it is healthy"):
+            node = until(look, serves, timeout, f"{node.id} does not serve")
     options.report(node, f"{node.id} is added{_key_note(node)}")
 
 
 def _has_grpc(options: JsonOptions, pool: str) -> bool:
-    with options.client() as daemon:
-        return companion_name(pool) in daemon.status().endpoints
+    return companion_name(pool) in options.client().status().endpoints
 
 
 def _key_note(node: NodeDetail) -> str:

@@ -51,18 +51,18 @@ def remove_nodes(
 
     Requests in flight finish first. WebSockets are closed after a grace period.
     """
-    with options.client() as daemon:
-        rows = daemon.nodes().nodes
-        ids = _existing(daemon, rows, node_ids, remove=True)
-        names = ", ".join(ids)
-        _warn(rows, ids, yes=yes)
-        _each(ids, lambda node_id: daemon.send("DELETE", "nodes", node_id, now=now or None))
-        if wait:
-            with note_on_interrupt(
-                f"{names}: will be removed when the last requests finish; `nodegate nodes serve ID` cancels that"
-            ):
-                for node_id in ids:
-                    until_gone(daemon, node_id, timeout)
+    daemon = options.client()
+    rows = daemon.nodes().nodes
+    ids = _existing(daemon, rows, node_ids, remove=True)
+    names = ", ".join(ids)
+    _warn(rows, ids, yes=yes)
+    _each(ids, lambda node_id: daemon.send("DELETE", "nodes", node_id, now=now or None))
+    if wait:
+        with note_on_interrupt(
+            f"{names}: will be removed when the last requests finish; `nodegate nodes serve ID` cancels that"
+        ):
+            for node_id in ids:
+                until_gone(daemon, node_id, timeout)
     if now or wait:
         options.report({"removed": ids}, f"{names}: removed")
     else:
@@ -81,31 +81,31 @@ def drain_nodes(
 
     Requests in flight finish. WebSockets are closed after a grace period.
     """
-    with options.client() as daemon:
-        rows = daemon.nodes().nodes
-        ids = _existing(daemon, rows, node_ids)
-        _warn(rows, ids, yes=yes)
+    daemon = options.client()
+    rows = daemon.nodes().nodes
+    ids = _existing(daemon, rows, node_ids)
+    _warn(rows, ids, yes=yes)
 
-        def drain(node_id: str) -> None:
-            node = daemon.revise(node_id, {"intent": Intent.DRAIN.value})
-            if wait:
-                with note_on_interrupt(f"{node_id} stays drained until `nodegate nodes serve {node_id}`"):
-                    node = until_drained(daemon, node_id, timeout)
-            progress = "drained" if wait else "draining"
-            options.report(node, f"{node_id} is {progress}")
+    def drain(node_id: str) -> None:
+        node = daemon.revise(node_id, {"intent": Intent.DRAIN.value})
+        if wait:
+            with note_on_interrupt(f"{node_id} stays drained until `nodegate nodes serve {node_id}`"):
+                node = until_drained(daemon, node_id, timeout)
+        progress = "drained" if wait else "draining"
+        options.report(node, f"{node_id} is {progress}")
 
-        _each(ids, drain)
+    _each(ids, drain)
 
 
 def serve_nodes(*, node_ids: NodeIds, options: JsonOptions) -> None:
     """Return drained nodes to service, as soon as they are healthy. This also lifts their owner's suspension."""
-    with options.client() as daemon:
+    daemon = options.client()
 
-        def serve(node_id: str) -> None:
-            node = daemon.revise(node_id, {"intent": Intent.SERVE.value})
-            options.report(node, f"{node_id} may serve; it is {node.status.value}")
+    def serve(node_id: str) -> None:
+        node = daemon.revise(node_id, {"intent": Intent.SERVE.value})
+        options.report(node, f"{node_id} may serve; it is {node.status.value}")
 
-        _each(_existing(daemon, daemon.nodes().nodes, node_ids), serve)
+    _each(_existing(daemon, daemon.nodes().nodes, node_ids), serve)
 
 
 def set_nodes(
@@ -151,36 +151,36 @@ def set_nodes(
     summary = ", ".join(
         f"{name.replace('_', ' ')} {format_value(name, value)}" for name, value in (changes | limits).items()
     )
-    with options.client() as daemon:
-        rows = daemon.nodes().nodes
-        ids = _existing(daemon, rows, node_ids)
-        known = list(rows)
-        if weight == 0:
-            _warn(rows, ids, yes=yes)
+    daemon = options.client()
+    rows = daemon.nodes().nodes
+    ids = _existing(daemon, rows, node_ids)
+    known = list(rows)
+    if weight == 0:
+        _warn(rows, ids, yes=yes)
 
-        def change(node_id: str) -> None:
-            version = None
-            # The API replaces limits and labels as a whole. Send the version that was read, so that a concurrent change
-            # is detected instead of overwritten.
-            if limits or label:
-                before = daemon.node(node_id)
-                version = before.version
-            if limits:
-                current = {} if before.provider is None else before.provider.model_dump(mode="json")
-                changes["provider"] = merge_provider(current, limits)
-            if label:
-                merged = {**before.labels, **label_pairs(label)}
-                changes["labels"] = {name: value for name, value in merged.items() if value}
-            wanted = dict(changes)
-            if maxconn == 0:
-                wanted["maxconn"] = None
-            node = daemon.revise(node_id, wanted, version=version)
-            if pool is not None:
-                warn_duplicate_addresses([node], known)
-                known.append(node)
-            options.report(node, f"{node_id} has {summary} now")
+    def change(node_id: str) -> None:
+        version = None
+        # The API replaces limits and labels as a whole. Send the version that was read, so that a concurrent change
+        # is detected instead of overwritten.
+        if limits or label:
+            before = daemon.node(node_id)
+            version = before.version
+        if limits:
+            current = {} if before.provider is None else before.provider.model_dump(mode="json")
+            changes["provider"] = merge_provider(current, limits)
+        if label:
+            merged = {**before.labels, **label_pairs(label)}
+            changes["labels"] = {name: value for name, value in merged.items() if value}
+        wanted = dict(changes)
+        if maxconn == 0:
+            wanted["maxconn"] = None
+        node = daemon.revise(node_id, wanted, version=version)
+        if pool is not None:
+            warn_duplicate_addresses([node], known)
+            known.append(node)
+        options.report(node, f"{node_id} has {summary} now")
 
-        _each(ids, change)
+    _each(ids, change)
 
 
 def warn_duplicate_addresses(new: Sequence[Node | NodeRow], known: Iterable[NodeRow]) -> None:

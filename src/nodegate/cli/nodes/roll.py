@@ -71,26 +71,24 @@ def roll_nodes(
     """
     if bool(node_ids) == (pool is not None):
         raise BadDocument.at("command line", "give either node IDs or --pool")
-    with options.client() as daemon:
-        selection = roll_rules.select(daemon.nodes().nodes, pool=pool, node_ids=node_ids or ())
-        if selection.skipped and not options.as_json:
-            output.note(
-                f"skipped, because they are already drained or removed: {', '.join(selection.skipped)}"
-            )
-        roll = _Roll(daemon, selection, command, timeout)
-        error = None
-        code = 0
-        try:
-            if dry_run:
-                roll.check()
-            else:
-                roll.run()
-        except NodegateError as stop:
-            error = str(stop)
-            code = stop.exit_code
-        except KeyboardInterrupt:
-            error = "stopped"
-            code = EXIT_INTERRUPTED
+    daemon = options.client()
+    selection = roll_rules.select(daemon.nodes().nodes, pool=pool, node_ids=node_ids or ())
+    if selection.skipped and not options.as_json:
+        output.note(f"skipped, because they are already drained or removed: {', '.join(selection.skipped)}")
+    roll = _Roll(daemon, selection, command, timeout)
+    error = None
+    code = 0
+    try:
+        if dry_run:
+            roll.check()
+        else:
+            roll.run()
+    except NodegateError as stop:
+        error = str(stop)
+        code = stop.exit_code
+    except KeyboardInterrupt:
+        error = "stopped"
+        code = EXIT_INTERRUPTED
     result = {"done": roll.done, "left": roll.left, "drained": roll.drained, "skipped": roll.skipped}
     if not options.printed({**result, "error": error}):
         _print_summary(roll, error, dry_run=dry_run)

@@ -74,15 +74,15 @@ def export_nodes(
 
     if form not in {None, CONSUL}:
         raise BadDocument.at("--to", f"{form!r} is not {CONSUL}")
-    with options.client() as daemon:
-        if form is not None:
-            text = _for_consul(daemon, pool, tag_prefix)
-        else:
-            rows = _declared(daemon, pool)
-            written_as = choose_format(format_name, FORMATS) or format_of(str(to) if to else "x.json")
-            if written_as == "plain":
-                rows = _without_suspended(rows)
-            text = format_nodes(map(record_of, rows), written_as)
+    daemon = options.client()
+    if form is not None:
+        text = _for_consul(daemon, pool, tag_prefix)
+    else:
+        rows = _declared(daemon, pool)
+        written_as = choose_format(format_name, FORMATS) or format_of(str(to) if to else "x.json")
+        if written_as == "plain":
+            rows = _without_suspended(rows)
+        text = format_nodes(map(record_of, rows), written_as)
     if to is None or str(to) == "-":
         sys.stdout.write(text)
     else:
@@ -187,10 +187,8 @@ def import_nodes(
     else:
         documents = [node.model_dump(mode="json", exclude_unset=True) for node in nodes]
         try:
-            with (
-                note_on_interrupt("the gateway may still import the list; see `nodegate nodes list`"),
-                options.client() as daemon,
-            ):
+            with note_on_interrupt("the gateway may still import the list; see `nodegate nodes list`"):
+                daemon = options.client()
                 known = daemon.nodes().nodes
                 outcome = daemon.call(
                     ImportDocument,

@@ -52,30 +52,30 @@ def resolve_policy(
         return shipped(kind, "the shipped policy")
     if options.no_daemon():
         return shipped(kind, "the shipped policy (no gateway runs here)")
-    with options.client() as daemon:
-        try:
-            found = daemon.call(PolicyDetail, "GET", "policies", kind, pool=pool)
-        except NotFound:
-            if pool is not None:
-                raise
-            return shipped(kind, f"the shipped policy (the gateway at {daemon.url} has none for {kind})")
-        try:
-            policy = Policy.model_validate(found.effective)
-        except ValidationError as error:
-            message = "has policies in a form that this version does not know; use the nodegate that it runs"
-            raise Malformed(f"the gateway at {daemon.url} {message}") from error
-        where = f"the active policy at {daemon.url}, version {found.version}"
-        own = None
-        if found.document is not None:
-            own = Document(file=found.source, data=dict(found.document), lines={})
-        return ResolvedPolicy(
-            policy=policy,
-            where=where,
-            version=found.version,
-            pools=found.pools,
-            key_required_pools=found.key_required_pools,
-            document=own,
-        )
+    daemon = options.client()
+    try:
+        found = daemon.call(PolicyDetail, "GET", "policies", kind, pool=pool)
+    except NotFound:
+        if pool is not None:
+            raise
+        return shipped(kind, f"the shipped policy (the gateway at {daemon.url} has none for {kind})")
+    try:
+        policy = Policy.model_validate(found.effective)
+    except ValidationError as error:
+        message = "has policies in a form that this version does not know; use the nodegate that it runs"
+        raise Malformed(f"the gateway at {daemon.url} {message}") from error
+    where = f"the active policy at {daemon.url}, version {found.version}"
+    own = None
+    if found.document is not None:
+        own = Document(file=found.source, data=dict(found.document), lines={})
+    return ResolvedPolicy(
+        policy=policy,
+        where=where,
+        version=found.version,
+        pools=found.pools,
+        key_required_pools=found.key_required_pools,
+        document=own,
+    )
 
 
 def shipped(kind: str, where: str) -> ResolvedPolicy:

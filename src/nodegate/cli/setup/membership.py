@@ -62,5 +62,4 @@ def _is_at(membership: MembershipRow, page: str | None) -> bool:
 
 
 def _memberships(gateway: DaemonOptions) -> tuple[MembershipRow, ...]:
-    with gateway.client() as daemon:
-        return tuple(daemon.status().memberships)
+    return tuple(gateway.client().status().memberships)

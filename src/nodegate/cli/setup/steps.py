@@ -137,8 +137,8 @@ def _store(answers: Answers) -> None:
 
 
 def _running_version() -> str | None:
-    with suppress(NodegateError), SERVICE.client() as daemon:
-        return daemon.status().version
+    with suppress(NodegateError):
+        return SERVICE.client().status().version
     return None
 
 
@@ -235,8 +235,7 @@ def _certify(answers: Answers) -> str | None:
 def _call(url: str) -> str | None:
     """Call the node through the public URL, as a client would. Returns an explanation if that fails."""
     _heading("A call through the gateway")
-    with SERVICE.client() as daemon:
-        nodes = daemon.nodes().nodes
+    nodes = SERVICE.client().nodes().nodes
     if not any(node.serving for node in nodes):
         note("No node serves yet.")
         reasons = "; ".join(reason for node in nodes for reason in node.reasons) or "the gateway has no node"

@@ -39,8 +39,8 @@ def top(
         )
     from nodegate.cli.top.feed import Feed
 
-    with options.client() as daemon:
-        feed = Feed(daemon, time.monotonic)
-        # Read before the full-screen interface starts, so that a wrong address or token gives an ordinary error.
-        first = feed.read()
-        Top(daemon, feed, first, interval=interval).run()
+    daemon = options.client()
+    feed = Feed(daemon, time.monotonic)
+    # Read before the full-screen interface starts, so that a wrong address or token gives an ordinary error.
+    first = feed.read()
+    Top(daemon, feed, first, interval=interval).run()

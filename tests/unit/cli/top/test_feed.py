@@ -51,7 +51,8 @@ def test_polls_have_rates_from_the_second_on_and_report_missing_data() -> None:
     daemon.add(an_iri("iri-1"), a_verdict("iri-1"), a_server("iri-1"))
     daemon.traffic["iri-1"] = ServerTraffic(**{**_no_traffic(), "requests": 100})
     daemon.refresh()
-    with served(daemon) as url, AdminClient(Target(url=url, token=TOKEN)) as client:
+    with served(daemon) as url:
+        client = AdminClient(Target(url=url, token=TOKEN))
         feed = Feed(client, lambda: next(clock))
         first = feed.read()
         daemon.traffic["iri-1"] = ServerTraffic(**{**_no_traffic(), "requests": 150})
@@ -66,7 +67,8 @@ def test_polls_have_rates_from_the_second_on_and_report_missing_data() -> None:
 def test_an_unresponsive_haproxy_is_recorded_as_an_error_and_does_not_end_the_feed() -> None:
     daemon = DaemonDouble()
     daemon.firewall.lost = "HAProxy does not answer"
-    with served(daemon) as url, AdminClient(Target(url=url, token=TOKEN)) as client:
+    with served(daemon) as url:
+        client = AdminClient(Target(url=url, token=TOKEN))
         data = Feed(client, lambda: 0.0).read()
     assert data.errors["clients"] == "HAProxy does not answer"
     assert data.clients == ()
