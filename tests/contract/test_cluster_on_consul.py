@@ -400,7 +400,9 @@ def share_probes(gateway: ExchangingGateway) -> set[str]:
 
 async def test_two_gateways_share_their_probes() -> None:
     one, two = pair(b"s", b"s")
-    async with running(one.link.serve, one.exchange.poll_others, two.link.serve, two.exchange.poll_others):
+    async with running(
+        one.exchange.serve, one.exchange.poll_others, two.exchange.serve, two.exchange.poll_others
+    ):
         shared = share_probes(one)
         await until(lambda: two.nodes == shared, what="all results arrive")
         shared_back = share_probes(two)
@@ -412,7 +414,9 @@ async def test_two_gateways_share_their_probes() -> None:
 
 async def test_gateways_with_different_secrets_share_nothing_and_report_it() -> None:
     one, two = pair(b"s", b"other")
-    async with running(one.link.serve, one.exchange.poll_others, two.link.serve, two.exchange.poll_others):
+    async with running(
+        one.exchange.serve, one.exchange.poll_others, two.exchange.serve, two.exchange.poll_others
+    ):
         share_probes(one)
         for gateway, other in ((one, "b"), (two, "a")):
             await until(
@@ -426,7 +430,7 @@ async def test_a_gateway_shares_its_probes_again_when_it_is_back() -> None:
     one, two = pair(b"s", b"s")
     async with running(two.exchange.poll_others):
         await until(lambda: "a" in two.exchange.errors, what="it cannot be reached")
-        async with running(one.link.serve):
+        async with running(one.exchange.serve):
             shared = share_probes(one)
             await until(lambda: two.nodes == shared, what="its results arrive")
             assert two.exchange.errors == {}

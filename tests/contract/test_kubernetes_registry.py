@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import json
 import os
 import secrets
 import time
@@ -30,6 +31,7 @@ from nodegate.gateway.cluster.lease_membership import LeaseMembership
 from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.cluster.membership import KnownGateways
 from nodegate.gateway.daemon.clock import SteadyClock, SystemClock
+from nodegate.nodes.registry.kubernetes.contents import to_json
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
 from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
@@ -279,17 +281,13 @@ async def test_a_shard_that_is_replaced_by_its_older_contents_is_written_back(
     assert (await registry.read()).nodes == (await store.open().read()).nodes == wanted
 
 
-async def test_a_finished_migration_stays_finished_after_a_data_loss(store: KubernetesStore) -> None:
+async def test_each_write_tells_the_preceding_release_not_to_import_its_outdated_copy(
+    store: KubernetesStore,
+) -> None:
     registry = store.registry()
     await registry.put(a_node())
-    await registry.keys.shards["nodes"].change(
-        lambda contents: replace(contents, index=contents.index + 1, migration="done")
-    )
-    store.cluster.wipe()
-    await registry.read()
-    other = store.keys()
-    await other.refresh(["nodes"])
-    assert other.shards["nodes"].contents.migration == "done"
+    stored = json.loads(to_json(registry.keys.shards["nodes"].contents))
+    assert (stored["migration"], stored["tombstones"]) == ("done", {})
 
 
 async def test_the_cache_outlives_a_restart_and_yields_to_the_api(store: KubernetesStore) -> None:

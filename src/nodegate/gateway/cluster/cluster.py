@@ -125,7 +125,6 @@ class Cluster:
         self._certificate: PeersCertificate | None = None
         if self._settings.peers is not None and self._settings.peers_certificate is None:
             self._certificate = PeersCertificate(context.directory / "haproxy", self.secret, context.wake)
-        self._link = None if self._settings.exchange is None else Link(self._settings.exchange, self.secret)
         self.membership = self._make_membership()
         keys = self.shared
         shared_clock = system_clock(context.clock)
@@ -167,7 +166,7 @@ class Cluster:
         self._assessments = NodeStatuses(context.snapshot)
         self.shared_probes: SharedProbes | None = None
         self._exchange: Exchange | None = None
-        if self._link is not None:
+        if self._settings.exchange is not None:
             self.shared_probes = SharedProbes(
                 me=self.me,
                 living=lambda: self._exchange_addresses().keys(),
@@ -175,7 +174,7 @@ class Cluster:
             )
             self._exchange = Exchange(
                 self.shared_probes,
-                link=self._link,
+                link=Link(self._settings.exchange, self.secret),
                 addresses=self._exchange_addresses,
                 on_report=self._receive_report,
                 statuses=self._assessments.not_up,
@@ -233,8 +232,8 @@ class Cluster:
             "shared alerts": self.alerts.follow,
             "shared chains": self._chains.follow,
         }
-        if self._link is not None and self._exchange is not None:
-            jobs["shared probes"] = self._link.serve
+        if self._exchange is not None:
+            jobs["shared probes"] = self._exchange.serve
             jobs["other gateways' probes"] = self._exchange.poll_others
         return jobs
 

@@ -11,7 +11,6 @@ import secrets
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 
 import aiohttp
@@ -20,7 +19,7 @@ from nodegate.common.errors import Conflict, NodegateError, Unavailable
 from nodegate.common.ports import Clock, KeyValues
 from nodegate.common.systemfile.private import read_token, write_private
 from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.gateway.cluster.link import Link, is_cancelled, sync_peer_tasks
+from nodegate.gateway.cluster.link import Link
 from nodegate.gateway.cluster.records import SECRET
 from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, read_report, report_json
 
@@ -53,25 +52,28 @@ class Exchange:
     clock: Clock
     errors: dict[str, str] = field(default_factory=dict)
 
-    def __post_init__(self) -> None:
-        self.link.handlers[PATH] = self._respond
+    async def serve(self) -> None:
+        await self.link.serve(PATH, self._respond)
 
     async def poll_others(self) -> None:
         others: dict[tuple[str, str], asyncio.Task[None]] = {}
         async with aiohttp.ClientSession(timeout=TIMEOUT) as session, asyncio.TaskGroup() as tasks:
             while True:
-                for name, _ in sync_peer_tasks(
-                    self.addresses().items(), others, tasks, partial(self._poll, session)
-                ):
+                wanted = self.addresses().items()
+                for name, address in others.keys() - wanted:
+                    others.pop((name, address)).cancel()
                     self.errors.pop(name, None)
                     self.shared_probes.not_up.pop(name, None)
+                for gateway in wanted - others.keys():
+                    others[gateway] = tasks.create_task(self._poll(session, *gateway))
                 await asyncio.sleep(RETRY_INTERVAL)
 
-    async def _poll(self, session: aiohttp.ClientSession, gateway: tuple[str, str]) -> None:
-        name, address = gateway
+    async def _poll(self, session: aiohttp.ClientSession, name: str, address: str) -> None:
+        task = asyncio.current_task()
+        assert task is not None
         cursor = ""
         known = ""
-        while not is_cancelled():
+        while not task.cancelling():  # a library may swallow the CancelledError, which is raised only once
             try:
                 path = f"{PATH}?after={cursor}&known={known}"
                 raw, known_now = await self.link.request(session, address, path)

@@ -1,4 +1,4 @@
-"""Signed requests between gateways: one HTTP server for all peer traffic, and its client.
+"""Signed requests between gateways: an HTTP server, and its client.
 
 A request carries a timestamp and a nonce, which the response's signature also covers, so neither can be replayed later.
 The data is not secret, but it must be authentic, because it affects routing."""
@@ -10,8 +10,7 @@ import hashlib
 import hmac
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Set
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Mapping
 
 import aiohttp
 from aiohttp import web
@@ -30,8 +29,6 @@ STATE_HEADER = "X-Nodegate-Known"
 MAX_RESPONSE_BYTES = 16_777_216
 """Maximum response size: 10,000 nodes need about 3 MB."""
 
-PeerKey = TypeVar("PeerKey", bound=Hashable)
-
 PeerHandler = Callable[[Mapping[str, str]], Awaitable[tuple[bytes, str]]]
 """A handler for other gateways' requests. It gets the query parameters, and returns the JSON body and the value of the
 `X-Nodegate-Known` response header."""
@@ -45,14 +42,12 @@ class Link:
         self._address = address
         self._read_secret = secret
         self._secret: bytes | None = None
-        self.handlers: dict[str, PeerHandler] = {}
 
-    async def serve(self) -> None:
-        """Serve the peers until cancelled. Raises Conflict if the address is in use."""
+    async def serve(self, path: str, handler: PeerHandler) -> None:
+        """Serve the peers' requests for `path` until cancelled. Raises Conflict if the address is in use."""
         secret = await self._cached_secret()
         app = web.Application(client_max_size=4096)
-        for path, handler in self.handlers.items():
-            app.router.add_get(path, _handler(handler, secret))
+        app.router.add_get(path, _handler(handler, secret))
         # Long polls stay open on purpose: shutdown must not wait for them.
         runner = web.AppRunner(app, access_log=None, handle_signals=False, shutdown_timeout=0.2)
         await runner.setup()
@@ -112,28 +107,6 @@ class Link:
         return self._secret
 
 
-def is_cancelled() -> bool:
-    """Whether the current task was cancelled. Loops must check this, because a library may swallow the CancelledError,
-    and a task group cancels only once."""
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
-
-
-def sync_peer_tasks(
-    wanted: Set[PeerKey],
-    known: dict[PeerKey, asyncio.Task[None]],
-    tasks: asyncio.TaskGroup,
-    run: Callable[[PeerKey], Coroutine[Any, Any, None]],
-) -> Set[PeerKey]:
-    """Keep exactly one task per `wanted` gateway in `known`. Return the gateways whose tasks were cancelled."""
-    gone = known.keys() - wanted
-    for gateway in gone:
-        known.pop(gateway).cancel()
-    for gateway in wanted - known.keys():
-        known[gateway] = tasks.create_task(run(gateway))
-    return gone
-
-
 def _handler(handler: PeerHandler, secret: bytes) -> Callable[[web.Request], Awaitable[web.Response]]:
     async def respond(request: web.Request) -> web.Response:
         headers = request.headers
@@ -147,10 +120,7 @@ def _handler(handler: PeerHandler, secret: bytes) -> Callable[[web.Request], Awa
         # `float` cannot fail here: the signature has just proven that a gateway wrote the timestamp.
         if abs(time.time() - float(timestamp)) > MAX_CLOCK_SKEW:
             return web.Response(status=403, text=f"the clocks differ by more than {MAX_CLOCK_SKEW:g} s")
-        try:
-            body, state = await handler(request.query)
-        except Unavailable as error:  # for example, a reload has closed the store during a long poll
-            return web.Response(status=503, text=str(error))
+        body, state = await handler(request.query)
         signed = {SIGNATURE_HEADER: response_signature(secret, nonce=nonce, body=body), STATE_HEADER: state}
         return web.Response(body=body, content_type="application/json", headers=signed)
 

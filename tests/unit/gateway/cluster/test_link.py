@@ -35,8 +35,7 @@ async def test_a_request_is_served_if_its_signature_and_its_time_are_valid() -> 
 
     place = f"127.0.0.1:{free_port()}"
     server = a_link(place)
-    server.handlers["/x"] = answer
-    async with aiohttp.ClientSession() as session, running(server.serve()):
+    async with aiohttp.ClientSession() as session, running(server.serve("/x", answer)):
 
         async def asked(link: Link = server, path: str = "/x?after=7") -> tuple[bytes, str] | NodegateError:
             try:

@@ -9,7 +9,6 @@ import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal
 
 from nodegate.common.errors import Conflict, Malformed, NotFound
 from nodegate.common.model import Instant
@@ -19,8 +18,6 @@ from nodegate.nodes.registry.recovery.store import Repair, Write
 FORMAT = 1
 MAX_JSON_BYTES = 64 * 2**20
 """The most JSON that one ConfigMap or Secret of the registry may hold, before compression."""
-MAX_MIGRATION_SECONDS = 7 * 86_400.0
-"""The age of a tombstone at which a migration counts as abandoned, so that tombstones do not pile up for ever."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,16 +26,10 @@ class Contents:
 
     `index` is a counter that grows with every change, and is never below any key's version. It is 0 if nothing was ever
     written.
-
-    `migration` is the state of release 0.9.0's import from `gateways://`, which its Helm chart starts in every
-    installation. It must be kept, or a pod of that release would import its outdated copy again. While the import is
-    running, `tombstones` has the versions of deleted keys, so that such a copy cannot bring them back.
     """
 
     index: int = 0
     entries: Mapping[str, Entry] = field(default_factory=dict)
-    migration: Literal["", "running", "done"] = ""
-    tombstones: Mapping[str, int] = field(default_factory=dict)
 
     def put(self, writes: Sequence[Write], now: Instant) -> Contents:
         """Return new contents with all `writes` applied. The written keys get the result's `index` as their version.
@@ -48,10 +39,9 @@ class Contents:
         for key, value, expected in writes:
             _check_version(key, entries.get(key), expected)
             entries[key] = Entry(key, value, index)
-        tombstones = {key: version for key, version in self.tombstones.items() if key not in entries}
         if not writes:
             return self
-        return replace(self, index=index, entries=entries, tombstones=tombstones)
+        return replace(self, index=index, entries=entries)
 
     def delete(self, key: str, expected: int | None, now: Instant) -> Contents:
         """Delete the key if it has the `expected` version (None: any). Raises NotFound and Conflict."""
@@ -60,11 +50,7 @@ class Contents:
         if key not in entries:
             raise NotFound(f"there is no {key}")
         _check_version(key, entries.pop(key), expected)
-        if self.migration != "running":
-            return replace(self, index=index, entries=entries)
-        if min(self.tombstones.values(), default=index) < index - MAX_MIGRATION_SECONDS * 1_000_000:
-            return Contents(index=index, entries=entries, migration="done")
-        return replace(self, index=index, entries=entries, tombstones={**self.tombstones, key: index})
+        return replace(self, index=index, entries=entries)
 
     def write_back(self, repairs: Iterable[Repair], now: Instant) -> Contents:
         """Return new contents with lost changes (`repairs`) applied again, skipping keys that have changed since the
@@ -108,8 +94,10 @@ def to_json(contents: Contents) -> bytes:
         "format": FORMAT,
         "index": contents.index,
         "keys": keys,
-        "migration": contents.migration,
-        "tombstones": contents.tombstones,
+        # The chart of release 0.9.0 lets its pods import from `gateways://` until they read that this is done. Their
+        # outdated copies would bring deleted keys back.
+        "migration": "done",
+        "tombstones": {},
     }
     return json.dumps(document, separators=(",", ":")).encode()
 
@@ -130,8 +118,6 @@ def decode(data: bytes) -> Contents:
                 key: Entry(key, value.encode() if encoding == "text" else b64decode(value), int(version))
                 for key, (version, encoding, value) in document["keys"].items()
             },
-            migration=document["migration"],
-            tombstones={key: int(version) for key, version in document["tombstones"].items()},
         )
     except (
         zlib.error,

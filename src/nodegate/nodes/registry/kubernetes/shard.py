@@ -8,7 +8,7 @@ import random
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from nodegate.common.backoff import Throttled
@@ -166,13 +166,6 @@ class Shard:
 
     def _accept(self, stored: _Stored) -> None:
         before = self._stored
-        if before.contents.migration and not stored.contents.migration:
-            # The object no longer says that a migration from `gateways://` has taken place, so it has lost data. Keep
-            # the known migration state: the next write then restores it, and a finished migration does not start again.
-            contents = replace(
-                stored.contents, migration=before.contents.migration, tombstones=before.contents.tombstones
-            )
-            stored = replace(stored, contents=contents)
         self._stored = stored
         if stored.contents.index != before.contents.index:
             self._changed()
