@@ -197,7 +197,8 @@ def differing_policies(own: Member, other: Member) -> tuple[str, ...]:
     return tuple(
         kind
         for kind, version in sorted(other.policies.items())
-        if version != own.policies.get(kind, version) and {kind, "*"} & {*different_documents}
+        if version != own.policies.get(kind, version)
+        if not other.documents or {kind, "*"} & {*different_documents}
     )
 
 
