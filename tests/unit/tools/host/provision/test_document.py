@@ -49,7 +49,7 @@ def test_omitted_values_default_to_those_of_the_rule_table(tmp_path: Path) -> No
 
 def test_an_unknown_key_is_named_with_its_line_and_the_one_that_was_meant(tmp_path: Path) -> None:
     ((line, key, message),) = faults(tmp_path, NODE + 'neighbors = ["tcp://a:1"]\n')
-    assert (line, key) == (10, "node.neighbors")
+    assert (line, key) == (11, "node.neighbors")
     assert "did you mean 'neighbours'" in message
 
 

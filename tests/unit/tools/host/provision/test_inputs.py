@@ -52,7 +52,7 @@ def test_every_missing_file_is_named_at_its_key(tmp_path: Path) -> None:
         ("ssh.keys[0]", 3),
         ("ssh.key", 4),
         ("node.jar", 12),
-        ("firewall.tor_exits", 14),
+        ("firewall.tor_exits", 15),
     }
 
 
