@@ -12,8 +12,7 @@ from nodegate.nodes.registry.recovery.checkpoints import Checkpoint
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 
 MAX_WAIT = 60.0
-"""Seconds to wait for a live gateway's check of the registry. That gateway may have been downgraded to a release that
-does no such check."""
+"""Seconds to wait for a live gateway's check of the registry. That gateway may never finish it."""
 
 
 def reason_to_wait(

@@ -88,8 +88,7 @@ class RecoveringKeys:
         return self._copy.checkpoint_key
 
     def seed(self, records: Mapping[str, Record]) -> None:
-        """Provide initial `records` for the local copy of the shared keys. They are used only if no copy exists yet, as
-        after an upgrade from a release that kept none."""
+        """Provide initial `records` for the local copy of the shared keys. They are used only if that copy is missing."""
         self._seed = records
 
     async def forget(self) -> None:
