@@ -52,7 +52,7 @@ class Files:
     async def _fetch(self, path: str, gzipped: bool) -> Response:
         """Fetch a static file from NiceGUI with an internal request, and compress it if `gzipped`. The browser's own
         request is not used, because a disconnect would leave a truncated file in the cache."""
-        status, headers, content = await _get(self._app, path)
+        status, headers, content = await _get(self._app, quote(path))
         headers.pop("content-length", None)
         if status == 200:
             headers |= {"cache-control": ASSET_CACHE_CONTROL, "vary": "Accept-Encoding"}
@@ -66,18 +66,19 @@ class Files:
         return Response(content, status, headers)
 
 
-async def _get(app: ASGIApp, path: str, *, encoding: str = "identity") -> tuple[int, dict[str, str], bytes]:
+async def _get(app: ASGIApp, url: str, *, encoding: str = "identity") -> tuple[int, dict[str, str], bytes]:
     """Call `app` with a GET request that accepts `encoding`. Returns the response's status, headers and body."""
+    path, _, query = url.partition("?")
     scope = {
         "type": "http",
         "asgi": {"version": "3.0"},
         "http_version": "1.1",
         "method": "GET",
         "scheme": "http",
-        "path": path,
-        "raw_path": quote(path).encode(),
+        "path": unquote(path),
+        "raw_path": path.encode(),
         "root_path": "",
-        "query_string": b"",
+        "query_string": query.encode(),
         "headers": [(b"host", b"localhost"), (b"accept-encoding", encoding.encode())],
         "client": ("127.0.0.1", 0),
         "server": ("localhost", 80),
@@ -158,4 +159,4 @@ async def preload(app: ASGIApp, paths: Iterable[str], session: str) -> None:
         names |= set(_FILE.findall(page.decode()))
         await asyncio.sleep(0)  # let probes run between two pages
     for name in sorted(names):
-        await _get(viewed, unquote(name), encoding="gzip")
+        await _get(viewed, name, encoding="gzip")
