@@ -99,7 +99,6 @@ def test_entries_and_counts_are_shared_and_outlive_their_writer(opened: Opener) 
         (Selection(pool="main", identity="a"), "ade"),
         (Selection(nodes=frozenset({"two"})), "de"),
         (Selection(nodes=frozenset({"two@bb", "absent"})), "e"),
-        (Selection(anchor=""), "d"),
         (Selection(method="n"), "c"),
         (Selection(text="0xAB"), "de"),  # the request of e was too long to record
     ],
@@ -111,7 +110,7 @@ def test_a_selection_deletes_exactly_its_entries(opened: Opener, selection: Sele
             entry("a"),
             entry("b", pool="other"),
             entry("c", identity="b", method="n"),
-            entry("d", node="two", anchor="", request='["0xab"]'),
+            entry("d", node="two", request='["0xab"]'),
             entry("e", node="one@aa two@bb", request=""),
         ]
     )
