@@ -18,7 +18,8 @@ not exhaust memory."""
 
 STANDARD_INPUT = Path("-")
 
-_ENCODINGS = ("utf-8", "windows-1252")
+_ENCODINGS = ("utf-8", "windows-1252", "latin-1")
+"""Tried in this order. The last one accepts the five bytes that Windows-1252 lacks, so the library never guesses."""
 _LINE_END = re.compile(r"\r*\n\ufeff*")
 """A line ending, with any byte-order marks that follow it in concatenated files."""
 
@@ -72,30 +73,22 @@ def decoded(raw: bytes, *, any_bytes: bool = False) -> tuple[str, TextFormat]:
 
     The encoding is the one that a byte-order mark names, else UTF-8, else Windows-1252. If all lines have the same
     ending, it becomes a line feed. `any_bytes` is for callers that use only the ASCII parts and keep or skip the rest:
-    it also accepts bytes that are not valid in these encodings."""
+    it also accepts a file that has the mark of UTF-8, but other bytes."""
     import logging
 
     from bs4 import UnicodeDammit  # late, because it is slow to import
 
-    # It logs a warning for an empty file, and for bytes that are reported below.
-    logging.getLogger("bs4.dammit").disabled = True
-    encodings = [*_ENCODINGS, "latin-1"] if any_bytes else list(_ENCODINGS)
-    found = UnicodeDammit(raw, user_encodings=encodings)
-    text, encoding, marked = (
-        found.unicode_markup or "",
-        found.original_encoding,
-        found.detector.sniffed_encoding,
-    )
-    # When the expected encodings fail, the library guesses or replaces characters. An error is better.
-    is_exact = not (text and found.contains_replacement_characters)
-    if marked and not (is_exact and encoding == marked) and not (any_bytes and marked == "utf-8"):
+    logging.getLogger("bs4.dammit").disabled = True  # it warns of an empty file
+    found = UnicodeDammit(raw, user_encodings=list(_ENCODINGS))
+    text = found.unicode_markup or ""
+    encoding = found.original_encoding or "utf-8"
+    marked = found.detector.sniffed_encoding
+    if marked and encoding != marked and not (any_bytes and marked == "utf-8"):
+        valid, *_ = found.markup.decode(marked, "replace").partition("\N{REPLACEMENT CHARACTER}")
         problem = f"not {marked.upper()}, as its byte-order mark says; save the file as UTF-8"
-        raise UnusableFile(problem, _first_bad_line(found.markup, marked))
+        raise UnusableFile(problem, valid.count("\n") + 1)
     if "\0" in text or (not marked and b"\0" in raw):
         raise UnusableFile("contains NUL bytes: it is binary, or UTF-16 without a BOM; save it as UTF-8")
-    if not is_exact or encoding is None or encoding not in {marked, *encodings}:
-        problem = "neither UTF-8 nor Windows-1252; save the file as UTF-8"
-        raise UnusableFile(problem, _first_bad_line(raw, "utf-8"))
     ends = text.count("\n")
     if ends and text.count("\r\n") == ends:
         newline = "\r\n"
@@ -105,10 +98,6 @@ def decoded(raw: bytes, *, any_bytes: bool = False) -> tuple[str, TextFormat]:
         newline = "\n"
     mark = raw[: len(raw) - len(found.markup)]
     return text.replace(newline, "\n"), TextFormat(mark=mark, encoding=encoding, newline=newline)
-
-
-def _first_bad_line(raw: bytes, encoding: str) -> int:
-    return raw.decode(encoding, "replace").partition("\N{REPLACEMENT CHARACTER}")[0].count("\n") + 1
 
 
 def read_text(path: Path) -> str:

@@ -293,7 +293,10 @@ def test_a_file_is_loaded_under_its_name(tmp_path: Path) -> None:
     ("content", "text"),
     [
         (None, ": cannot be read: No such file or directory"),
-        (b"a = 1\n\nb = '\x81'\n", ":3: neither UTF-8 nor Windows-1252; save the file as UTF-8"),
+        (
+            b"\xef\xbb\xbfa = 1\n\nb = '\x81'\n",
+            ":3: not UTF-8, as its byte-order mark says; save the file as UTF-8",
+        ),
     ],
 )
 def test_an_unreadable_file_is_reported_with_its_path(

@@ -48,11 +48,18 @@ def test_text_is_read_the_same_in_every_supported_encoding(tmp_path: Path, raw: 
 
 
 @pytest.mark.parametrize(
+    "comment",
+    ["síť".encode("cp1250"), "東京のノードです。".encode("shift_jis") * 20, b'<?xml encoding="koi8-r"?>\x81'],
+    ids=["Windows-1250", "Shift JIS", "declared"],
+)
+def test_a_comment_in_another_code_page_leaves_the_rest_readable(tmp_path: Path, comment: bytes) -> None:
+    (path := tmp_path / "x").write_bytes(comment + b"\nhttp://a:1\n")
+    assert read_text(path) == comment.decode("latin-1") + "\nhttp://a:1\n"
+
+
+@pytest.mark.parametrize(
     ("raw", "line", "words"),
     [
-        (b"a\r\nb\r\n\x81", 3, "neither UTF-8 nor Windows-1252; save the file as UTF-8"),
-        (b'<?xml version="1.0" encoding="koi8-r"?>\n\x81', 2, "neither UTF-8 nor Windows-1252"),
-        (("# 東京のノードです。\n" * 20).encode("shift_jis"), 1, "neither UTF-8 nor Windows-1252"),
         (TEXT.encode("utf-8-sig") + b"\xe4", 3, "not UTF-8, as its byte-order mark says"),
         (TEXT.encode("utf-16")[:-1], 2, "not UTF-16LE, as its byte-order mark says"),
         (b"PK\x03\x04\x14\x00\x06\x00\x81\xff", None, "is binary"),
@@ -60,9 +67,6 @@ def test_text_is_read_the_same_in_every_supported_encoding(tmp_path: Path, raw: 
         (b"\x7fELF\x00", None, "is binary"),
     ],
     ids=[
-        "undefined",
-        "declared",
-        "guessable",
         "damaged after mark",
         "cut off",
         "a workbook",
