@@ -13,10 +13,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
-    from aiohttp import ClientResponse
+    from aiohttp import ClientResponse, CookieJar
     from yarl import URL
 
 T = TypeVar("T")
+
+MAX_HEADER_BYTES = 2**16
+"""The limit for one response header. The default of 8 KiB is too low for some sites' Content-Security-Policy."""
 
 
 class RequestFailed(Exception):
@@ -49,6 +52,7 @@ async def stream(
     connect_timeout: float | None = None,
     headers: Mapping[str, str] | None = None,
     local_address: str | None = None,
+    cookies: CookieJar | None = None,
     **options: Any,
 ) -> AsyncIterator[ClientResponse]:
     """Send a request, and yield the response with its body unread. `options` are those of aiohttp's `request`.
@@ -71,7 +75,9 @@ async def stream(
     limits = aiohttp.ClientTimeout(connect=connect_timeout or timeout, sock_read=timeout)
     try:
         async with (
-            aiohttp.ClientSession(connector=connector, timeout=limits) as session,
+            aiohttp.ClientSession(
+                connector=connector, timeout=limits, cookie_jar=cookies, max_field_size=MAX_HEADER_BYTES
+            ) as session,
             session.request(method, target, headers=sent, allow_redirects=False, **options) as response,
         ):
             yield response

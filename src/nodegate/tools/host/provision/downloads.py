@@ -118,6 +118,11 @@ def _fetch(download: Download, cache: Path, report: Report) -> Path:
 
 
 async def _receive(download: Download, file: IO[bytes]) -> None:
+    from aiohttp import CookieJar  # late, because it is slow to import
+
+    cookies = CookieJar(
+        unsafe=True, quote_cookie=False
+    )  # a redirect's target may need them, also at an IP address
     tls = ssl.create_default_context()
     url = _resolved(URL(), download.url)
     for _ in range(MAX_REDIRECTS + 1):
@@ -131,6 +136,7 @@ async def _receive(download: Download, file: IO[bytes]) -> None:
             connect_timeout=CONNECT_TIMEOUT,
             proxy=proxy_for(url),
             ssl=tls,
+            cookies=cookies,
             headers={"Accept-Encoding": "identity"},
             # Some servers label a .tgz as gzip-encoded, and published checksums are those of the .tgz.
             auto_decompress=False,

@@ -126,6 +126,20 @@ async def test_a_redirect_is_followed_as_written_and_the_login_stays_with_its_se
     assert seen == [("/a", True), ("/b", True), ("/c%2B?sig=%2F%3B%7E", False)]
 
 
+async def test_a_redirect_may_have_a_long_header_and_a_cookie_for_its_target(site: Site) -> None:
+    async def respond(request: web.BaseRequest) -> web.Response:
+        if request.path == "/b":
+            return web.Response(text=request.headers["Cookie"])
+        headers = {"Location": "b", "Set-Cookie": "pass=a/b=", "Content-Security-Policy": "x" * 20_000}
+        return web.Response(status=302, headers=headers)
+
+    async with RawTestServer(respond) as server:
+        download = read_fleet(site.fleet).fleet.downloads[0]
+        with (site.served / "copy").open("wb") as file:
+            await downloads._receive(download.model_copy(update={"url": str(server.make_url("/a"))}), file)
+    assert (site.served / "copy").read_text() == "pass=a/b="
+
+
 def test_a_download_has_a_size_limit(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(downloads, "MAX_FILE_BYTES", 10)
     with pytest.raises(BadDocument, match="larger than 10 bytes"):
