@@ -49,14 +49,14 @@ def load_settings(
     def error_of(faults: Iterable[Fault]) -> BadDocument:
         return BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults])
 
-    if (removed := take_removed(data, environ.get("NODEGATE_STATE"))) and not allow_removed:
-        raise error_of(merged.fault(key, message) for key, message in removed)
+    removed = take_removed(data, environ.get("NODEGATE_STATE"))
+    faults = [] if allow_removed else [merged.fault(key, message) for key, message in removed]
     try:
         settings = with_companion_pools(Settings.model_validate(data))
     except ValidationError as error:
-        raise error_of(faults_of(error, merged, Settings)) from error
+        raise error_of([*faults, *faults_of(error, merged, Settings)]) from error
     kinds = installed_kinds() | kind_paths(kind_folder(path, environ)).keys()
-    faults = list(cross_faults(settings, merged, kinds))
+    faults += cross_faults(settings, merged, kinds)
     if try_files:
         faults += file_faults(settings, merged)
     if faults:

@@ -32,6 +32,15 @@ def test_they_are_errors_except_for_commands_on_stored_state(toml: str, message:
     assert load_settings(file, {}, allow_removed=True).registry.is_replicated == ("a:1" in toml)
 
 
+def test_one_check_names_them_together_with_other_errors(tmp_path: Path) -> None:
+    (file := tmp_path / "nodegate.toml").write_text(
+        '[remote_firewall]\n[alerts.rules.x]\non = ["block-refused"]'
+    )
+    with pytest.raises(BadDocument) as raised:
+        load_settings(file, {})
+    assert [fault.key for fault in raised.value.faults] == ["remote_firewall", "alerts.rules.x.on"]
+
+
 def test_the_errors_name_the_variables_and_the_state_directory() -> None:
     variables = {"NODEGATE_REGISTRY__URL": "gateways://a", "NODEGATE_REMOTE_FIREWALL__LISTEN": "*:9782"}
     with pytest.raises(BadDocument, match="--state '/my state'`") as raised:
