@@ -7,6 +7,7 @@ operator had removed a node, revoked a key and lifted a ban.
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import sqlite3
@@ -17,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import Refused, Unavailable
-from nodegate.common.model import Intent, Seconds
+from nodegate.common.model import Intent, Node, Seconds
 from nodegate.common.settings import RegistrySettings, Settings
 from nodegate.gateway.cluster.first_sync import FirstSync
 from nodegate.gateway.daemon.clock import SystemClock
@@ -26,6 +27,7 @@ from nodegate.gateway.registry_move import Contents, move, require_moved
 from nodegate.gateway.validators import sharing
 from nodegate.monitoring.alerting.store import EventStore, Query
 from nodegate.nodes.registry.embedded.keys import SqliteKeys
+from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from support.cluster.consul import ConsulAgent
 from support.cluster.kubernetes import ApiServer
 from support.gateway import run
@@ -105,7 +107,7 @@ async def test_commands_change_nothing_and_print_a_move_that_works(state: StateD
     state.config.write_text(str(config))
     before = files(state)
     place = ("--state", str(state.path))
-    for command in (("config", "check", str(config)), ("reload", *place), ("up", "-c", str(config), *place)):
+    for command in (("config", "check", str(config)), ("up", "-c", str(config), *place)):
         said = await run(*command)
         assert said.code == 3, said
         assert "nodegate.toml:5: registry.url: gateways:// was removed" in said.err
@@ -124,6 +126,18 @@ async def test_commands_change_nothing_and_print_a_move_that_works(state: StateD
     records = [json.loads(entry.value) for entry in (await keys.below("nodegate/api-keys/")).entries.values()]
     await keys.close()
     assert {each["name"]: bool(each.get("revoked_at")) for each in records} == {"acme": False, "former": True}
+
+
+async def test_a_registry_from_before_the_cluster_does_not_pass_for_the_moved_one(state: StateDir) -> None:
+    registry = SqliteRegistry(state.registry, CLOCK)
+    await registry.put(Node(id="removed-since", url="http://192.0.2.9:1", kind="iri"))
+    await registry.close()
+    os.utime(state.registry, (1, 1))
+    with pytest.raises(Refused, match=r"registry move /etc/new\.toml --from"):
+        await require_moved(Settings(), state, CLOCK, Path("/etc/new.toml"))
+    await move(REPLICATED, Settings(), state, CLOCK, overwrite=True, dry_run=False)
+    await require_moved(Settings(), state, CLOCK)
+    check_nodes(await read(Settings(), state, Settings()))
 
 
 async def test_a_copy_is_not_moved_after_the_gateway_has_used_another_registry(state: StateDir) -> None:

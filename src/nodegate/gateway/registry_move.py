@@ -208,7 +208,9 @@ async def move(
             )
         if not dry_run:
             await new.write(changes)
-        return contents
+    if not _is_external(target) and not dry_run:
+        directory.registry.touch()  # even without a change, because `require_moved` goes by its age
+    return contents
 
 
 def _fitting_kubernetes(contents: Contents) -> Contents:
@@ -219,11 +221,18 @@ def _fitting_kubernetes(contents: Contents) -> Contents:
     return contents if size <= validators.MAX_KUBERNETES_BYTES else replace(contents, values=others)
 
 
-async def require_moved(settings: Settings, directory: StateDir, clock: Clock) -> None:
+async def require_moved(
+    settings: Settings, directory: StateDir, clock: Clock, config: Path | None = None
+) -> None:
     """Raise Refused if the gateway has last run on `gateways://`, and the registry in `settings` has nothing of that
-    state. Raises Unavailable if that registry cannot be read."""
-    # Only a member of a cluster records that it uses another registry now, and so is checked only once.
-    is_checked = settings.cluster.enabled if _is_external(settings) else not directory.registry.exists()
+    state. Raises Unavailable if that registry cannot be read. `config` is the file with the settings, if any."""
+    if _is_external(settings):
+        # Only a member of a cluster records that it uses another registry now, and so is checked only once.
+        is_checked = settings.cluster.enabled
+    else:
+        # An embedded registry that is older than the copy dates from before the gateway joined its cluster.
+        changed_at = directory.registry.stat().st_mtime if directory.registry.exists() else 0
+        is_checked = changed_at < (directory.path / REPLICATED_FILE).stat().st_mtime
     if not is_checked or not _has_replicated_state(directory):
         return
     missing = _subjects(await _read_replicated(directory, clock))
@@ -232,9 +241,11 @@ async def require_moved(settings: Settings, directory: StateDir, clock: Clock) -
             if missing & _subjects(await store.read()):
                 return
     if missing:
+        # The file also has the registry's credentials.
+        target = config if config and "NODEGATE_REGISTRY__URL" not in os.environ else settings.registry.url[0]
         raise Refused(
             f"this gateway has last run on gateways://, and its new registry lacks that state, such as {min(missing)}: "
-            f"run `{move_command(settings.registry.url[0], str(directory.path))}`, "
+            f"run `{move_command(str(target), str(directory.path))}`, "
             f"or delete {directory.path / REPLICATED_FILE} to start without it"
         )
 

@@ -49,7 +49,8 @@ def _replicated_url(registry: object, state: str | None) -> Iterator[tuple[KeyPa
             message = (
                 "gateways:// was removed, because it could lose changes. Stop one gateway's daemon with SIGTERM, which "
                 "leaves HAProxy serving, and move its state. For a cluster on Consul, run "
-                f"`{move_command('consul://127.0.0.1:8500', state)}`; kubernetes://NAMESPACE is a possible target too. "
+                f"`{move_command('consul://127.0.0.1:8500', state)}`, with CONSUL_HTTP_TOKEN set if it has ACLs; "
+                "kubernetes://NAMESPACE is a possible target too. "
                 f"For a single gateway, run `{move_command('sqlite', state)}`. Then set this setting to the target on "
                 "every gateway"
             )

@@ -50,7 +50,7 @@ def run(
     if (directory.path / REPLICATED_FILE).exists():
         from nodegate.gateway.registry_move import require_moved
 
-        asyncio.run(require_moved(settings, directory, SystemClock()))
+        asyncio.run(require_moved(settings, directory, SystemClock(), source.path if source else None))
     release_inodes(directory.lock)
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
