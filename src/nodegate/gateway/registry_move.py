@@ -209,7 +209,7 @@ async def move(
         if not dry_run:
             await new.write(changes)
     if not _is_external(target) and not dry_run:
-        directory.registry.touch()  # even without a change, because `require_moved` goes by its age
+        os.utime(directory.registry)  # even without a change, because `require_moved` goes by its age
     return contents
 
 
