@@ -57,7 +57,7 @@ class Member(PolicyRig):
         return reply
 
     async def check(self, certificate: Path | None) -> int | None:
-        """The status that a check of release 0.6.0 gets on the peers port; None if the connection fails."""
+        """The status that a health check gets on the peers port; None if the connection fails."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -273,27 +273,23 @@ async def test_an_excluded_home_loses_its_clients_and_their_websockets(tmp_path:
         assert await b.served_by(by="192.0.2.2") == "a"
 
 
-async def test_a_dead_daemons_exclusions_and_lease_expire(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(standings, "GRACE", 0.5)
+async def test_a_dead_daemons_exclusions_expire(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(standings, "EXCLUSION_LIFETIME", 0.5)
     clock = SetClock()
     async with cluster(tmp_path) as (a, b):
         assert await b.served_by(by="192.0.2.2") == "b"
         await until_judged(b.homes(Standing.CONNECTED, clock), a.homes(Standing.CUT_OFF, clock), clock, "a")
 
-        async def has_no_lease() -> bool:
-            return await b.check(tmp_path / "peers.pem") == 503
-
-        await until(has_no_lease, what="release 0.6.0 no longer forwards to it")
+        await asyncio.sleep(
+            2 * standings.EXCLUSION_LIFETIME
+        )  # a request before the end would move its client
         assert await b.served_by() == "a"
 
         async def first_check() -> list[str]:
             return re.findall(r",(L7\w+),", await a.command(f"show stat {forwarding.CHECKS_BACKEND} 4 -1"))
 
         await a.reload()
-        assert await until(first_check) == ["L7OK"]  # this release's daemons decide for themselves
+        assert await until(first_check) == ["L7OK"]  # the daemons decide by heartbeats, not by this check
 
 
 async def test_a_gateway_does_not_forward_a_client_that_it_has_banned(tmp_path: Path) -> None:

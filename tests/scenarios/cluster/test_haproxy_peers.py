@@ -159,7 +159,6 @@ async def test_a_rolling_upgrade_reaches_the_derived_certificate_without_a_split
 
 
 async def test_gateways_share_bans_while_only_some_of_them_forward(tmp_path: Path) -> None:
-    """One that does not has the peers port of release 0.5.0."""
     authority = Authority()
     clients = list[str]()
     async with proxies(*pair(tmp_path, authority, authority)) as both:
