@@ -99,6 +99,7 @@ async def works_as_before(rig: Furnished) -> None:
 async def test_the_tables_have_every_file() -> None:
     async with furnished() as rig:
         state = rig.gateway.state
+        await until((state / "key-usage.db-shm").exists, what="the first usage is stored")
         assert files(state, "*") == files(state, *DERIVED, *MAPPED, *EXPENDABLE, *PRIMARY)
 
 
