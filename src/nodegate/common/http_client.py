@@ -71,6 +71,9 @@ async def stream(
         login = f"{target.user or ''}:{target.password or ''}"
         sent["Authorization"] = f"Basic {b64encode(login.encode()).decode()}"
         target = target.with_user(None)
+    if not options.get("data") and options.get("json") is None:
+        # aiohttp would declare the missing body of a POST as binary data.
+        options |= {"data": None, "skip_auto_headers": ["Content-Type"]}
     connector = aiohttp.TCPConnector(local_addr=(local_address, 0) if local_address else None)
     limits = aiohttp.ClientTimeout(connect=connect_timeout or timeout, sock_read=timeout)
     try:

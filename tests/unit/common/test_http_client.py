@@ -90,3 +90,20 @@ def test_proxies_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> N
     environ["HTTPS_PROXY"] = "socks5://proxy"
     with pytest.raises(RequestFailed, match="socks5 proxies are not supported"):
         proxy_for(URL("https://example.net"))
+
+
+@pytest.mark.parametrize(
+    ("body", "content_type"),
+    [
+        ({}, ""),
+        ({"data": {}, "json": None}, ""),
+        ({"data": {"a": "b"}}, "application/x-www-form-urlencoded"),
+        ({"json": {}}, "application/json"),
+    ],
+)
+async def test_only_a_request_with_a_body_has_a_content_type(body: dict, content_type: str) -> None:
+    async def respond(request: web.BaseRequest) -> web.Response:
+        return web.Response(text=request.headers.get("Content-Type", ""))
+
+    async with RawTestServer(respond) as server:
+        assert (await fetch("POST", server.make_url("/"), timeout=30, **body)).text == content_type
