@@ -9,13 +9,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import Instant
 from nodegate.common.ports import Entry
-from nodegate.nodes.registry.kubernetes.contents import (
-    MAX_MIGRATION_SECONDS,
-    Contents,
-    compress,
-    decode,
-    to_json,
-)
+from nodegate.nodes.registry.kubernetes.contents import Contents, compress, decode, to_json
 from nodegate.nodes.registry.kubernetes.layout import GROUPS, shard_of, shards_below
 
 NOW = Instant(1000.0)
@@ -25,7 +19,7 @@ PREFIXES = [prefix for group in GROUPS for prefix in group.prefixes]
 @given(st.dictionaries(st.text(), st.binary()))
 def test_contents_survive_storage(values: dict[str, bytes]) -> None:
     writes = [(key, value, None) for key, value in values.items()]
-    contents = Contents(migration="running", tombstones={"deleted": 5}).put(writes, NOW)
+    contents = Contents().put(writes, NOW)
     assert decode(compress(to_json(contents))) == contents
 
 
@@ -69,13 +63,3 @@ def test_a_listing_reads_the_shard_of_every_key_with_its_prefix(start: str, rest
 def test_versions_grow_when_the_clock_steps_back() -> None:
     first = Contents().put([("a", b"1", 0)], NOW)
     assert first.put([("a", b"2", first.index)], Instant(1.0)).entries["a"].version > first.index
-
-
-def test_deletions_are_recorded_while_a_migration_runs_until_it_counts_as_abandoned() -> None:
-    filled = Contents(migration="running").put([(key, b"x", 0) for key in "abc"], NOW)
-    running = filled.delete("a", None, NOW)
-    assert (running.migration, running.tombstones) == ("running", {"a": running.index})
-    done = running.delete("b", None, Instant(NOW + MAX_MIGRATION_SECONDS + 1))
-    assert (done.migration, done.tombstones, list(done.entries)) == ("done", {}, ["c"])
-    later = done.delete("c", None, NOW).put([("d", b"x", 0)], NOW)
-    assert (later.migration, later.tombstones) == ("done", {})
