@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.connection import Target
 from nodegate.cli.common.output import Screen
 from nodegate.cli.neighbours.table import watch_view
@@ -102,11 +103,11 @@ async def test_the_gateway_gets_what_it_missed_in_order(capsys: pytest.CaptureFi
         with pytest.raises(NotFound):
             GatewayReporter(target, "iri-2")
         reporter = GatewayReporter(target, "iri-1")
-        reporter._target = Target(url=url, token="old")
+        reporter._gateway = AdminClient(Target(url=url, token="old"))
         reporter.enqueue(seen(DEAD))
         assert [await reporter.flush() for _ in range(2)] == [False, False]
         assert capsys.readouterr().err.count("gets its reports later") == 1
-        reporter._target = target
+        reporter._gateway = AdminClient(target)
         reporter.enqueue(seen(LIVE))
         assert await reporter.flush()
         assert not reporter._queue

@@ -48,8 +48,8 @@ def daemon() -> DaemonDouble:
 
 @pytest.fixture
 def client(daemon: DaemonDouble) -> Iterator[Flaky]:
-    with served(daemon) as url, Flaky(Target(url=url, token=TOKEN)) as admin:
-        yield admin
+    with served(daemon) as url:
+        yield Flaky(Target(url=url, token=TOKEN))
 
 
 class Recorded(Top):

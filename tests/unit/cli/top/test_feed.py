@@ -96,12 +96,8 @@ def test_events_are_read_incrementally_and_replaced_when_the_log_changes() -> No
 
 
 def test_a_wrong_token_is_refused_before_anything_is_shown() -> None:
-    with (
-        served(DaemonDouble()) as url,
-        AdminClient(Target(url=url, token="wrong")) as client,
-        pytest.raises(Refused, match="token"),
-    ):
-        Feed(client, lambda: 0.0).read()
+    with served(DaemonDouble()) as url, pytest.raises(Refused, match="token"):
+        Feed(AdminClient(Target(url=url, token="wrong")), lambda: 0.0).read()
 
 
 def _no_traffic() -> dict[str, int]:
