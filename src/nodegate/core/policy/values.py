@@ -810,8 +810,9 @@ class Cors(Section):
 
     origins: tuple[Glob, ...] = ("*",)
     """Origins that may call the gateway from a browser. `*` matches any text."""
-    headers: tuple[Token, ...] = ("content-type",)
-    """Request headers that pages may send. `Authorization`, `X-Api-Key` and `Cache-Control` are always allowed."""
+    headers: tuple[Token, ...] = ("*",)
+    """Request headers that pages may send; `*` allows any. `Authorization`, `X-Api-Key` and `Cache-Control` are always
+    allowed."""
     max_age: int = Field(86_400, ge=0, le=604_800)
     """Seconds for which a browser may cache the preflight response."""
 
