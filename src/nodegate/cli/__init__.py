@@ -61,6 +61,7 @@ COMMAND_GROUPS = {
         "events": "Show events and the audit log.",
         "alerts": "List, test and silence alerts.",
         "why": "Explain how one request was handled.",
+        "compare": "Check that clients get what the best node returns.",
         "plan": "Show pending HAProxy changes, and those that are blocked.",
         "gateways": "Show the gateways of the cluster.",
         "support": "Write a bundle for a bug report, without secrets.",

@@ -45,6 +45,7 @@ from nodegate.nodes.kinds.detect import candidates, is_node, typed_node
 from nodegate.nodes.kinds.files.abilities import Ability, abilities_of
 from nodegate.nodes.kinds.files.adapter import FileKind, InspectedValue
 from nodegate.nodes.kinds.policies import load_policy
+from nodegate.nodes.kinds.reads import comparison_note
 from nodegate.nodes.probe import second_api
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.inspection import inspect_node
@@ -325,10 +326,12 @@ def _format_report(report: CheckReport) -> str:
 
 
 def _details(report: CheckReport) -> list[str]:
+    reading = report.observation.reading or Reading()
+    compared = filter(None, [comparison_note(report.node.kind, reading.app, reading.version)])
     if not report.abilities:
-        reading = report.observation.reading or Reading()
-        return list(state_index_advice(reading.has_state_index, reading.features))
-    return [*map(_format_value, report.values), "Abilities:", *map(_format_ability, report.abilities)]
+        return [*state_index_advice(reading.has_state_index, reading.features), *compared]
+    values = map(_format_value, report.values)
+    return [*values, "Abilities:", *map(_format_ability, report.abilities), *compared]
 
 
 def _format_value(read: InspectedValue) -> str:

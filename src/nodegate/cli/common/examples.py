@@ -80,6 +80,9 @@ $ nodegate alerts silence node-down --node eu-1 --for 2h --reason "new disk"
 # Look up a request by the X-Request-Id header of its response
 $ nodegate why 000665F0C1D2E3A4000000004B5C6D7E
 
+# Check that the gateway serves whatever its nodes serve
+$ nodegate compare
+
 # Find out why an unhealthy node still gets requests
 $ nodegate plan
 

@@ -194,7 +194,10 @@ _DECLARED_IN = {
 
 
 def node_facts(node: NodeDetail) -> dict[str, object]:
+    from nodegate.nodes.kinds.reads import comparison_note  # late, because lists do not need the kinds
+
     probe = node.observed
+    compared = comparison_note(node.kind, probe.app if probe else None, node.software_version)
     usage = {} if node.usage is None else _usage_facts(node.usage)
     facts: dict[str, object] = {
         "id": node.id,
@@ -213,6 +216,7 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         "latency": latency(node.latency_ms),
         "peers": number(node.peers),
         "software": node.software_version,
+        **({"compared": compared} if compared else {}),
         "weight": node.weight,
         "tier": node.tier,
         "ownership": ownership_text(node.ownership, node.effective_ownership),

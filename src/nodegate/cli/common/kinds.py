@@ -19,16 +19,18 @@ from nodegate.common.kind_files import (
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 
 
-def use_gateway_kinds(state: Path | None) -> None:
+def use_gateway_kinds(state: Path | None) -> Path | None:
     """Use the kind files (the operator's definitions of node kinds) of the gateway whose state directory is `state`
     (None: the default directory). They are read when a command first needs a kind.
-    An invalid file causes an error only in commands that need its kind."""
+    An invalid file causes an error only in commands that need its kind. Return the path of that gateway's nodegate.toml, if
+    it has one."""
     try:
         recorded = StateDir(state or default_state_dir(os.environ)).config.read_text(encoding="utf-8").strip()
     except (OSError, UnicodeDecodeError):
         recorded = ""
     config = Path(recorded) if recorded else None
     use_kind_files(partial(read_kind_files, kind_folder(config, os.environ)))
+    return config
 
 
 def use_config_kinds(config: Path | None, environ: Mapping[str, str]) -> None:

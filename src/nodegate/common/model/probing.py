@@ -46,6 +46,8 @@ class Question:
     plain request."""
     reuse_key: str = ""
     """A cache key. If set, a recent response to a request with the same key may be used instead of sending this one."""
+    with_headers: bool = False
+    """Whether the headers of an HTTP/1 response are wanted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +63,7 @@ class Answer:
     partial: bool = False
     """Whether the body was truncated at the size limit, which the request must have allowed."""
     headers: Mapping[str, str] = field(default_factory=dict)
-    """The response's headers and trailers. Set only for HTTP/2."""
+    """The response's headers and trailers. For HTTP/1, they are set only if the request has asked for them."""
     peer: str = ""
     """For a WebSocket, the `IP:PORT` that it connected to."""
     content_type: str = ""

@@ -224,7 +224,7 @@ class Comparison:
         both values through `normal_form` first.
         """
         if self.level is _PLAUSIBLE and (first is None or second is None):
-            return _EQUAL if first is None else Finding(CheckStatus.PARTLY_CONFIRMED)
+            return _EQUAL if first is None else Finding(CheckStatus.PARTLY_CONFIRMED, path)
         parts: Iterable[tuple[int | str, Any, Any]]
         if isinstance(first, dict) and isinstance(second, dict):
             parts = ((key, first.get(key), second.get(key)) for key in self._names(first, second, name))

@@ -85,14 +85,16 @@ class Connection(aiohttp.TCPConnector):
     `is_reused` is True if the socket is from an earlier exchange. `on_ready` is called just before a request is sent.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, source: tuple[str, int] | None = None) -> None:
         super().__init__(
             limit=0,
+            local_addr=source,
             keepalive_timeout=IDLE_TIMEOUT,
             happy_eyeballs_delay=None,
             # The cheapest resolver suffices: URLs have only IP addresses.
             resolver=aiohttp.ThreadedResolver(),
         )
+        self.source = source
         self.session = new_session(self)
         self.http2: Http2Client | None = None
         self.transport: asyncio.WriteTransport | None = None
@@ -164,8 +166,9 @@ class Connections:
     """A pool of keep-alive connections, grouped by endpoint, for one event loop. It limits only idle connections;
     callers must limit how many they use at once."""
 
-    def __init__(self, max_age: float) -> None:
+    def __init__(self, max_age: float, source: tuple[str, int] | None = None) -> None:
         self._max_age = max_age
+        self._source = source
         self._all: list[Connection] = []
         self._unconnected: list[Connection] = []
         self._idle: dict[Hashable, dict[Connection, _Idle]] = {}
@@ -211,7 +214,7 @@ class Connections:
         elif self._unconnected:
             connection = self._unconnected.pop()
         else:
-            connection = Connection()
+            connection = Connection(self._source)
             self._all.append(connection)
         connection.is_reused = connection.open_transport is not None
         return connection

@@ -96,17 +96,20 @@ class _Stage:
 
 class Exchanger:
     """The HTTP client for probes. An async context manager, for one event loop. It keeps connections for `max_age`
-    seconds."""
+    seconds, and opens them from the IP address `source`, if that is given."""
 
-    def __init__(self, *, max_bytes: int, max_age: float = MAX_AGE) -> None:
-        self._connections = Connections(max_age)
+    def __init__(self, *, max_bytes: int, max_age: float = MAX_AGE, source: str | None = None) -> None:
+        self._source = None if source is None else (source, 0)
+        self._connections = Connections(max_age, self._source)
         self._max_bytes = max_bytes
         self._addresses = Addresses()
         self._websockets: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
         # No connection limit is needed, because the prober limits the probes in flight.
-        connector = aiohttp.TCPConnector(limit=0, force_close=True, happy_eyeballs_delay=None)
+        connector = aiohttp.TCPConnector(
+            limit=0, force_close=True, happy_eyeballs_delay=None, local_addr=self._source
+        )
         self._websockets = new_session(connector, [_refuse_redirects()])
         return self
 
@@ -249,6 +252,9 @@ class Exchanger:
                 location=location,
                 round_trip=cast(MeasuredResponse, response).round_trip,
                 partial=len(body) > self._max_bytes,
+                headers={name.lower(): value for name, value in response.headers.items()}
+                if request.with_headers
+                else {},
                 content_type=response.headers.get("Content-Type", "").partition(";")[0].strip(),
             )
 

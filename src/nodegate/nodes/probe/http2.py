@@ -52,12 +52,14 @@ def _tls_context(verified: ssl.SSLContext | bool, _system: ssl.SSLContext | None
     return context
 
 
-async def _connect(target: Target, address: str) -> Http2Client:
+async def _connect(target: Target, address: str, source: tuple[str, int] | None) -> Http2Client:
     tls = name = None
     if target.scheme == "https":
         tls = tls_context(target.tls)
         name = address if target.literal else target.host
-    reader, writer = await asyncio.open_connection(address, target.port, ssl=tls, server_hostname=name)
+    reader, writer = await asyncio.open_connection(
+        address, target.port, ssl=tls, server_hostname=name, local_addr=source
+    )
     state = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
     state.initiate_connection()
     return Http2Client(reader, writer, state)
@@ -69,7 +71,7 @@ async def exchange(
     """Send an HTTP/2 request and read its response, stopping once the body exceeds `max_bytes`. Raises OSError or
     IncompleteReadError if the connection fails, and Malformed if the node does not speak HTTP/2."""
     if connection.http2 is None or not connection.is_reused:
-        connection.http2 = await _connect(target, address)
+        connection.http2 = await _connect(target, address, connection.source)
         connection.adopt(connection.http2.writer.transport)
     reader, writer, client = connection.http2
     head = {

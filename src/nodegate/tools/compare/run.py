@@ -1,0 +1,220 @@
+"""Compares one pool: collects inputs from its chain, sends each read everywhere, and judges the outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from nodegate.common.model import Answer
+from nodegate.common.model.refusals import NO_SUCH_METHOD
+from nodegate.core.policy.values import Policy
+from nodegate.nodes.kinds.differences import differences_of
+from nodegate.nodes.kinds.reads import Reads
+from nodegate.tools.compare.callers import Caller
+from nodegate.tools.compare.calls import Call, at_height, call_with, calls_of, found
+from nodegate.tools.compare.outcomes import Outcome, Problem, Reference, Verdict, judge
+from nodegate.tools.compare.transports import Transport
+
+BATCH_SIZE = 10
+SEARCHED_BLOCKS = 12
+"""How many blocks are tried to find one with all inputs, such as a transaction with logs."""
+
+FAR_AHEAD = 10_000_000
+
+_DELIBERATE_RULES = frozenset({"method-denied", "method-restricted", "key-method"})
+_UNKNOWN_RULES = frozenset({"method-unknown", "path-unknown"})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """A call for which the `client` of a node was worse off than one of the node `best`."""
+
+    method: str
+    params: Any
+    problem: Problem
+    rule: str | None
+    detail: str
+    best: str
+    client: str
+    transport: Transport
+
+
+@dataclass(slots=True, kw_only=True)
+class Report:
+    pool: str
+    kind: str
+    nodes: list[str] = field(default_factory=list)
+    clients: list[str] = field(default_factory=list)
+    heights: list[int] = field(default_factory=list)
+    calls: int = 0
+    """The number of different calls that some node offers."""
+    requests: int = 0
+    """How often those went through the gateway."""
+    served: list[str] = field(default_factory=list)
+    """The methods for which a node has returned a result."""
+    findings: list[Finding] = field(default_factory=list)
+    unknown: list[str] = field(default_factory=list)
+    """The methods that a node offers, and that the policy does not know."""
+    denied: dict[str, str] = field(default_factory=dict)
+    """The methods that a node offers, and that are denied on purpose, each with the reason."""
+    not_compared: list[str] = field(default_factory=list)
+    """The reads for which the chain had no input, or for which every node has returned an error."""
+    other_gateway: list[Finding] = field(default_factory=list)
+    """The calls for which the other gateway's clients are worse off. They are no fault of this one."""
+    notes: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Run:
+    """One comparison, which fills in `report`. `clients` are the gateway's, by the node that they stick to. `other` is
+    the one of the `nodes` that is another gateway."""
+
+    report: Report
+    reads: Reads
+    policy: Policy
+    chain: str
+    nodes: Mapping[Reference, Caller]
+    clients: Mapping[str, Caller]
+    other: Reference | None = None
+
+    async def complete(self, head: int, heights: Sequence[int], progress: Callable[[int, int], None]) -> None:
+        """Compare all reads, with inputs from about these `heights`. `progress` gets the calls done, and their total."""
+        report = self.report
+        await self._list_methods()
+        samples = [await self._sample(height, head) for height in heights]
+        report.heights = [each["height"] for each in samples]
+        calls = calls_of(self.reads, self.policy, [*samples, at_height(head + FAR_AHEAD) | self.reads.absent])
+        report.not_compared = list(dict.fromkeys([*self.reads.reads, *(call.method for call in calls)]))
+        verdicts: dict[Call, list[Finding]] = {}
+        for start in range(0, len(calls), BATCH_SIZE):
+            progress(start, len(calls))
+            verdicts |= await self._compare(calls[start : start + BATCH_SIZE], is_first=True)
+        for call, findings in verdicts.items():
+            # A state that had just changed differs only for a moment, at a cache or a node that is a block behind.
+            if all(each.problem is Problem.WORSE for each in findings):
+                findings = (await self._compare([call], is_first=False)).get(call, [])  # noqa: PLW2901
+            for each in findings:
+                is_other = self.other is not None and each.client == self.other.name
+                (report.other_gateway if is_other else report.findings).append(each)
+        progress(len(calls), len(calls))
+
+    async def _list_methods(self) -> None:
+        """Note the methods that a node lists, and that clients cannot call."""
+        listing = self.reads.listing
+        if listing is None or not (call := call_with(listing.method, listing.params, {})):
+            return
+        for node, caller in self.nodes.items():
+            if node != self.other and isinstance(response := await caller.exchange([call]), Answer):
+                for method in re.findall(listing.names, response.body.decode(errors="replace")):
+                    if self.policy.methods.get(method, self.policy.unlisted).deny:
+                        self._note_closed(method, is_listed=method in self.policy.methods)
+
+    def _note_closed(self, method: str, *, is_listed: bool) -> None:
+        if reason := self.reads.why_closed(method) or (is_listed and "The policy denies them."):
+            self.report.denied[method] = reason
+        elif method not in self.report.unknown:
+            self.report.unknown.append(method)
+
+    async def _sample(self, height: int, head: int) -> dict[str, Any]:
+        """The inputs of the block near `height` that has the most."""
+        step = -1 if height > head / 2 else 1
+        wanted = {name for source in self.reads.inputs for name in source.find}
+        best: dict[str, Any] = {}
+        for number in range(height, min(head, max(0, height + step * SEARCHED_BLOCKS)), step) or [height]:
+            best = max(best, await self._inputs(number), key=len)
+            if best.keys() >= wanted:
+                break
+        return best
+
+    async def _inputs(self, height: int) -> dict[str, Any]:
+        inputs = at_height(height)
+        # Take inputs from a trusted node if possible, since they go into calls to all others.
+        nodes = sorted(self.nodes, key=lambda node: (not node.is_trusted, node.pruned))
+        for source in self.reads.inputs:
+            for node in nodes if (call := call_with(source.method, source.params, inputs)) else ():
+                assert call is not None
+                if (result := (await self.nodes[node].ask([call]))[call].result) is not None:
+                    values = {name: found(result, path) for name, path in source.find.items()}
+                    inputs |= {name: value for name, value in values.items() if isinstance(value, str | int)}
+                    break
+        return inputs
+
+    async def _direct(self, calls: Sequence[Call]) -> dict[Call, dict[Reference, Outcome]]:
+        outcomes = await asyncio.gather(*(caller.ask(calls) for caller in self.nodes.values()))
+        return {
+            call: {node: each[call] for node, each in zip(self.nodes, outcomes, strict=True)}
+            for call in calls
+        }
+
+    async def _through(
+        self, client: str, calls: Sequence[Call]
+    ) -> list[tuple[Call, str, Transport, Outcome]]:
+        """Send the calls as one client, in every way. One that is refused alone is not sent again."""
+        caller = self.clients[client]
+        sent = []
+        for transport in Transport:
+            fitting = [call for call in calls if transport in caller.protocol.transports(call)]
+            outcomes = await caller.ask(fitting, transport)
+            sent += [(call, client, transport, outcome) for call, outcome in outcomes.items()]
+            if transport is Transport.ALONE:
+                calls = [
+                    call for call in calls if outcomes[call].rule not in _DELIBERATE_RULES | _UNKNOWN_RULES
+                ]
+        return sent
+
+    async def _compare(self, calls: Sequence[Call], *, is_first: bool) -> dict[Call, list[Finding]]:
+        """Return the findings for those of the calls that have any."""
+        before = await self._direct(calls)
+        offered = [
+            call for call in calls if any(each.code != NO_SUCH_METHOD for each in before[call].values())
+        ]
+        by_client = await asyncio.gather(*(self._through(client, offered) for client in self.clients))
+        sent = [each for outcomes in by_client for each in outcomes]
+        if is_first:
+            self._count(before, offered, len(sent))
+        if self.other is not None:
+            sent += [(call, self.other.name, Transport.ALONE, before[call][self.other]) for call in offered]
+        suspects = []
+        for call, client, transport, outcome in sent:
+            if outcome.rule in _DELIBERATE_RULES | _UNKNOWN_RULES and client in self.clients:
+                self._note_closed(call.method, is_listed=outcome.rule in _DELIBERATE_RULES)
+            elif verdict := self._judge(call, outcome, before[call]):
+                suspects.append((call, client, transport, outcome, verdict))
+        # The chain moves on, and nodes prune. So a finding counts only if the best node still returns the same.
+        after = await self._direct(list(dict.fromkeys(call for call, *_ in suspects)))
+        findings: dict[Call, list[Finding]] = {}
+        for call, client, transport, outcome, (problem, detail, best) in suspects:
+            earlier, later = before[call][best], after[call][best]
+            if earlier == later or (problem is not Problem.WORSE and not later.error):
+                finding = Finding(
+                    method=call.method,
+                    params=call.params,
+                    problem=problem,
+                    rule=outcome.rule,
+                    detail=detail,
+                    best=best.name,
+                    client=client,
+                    transport=transport,
+                )
+                findings.setdefault(call, []).append(finding)
+        return findings
+
+    def _judge(self, call: Call, outcome: Outcome, direct: Mapping[Reference, Outcome]) -> Verdict | None:
+        differences = differences_of(self.report.kind, self.chain, call.method)
+        return judge(outcome, direct, differences, varies=call.method in self.reads.varying)
+
+    def _count(
+        self, direct: Mapping[Call, Mapping[Reference, Outcome]], offered: Sequence[Call], sent: int
+    ) -> None:
+        report = self.report
+        report.calls += len(offered)
+        report.requests += sent
+        for call, outcomes in direct.items():
+            is_served = any(not each.error for each in outcomes.values())
+            if is_served and call.method not in report.served:
+                report.served.append(call.method)
+            if (is_served or call not in offered) and call.method in report.not_compared:
+                report.not_compared.remove(call.method)

@@ -1,0 +1,80 @@
+"""`nodegate compare` finds nothing with the shipped settings, and finds what an operator's settings spoil."""
+
+from __future__ import annotations
+
+import pytest
+
+from nodegate.common.model import Seconds
+from nodegate.nodes.kinds.policies import load_policy
+from nodegate.tools.lab.lab import KINDS, Lab, LabOptions
+from support.gateway import QUICK, Gateway, declared, ids
+from support.nodes.rebased_pool import still_lab, unequal_pool, until_known
+
+pytestmark = pytest.mark.scenario
+
+FAST = ("compare", "--rate", "2000")
+SLOW_CHAIN = LabOptions(interval=Seconds(2.0))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_healthy_pool_has_no_findings_and_gets_no_write(kind):
+    async with Lab(SLOW_CHAIN) as lab:
+        nodes = await lab.start(2, kind)
+        async with Gateway(nodes) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            said = await gateway.cli(*FAST, "--json")
+    (report,) = said.json["pools"]
+    assert (said.code, said.json["ok"], report["findings"], report["unknown"]) == (0, True, [], [])
+    assert sorted(report["clients"]) == sorted(ids(nodes))
+    assert len(report["served"]) >= 3
+    assert report["requests"] >= 2 * report["calls"]
+    writes = {name for name, method in load_policy(kind).policy.methods.items() if method.class_ == "write"}
+    assert not any(writes & set(node.requests) for node in nodes)
+
+
+async def test_a_gateway_without_its_policy_is_worse_for_a_pruned_nodes_clients():
+    async with still_lab() as lab:
+        nodes, _ = await unequal_pool(lab)
+        archive, pruned = pool = nodes[:2]
+        async with Gateway(pool) as guarded, Gateway(pool, toml=QUICK + 'policy = "none"\n') as plain:
+            await until_known(guarded, pool)
+            await until_known(plain, pool)
+            good = await guarded.cli(*FAST, "--json", "--with", pruned.url)
+            bad = await plain.cli(*FAST, "--json")
+    (report,) = good.json["pools"]
+    assert (good.code, report["findings"]) == (0, [])
+    assert {each["problem"] for each in report["other_gateway"]} == {"failed", "worse"}
+    findings = bad.json["pools"][0]["findings"]
+    assert bad.code == 1
+    assert {(each["client"], each["best"]) for each in findings} == {(pruned.id, archive.id)}
+    assert {"iota_getCheckpoint", "iota_getTransactionBlock"} <= {each["method"] for each in findings}
+
+
+POLICY = """
+kind = "evm"
+unset = ["methods.eth_getCode"]
+[body]
+max_batch = 4
+[methods.eth_getBalance]
+deny = true
+[methods.eth_getLogs.args]
+"0.address" = { forbidden = true }
+"""
+
+
+async def test_refusals_are_listed_with_their_rules_and_a_provider_is_spared():
+    async with Lab(SLOW_CHAIN) as lab:
+        own, provider = await lab.start(2, "evm")
+        metered = declared([provider]) + "tier = 2\nprovider = { requests_per_day = 100000 }\n"
+        async with Gateway([own], toml=QUICK + metered, policy=POLICY) as gateway:
+            await gateway.until_serving(own.id, provider.id)
+            said = await gateway.cli(*FAST)
+    assert said.code == 1, said
+    assert "refused by the rule arg-forbidden" in said.out
+    assert f"for clients of {own.id} (alone, batch, websocket)" in said.out
+    assert "unknown to the policy: eth_getCode\n" in said.out
+    assert "denied on purpose: eth_getBalance. The policy denies them." in said.out
+    assert "eth_chainId" not in said.out  # a batch that is too long is split
+    assert f"spared, because they count calls: {provider.id};" in said.out
+    assert not provider.requests["eth_feeHistory"]
+    assert "main: 0 of " in said.err
