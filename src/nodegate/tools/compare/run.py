@@ -87,7 +87,7 @@ class Run:
         samples = [await self._sample(height, head) for height in heights]
         report.heights = [each["height"] for each in samples]
         calls = calls_of(self.reads, self.policy, [*samples, at_height(head + FAR_AHEAD) | self.reads.absent])
-        report.not_compared = list(dict.fromkeys([*self.reads.reads, *(call.method for call in calls)]))
+        report.not_compared = list(self.reads.reads)
         verdicts: dict[Call, list[Finding]] = {}
         for start in range(0, len(calls), BATCH_SIZE):
             progress(start, len(calls))
@@ -109,8 +109,9 @@ class Run:
         for node, caller in self.nodes.items():
             if node != self.other and isinstance(response := await caller.exchange([call]), Answer):
                 for method in re.findall(listing.names, response.body.decode(errors="replace")):
-                    if self.policy.methods.get(method, self.policy.unlisted).deny:
-                        self._note_closed(method, is_listed=method in self.policy.methods)
+                    rules = self.policy.methods.get(method)
+                    if rules.deny if rules else self.policy.default == "deny":
+                        self._note_closed(method, is_listed=rules is not None)
 
     def _note_closed(self, method: str, *, is_listed: bool) -> None:
         if reason := self.reads.why_closed(method) or (is_listed and "The policy denies them."):

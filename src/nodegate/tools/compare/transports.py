@@ -46,10 +46,9 @@ class Protocol:
         """The ways in which the policy lets clients send a call."""
         policy = self.policy
         is_rpc = policy.form == "jsonrpc" and not call.is_get
-        rules = policy.methods.get(call.method, policy.unlisted)
         offered = {
             Transport.ALONE: True,
-            Transport.BATCH: is_rpc and policy.body.max_batch > 0 and rules.batch,
+            Transport.BATCH: is_rpc and policy.body.max_batch > 0,
             Transport.WEBSOCKET: is_rpc and policy.head.websocket,
             Transport.GRPC_WEB: self.traffic.grpc,
         }
