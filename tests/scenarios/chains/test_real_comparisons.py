@@ -1,0 +1,51 @@
+"""`nodegate compare` finds nothing on real nodes with unequal histories, behind a gateway with the shipped settings."""
+
+from __future__ import annotations
+
+import pytest
+
+from support import until
+from support.gateway import Gateway, ids, run
+from support.nodes.bitcoin import Litecoind, needs_litecoind
+from support.nodes.cometbft import Comet, height_of, needs_cometbft, result
+
+pytestmark = [pytest.mark.scenario, pytest.mark.system]
+
+
+async def compared(gateway, nodes):
+    """The report of a comparison that has found nothing, and has tried a client of each node."""
+    await gateway.until_serving(*ids(nodes))
+    said = await run("compare", "--rate", "200", "--json", "--state", str(gateway.state), within=500)
+    report = said.json["pools"][0]
+    assert (report["findings"], report["unknown"], said.code) == ([], [], 0), said.out
+    assert sorted(report["clients"]) == sorted(ids(nodes))
+    return report
+
+
+@needs_litecoind
+async def test_litecoin_core_with_and_without_its_indexes():
+    async with Litecoind("indexed", "-txindex", "-blockfilterindex") as indexed, Litecoind("plain") as plain:
+        await indexed.mine(150)
+        await plain.sync_with(indexed)
+        async with Gateway([indexed, plain]) as gateway:
+            report = await compared(gateway, [indexed, plain])
+    assert {"getrawtransaction", "getblockfilter", "verifytxoutproof"} <= set(report["served"])
+    assert "stop" in report["denied"]
+
+
+@needs_cometbft
+async def test_cometbft():
+    async with Comet("validator", block_time="500ms") as validator:
+        await result(validator.url, "broadcast_tx_commit", tx="YT1i")
+
+        async def has_history():
+            return await height_of(validator.url) > 10
+
+        await until(has_history)
+        async with (
+            Comet("follower", genesis_of=validator, peer=validator.peer_at()) as follower,
+            Gateway([validator, follower]) as gateway,
+        ):
+            report = await compared(gateway, [validator, follower])
+    assert {"tx", "tx_search", "block_results"} <= set(report["served"])
+    assert "dial_peers" in report["denied"]
