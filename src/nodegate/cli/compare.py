@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from itertools import groupby
 from typing import Annotated
@@ -19,34 +19,18 @@ from typer import Argument, Option
 from nodegate.cli.common.kinds import use_gateway_kinds
 from nodegate.cli.common.options import JsonOptions, node_ids, pools
 from nodegate.cli.common.plain import clean, note
-from nodegate.cli.policy.sources import resolve_policy
+from nodegate.cli.policy.sources import SHIPPED, resolve_policy
 from nodegate.common.addresses import is_loopback
-from nodegate.common.errors import BadDocument, Malformed, NotFound, Unavailable
-from nodegate.common.model import Node, Secret, Status
+from nodegate.common.errors import BadDocument, NotFound
+from nodegate.common.model import Node
 from nodegate.common.settings import load_settings
 from nodegate.common.settings.checks import checked_node_url
-from nodegate.common.systemfile.text import UnusableFile
-from nodegate.core.policy.values import KEY_HEADER
-from nodegate.core.views.models import NodeDetail, NodeRow, PoolRow
-from nodegate.core.views.nodes import record_of
-from nodegate.nodes.kinds import adapter_of, conventions_of
+from nodegate.core.policy.values import KEY_HEADER, Policy
 from nodegate.nodes.kinds.detect import typed_node
 from nodegate.nodes.kinds.differences import compact
-from nodegate.nodes.kinds.reads import reads_of
-from nodegate.nodes.probe.exchange import Exchanger
-from nodegate.nodes.probe.target import Target, Upstream, upstreams_of
-from nodegate.nodes.registry.keys import read_key
-from nodegate.tools.compare.callers import MAX_RESPONSE_BYTES, Caller, Pace, clients_by_node
-from nodegate.tools.compare.calls import calls_of, heights_to_try
-from nodegate.tools.compare.outcomes import Reference
-from nodegate.tools.compare.run import Finding, Report, Run
-from nodegate.tools.compare.transports import Protocol
-
-MAX_NODES = 10
-"""The most nodes that are compared unless the operator names them. Each one adds four calls for every read."""
-
-OTHER = "the other gateway"
-THIS_MACHINE = "this machine"
+from nodegate.nodes.probe.target import Target, upstreams_of
+from nodegate.tools.compare.pool import Pool, chosen_nodes
+from nodegate.tools.compare.run import OTHER, Finding, Report
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,115 +84,38 @@ def compare(
     reports = []
     for each in chosen:
         members = [row for row in rows if row.pool == each.name]
-        url = wanted.url or status.endpoints.get(each.name)
-        report = asyncio.run(_compare_pool(each, members, url, upstreams.get(each.name), wanted, options))
+        report = Report(pool=each.name, kind=members[0].kind)
+        if wanted.node:
+            members = [row for row in members if row.id in wanted.node]
+        else:
+            members = chosen_nodes(members, report.notes, providers=wanted.providers)
+        if url := wanted.url or status.endpoints.get(each.name):
+            described = Pool(
+                row=each,
+                policy=_policy(report, options),
+                nodes=[options.client().node(row.id) for row in members],
+                upstream=upstreams.get(each.name),
+                gateway=_gateway_target(url, wanted, options),
+                other=Target.of(_typed(wanted.other, "--with")) if wanted.other else None,
+            )
+            with _progress(each.name) as progress:
+                asyncio.run(described.compare(report, wanted.rate, progress))
         reports.append(report)
         if not options.as_json:
             print(clean("\n".join(_lines(report))), flush=True)
-    is_ok = any(each.calls for each in reports) and not any(each.findings or each.unknown for each in reports)
+    is_ok = any(each.served for each in reports) and not any(
+        each.findings or each.unknown for each in reports
+    )
     options.printed({"ok": is_ok, "pools": list(map(asdict, reports))})
     if not is_ok:
         raise typer.Exit(1)
 
 
-async def _compare_pool(
-    pool: PoolRow,
-    rows: Sequence[NodeRow],
-    url: str | None,
-    upstream: Upstream | None,
-    wanted: CompareOptions,
-    options: JsonOptions,
-) -> Report:
-    kind = rows[0].kind
-    report = Report(pool=pool.name, kind=kind)
+def _policy(report: Report, options: JsonOptions) -> Policy:
     try:
-        policy = resolve_policy(kind, None, options, pool.name).policy
+        return resolve_policy(report.kind, None, options, report.pool).policy
     except NotFound:  # the pool has no policy, so the shipped one only describes its calls
-        policy = resolve_policy(kind, "shipped", options).policy.model_copy(update={"default": "allow"})
-    reads = reads_of(kind)
-    protocol = Protocol(policy=policy, traffic=adapter_of(kind).traffic, headers=conventions_of(kind).headers)
-    simple = calls_of(reads, policy, [{}])
-    details = [options.client().node(row.id) for row in _chosen_nodes(rows, wanted, report.notes)]
-    targets = dict(_targets(details, upstream, report.notes))
-    if not targets or not simple or url is None:
-        lacking = "no node to ask" if not targets else "no route" if simple else "no known read"
-        report.notes.append(f"nothing was compared, because the pool has {lacking}")
-        return report
-    report.nodes = [node.name for node in targets]
-    other = None
-    if wanted.other:
-        other = Reference(OTHER, pruned=max(node.pruned for node in targets) + 1)
-        targets[other] = Target.of(_typed(wanted.other, "--with"))
-    async with AsyncExitStack() as stack:
-        exchanger = await stack.enter_async_context(Exchanger(max_bytes=MAX_RESPONSE_BYTES))
-        gateway = Caller(protocol, Pace(wanted.rate), exchanger, _gateway_target(url, wanted, options))
-        homes = [row for row in details if row.id in report.nodes and row.serving and not row.standby]
-        names = {name: row.id for row in homes for name in (row.id, row.alias) if name}
-        clients = await clients_by_node(gateway, simple[0], names, len(rows), stack)
-        if missing := [row.id for row in homes if row.id not in clients]:
-            report.notes.append(
-                f"no client of {', '.join(missing)} was tried: that needs the gateway's machine, and no secret key"
-            )
-        if not clients:
-            if error := (await gateway.ask(simple[:1]))[simple[0]].error:
-                raise Unavailable(
-                    f"the pool {pool.name} does not serve at {url}: {error}; see --url and --key"
-                )
-            clients = {THIS_MACHINE: gateway}
-        report.clients = list(clients)
-        nodes = {node: replace(gateway, target=target) for node, target in targets.items()}
-        run = Run(
-            report=report,
-            reads=reads,
-            policy=policy,
-            chain=pool.chain or "",
-            nodes=nodes,
-            clients=clients,
-            other=other,
-        )
-        head = pool.height or 0
-        with _progress(pool.name) as progress:
-            await run.complete(
-                head, heights_to_try(head, (n for row in details for n in _limits(row))), progress
-            )
-    return report
-
-
-def _limits(row: NodeRow) -> list[int]:
-    """The heights at which the parts of a node's history begin."""
-    firsts = (row.first_block, row.first_object, row.first_indexed, row.first_state, row.first_blob)
-    return [each for each in (*firsts, row.first_receipt, row.first_log, row.pruned) if each]
-
-
-def _chosen_nodes(rows: Sequence[NodeRow], wanted: CompareOptions, notes: list[str]) -> list[NodeRow]:
-    if wanted.node:
-        return [row for row in rows if row.id in wanted.node]
-    up = [row for row in rows if row.serving and row.status is not Status.DOWN]
-    if metered := [row.id for row in up if not wanted.providers and record_of(row).paid_plan]:
-        notes.append(f"spared, because they count calls: {', '.join(metered)}; --providers includes them")
-    ranked = sorted((row for row in up if row.id not in metered), key=lambda row: sum(_limits(row)))
-    if len(ranked) > MAX_NODES:
-        notes.append(f"{MAX_NODES} of {len(ranked)} nodes were compared; --node chooses others")
-        # Nodes with the longest and the shortest histories differ most.
-        del ranked[MAX_NODES // 2 : -MAX_NODES // 2]
-    return ranked
-
-
-def _targets(
-    rows: Sequence[NodeDetail], upstream: Upstream | None, notes: list[str]
-) -> Iterator[tuple[Reference, Target]]:
-    for row in rows:
-        # The address that probes have verified, because a volunteer's name may since lead to any machine.
-        node = replace(record_of(row), address=row.address or row.pinned_address)
-        try:
-            target = Target.of(
-                replace(node, secret=Secret(value=read_key(node.key or "", os.environ))), upstream
-            )
-        except (UnusableFile, Malformed) as error:
-            notes.append(f"{row.id} was left out: {error}")
-            continue
-        app = row.observed.app if row.observed else None
-        yield Reference(row.id, app, not node.is_third_party, sum(_limits(row))), target
+        return resolve_policy(report.kind, SHIPPED, options).policy.model_copy(update={"default": "allow"})
 
 
 def _typed(url: str, option: str) -> Node:
@@ -247,14 +154,15 @@ def _progress(pool: str) -> Iterator[Callable[[int, int], None]]:
 
 
 def _lines(report: Report) -> Iterator[str]:
-    yield (
-        f"{report.pool} ({report.kind}): {report.calls:,} calls of {len(report.served)} methods, sent {report.requests:,} "
-        f"times through the gateway, and compared with {', '.join(report.nodes) or 'no node'}"
+    summary = (
+        f"{report.calls:,} calls of {len(report.served)} methods, sent {report.requests:,} times through the gateway, "
+        f"and compared with {', '.join(report.nodes)}"
     )
+    yield f"{report.pool} ({report.kind}): {summary if report.served else 'nothing could be compared'}"
     yield from _finding_lines(report.findings, "the gateway")
     if report.unknown:
         yield f"  unknown to the policy: {', '.join(report.unknown)}"
-    if report.calls and not report.findings and not report.unknown:
+    if report.served and not report.findings and not report.unknown:
         yield "  no findings"
     yield from _finding_lines(report.other_gateway, OTHER)
     for reason in dict.fromkeys(report.denied.values()):
@@ -266,12 +174,10 @@ def _lines(report: Report) -> Iterator[str]:
 
 
 def _finding_lines(findings: Sequence[Finding], gateway: str) -> Iterator[str]:
-    calls: Mapping[str, list[Finding]] = {
-        call: list(each)
-        for call, each in groupby(findings, lambda each: f"{each.method} {compact(each.params)}")
-    }
+    by_call = groupby(findings, lambda each: f"{each.method} {compact(each.params)}")
+    calls = {call: list(same) for call, same in by_call}
     if calls:
-        yield f"  {gateway} did worse than the best node in {len(calls)} calls:"
+        yield f"  {gateway} did worse than the best node for these calls ({len(calls)}):"
     for call, same in calls.items():
         first = same[0]
         clients = ", ".join(dict.fromkeys(each.client for each in same))

@@ -74,6 +74,9 @@ class Caller:
             return await self.ask(calls[:half], transport) | await self.ask(calls[half:], transport)
         return dict(zip(calls, outcomes, strict=True))
 
+    async def error_of(self, call: Call) -> str | None:
+        return (await self.ask([call]))[call].error
+
     async def _patiently(self, calls: Sequence[Call], transport: Transport) -> list[Outcome]:
         for pause in (0.0, *BACKOFF):
             await asyncio.sleep(pause)

@@ -12,7 +12,7 @@ from nodegate.common.model import Answer
 from nodegate.common.model.refusals import NO_SUCH_METHOD
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds.differences import differences_of
-from nodegate.nodes.kinds.reads import Reads
+from nodegate.nodes.kinds.reads import Reads, reads_of
 from nodegate.tools.compare.callers import Caller
 from nodegate.tools.compare.calls import Call, at_height, call_with, calls_of, found
 from nodegate.tools.compare.outcomes import Outcome, Problem, Reference, Verdict, judge
@@ -23,6 +23,9 @@ SEARCHED_BLOCKS = 12
 """How many blocks are tried to find one with all inputs, such as a transaction with logs."""
 
 FAR_AHEAD = 10_000_000
+
+OTHER = "the other gateway"
+"""The name under which another gateway counts as one of the nodes."""
 
 _DELIBERATE_RULES = frozenset({"method-denied", "method-restricted", "key-method"})
 _UNKNOWN_RULES = frozenset({"method-unknown", "path-unknown"})
@@ -69,16 +72,17 @@ class Report:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
-    """One comparison, which fills in `report`. `clients` are the gateway's, by the node that they stick to. `other` is
-    the one of the `nodes` that is another gateway."""
+    """One comparison, which fills in `report`. `clients` are the gateway's, by the node that they stick to."""
 
     report: Report
-    reads: Reads
     policy: Policy
     chain: str
     nodes: Mapping[Reference, Caller]
     clients: Mapping[str, Caller]
-    other: Reference | None = None
+
+    @property
+    def reads(self) -> Reads:
+        return reads_of(self.report.kind)
 
     async def complete(self, head: int, heights: Sequence[int], progress: Callable[[int, int], None]) -> None:
         """Compare all reads, with inputs from about these `heights`. `progress` gets the calls done, and their total."""
@@ -94,11 +98,10 @@ class Run:
             verdicts |= await self._compare(calls[start : start + BATCH_SIZE], is_first=True)
         for call, findings in verdicts.items():
             # A state that had just changed differs only for a moment, at a cache or a node that is a block behind.
-            if all(each.problem is Problem.WORSE for each in findings):
-                findings = (await self._compare([call], is_first=False)).get(call, [])  # noqa: PLW2901
-            for each in findings:
-                is_other = self.other is not None and each.client == self.other.name
-                (report.other_gateway if is_other else report.findings).append(each)
+            is_doubtful = all(each.problem is Problem.WORSE for each in findings)
+            again = await self._compare([call], is_first=False) if is_doubtful else verdicts
+            for each in again.get(call, ()):
+                (report.other_gateway if each.client == OTHER else report.findings).append(each)
         progress(len(calls), len(calls))
 
     async def _list_methods(self) -> None:
@@ -107,7 +110,7 @@ class Run:
         if listing is None or not (call := call_with(listing.method, listing.params, {})):
             return
         for node, caller in self.nodes.items():
-            if node != self.other and isinstance(response := await caller.exchange([call]), Answer):
+            if node.name != OTHER and isinstance(response := await caller.exchange([call]), Answer):
                 for method in re.findall(listing.names, response.body.decode(errors="replace")):
                     rules = self.policy.methods.get(method)
                     if rules.deny if rules else self.policy.default == "deny":
@@ -135,8 +138,9 @@ class Run:
         # Take inputs from a trusted node if possible, since they go into calls to all others.
         nodes = sorted(self.nodes, key=lambda node: (not node.is_trusted, node.pruned))
         for source in self.reads.inputs:
-            for node in nodes if (call := call_with(source.method, source.params, inputs)) else ():
-                assert call is not None
+            if (call := call_with(source.method, source.params, inputs)) is None:
+                continue
+            for node in nodes:
                 if (result := (await self.nodes[node].ask([call]))[call].result) is not None:
                     values = {name: found(result, path) for name, path in source.find.items()}
                     inputs |= {name: value for name, value in values.items() if isinstance(value, str | int)}
@@ -176,8 +180,8 @@ class Run:
         sent = [each for outcomes in by_client for each in outcomes]
         if is_first:
             self._count(before, offered, len(sent))
-        if self.other is not None:
-            sent += [(call, self.other.name, Transport.ALONE, before[call][self.other]) for call in offered]
+        others = [node for node in self.nodes if node.name == OTHER]
+        sent += [(call, OTHER, Transport.ALONE, before[call][other]) for other in others for call in offered]
         suspects = []
         for call, client, transport, outcome in sent:
             if outcome.rule in _DELIBERATE_RULES | _UNKNOWN_RULES and client in self.clients:
