@@ -139,16 +139,21 @@ def blocking(work: Coroutine[Any, Any, T]) -> T:
     return asyncio.run(work)
 
 
+def environment_proxy(address: str, *schemes: str) -> str | None:
+    """The value of the first `SCHEME_PROXY` variable that is set for `schemes`. None if NO_PROXY exempts `address`,
+    which is HOST:PORT."""
+    from urllib.request import getproxies, proxy_bypass
+
+    proxy = next(filter(None, map(getproxies().get, schemes)), None)
+    return proxy if proxy and not proxy_bypass(address) else None
+
+
 def proxy_for(url: URL) -> str | None:
     """The proxy for `url` that HTTP_PROXY, HTTPS_PROXY or ALL_PROXY names, unless NO_PROXY exempts the host. Raises
     RequestFailed for one that is not an HTTP proxy.
 
     aiohttp's `trust_env` would ignore ALL_PROXY, and send the passwords in ~/.netrc."""
-    from urllib.request import getproxies, proxy_bypass
-
-    proxies = getproxies()
-    proxy = proxies.get(url.scheme) or proxies.get("all")
-    if not proxy or proxy_bypass(f"{url.host}:{url.port}"):
+    if not (proxy := environment_proxy(f"{url.host}:{url.port}", url.scheme, "all")):
         return None
     scheme, _, address = proxy.rpartition("://")
     if scheme not in {"", "http", "https"}:

@@ -8,9 +8,10 @@ import asyncio
 import socket
 from contextlib import suppress
 from urllib.parse import urlsplit
-from urllib.request import getproxies, proxy_bypass
+from urllib.request import getproxies
 
 from nodegate.common.addresses import WILDCARDS, is_address, is_loopback, url_port, within
+from nodegate.common.http_client import environment_proxy
 from nodegate.core.dominance import PRIVATE_NETWORKS
 
 LOOKUP_TIMEOUT = 2.0
@@ -21,11 +22,10 @@ async def proxy_for(url: str) -> str | None:
     """The HTTP proxy that the environment names for `url`. None for receivers on this host or in a private network."""
     parts = urlsplit(url)
     host = parts.hostname or ""
-    variables = getproxies()
-    proxy = variables.get(parts.scheme)
-    if not proxy or proxy.startswith("socks") or proxy_bypass(f"{host}:{url_port(parts)}"):
+    proxy = environment_proxy(f"{host}:{url_port(parts)}", parts.scheme)
+    if not proxy or proxy.startswith("socks"):
         return None
-    exempt = [entry.strip() for entry in variables.get("no", "").split(",")]
+    exempt = [entry.strip() for entry in getproxies().get("no", "").split(",")]
     if any(_is_direct(address, exempt) for address in await _addresses_of(host)):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
