@@ -28,6 +28,7 @@ from nodegate import __version__
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Unavailable
 from nodegate.common.systemfile.private import owner_for
 from nodegate.gateway.daemon.state import StateDir
+from nodegate.haproxy.config.releases import release_numbers
 from nodegate.haproxy.contract.paths import Paths
 
 FORMAT = 1
@@ -207,13 +208,9 @@ def _unpack(source: IO[bytes], root: Path, label: str) -> Manifest:
 
 def _check_version(document: object, label: str) -> None:
     """Refuse a newer release's backup: its state may have formats that this one cannot open."""
-
-    def release(version: object) -> list[int]:
-        return [int(number) for number in re.findall(r"[0-9]{1,9}", str(version))[:3]]
-
     if isinstance(document, dict) and {"format", "version"} <= document.keys():
         version = str(document["version"])[:40]
-        if document["format"] != FORMAT or release(version) > release(__version__):
+        if document["format"] != FORMAT or release_numbers(version) > release_numbers(__version__):
             raise BadDocument.at(
                 label, f"was written by nodegate {version!r}, and this is {__version__}: upgrade first"
             )

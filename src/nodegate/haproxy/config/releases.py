@@ -24,7 +24,7 @@ def process_line() -> Words:
 
 def is_too_old(version: str) -> bool:
     """Whether the nodegate `version` is older than the preceding release."""
-    return _numbers(version) < _numbers(PRECEDING_RELEASE)
+    return release_numbers(version) < release_numbers(PRECEDING_RELEASE)
 
 
 def is_config_too_old(text: str) -> bool:
@@ -34,5 +34,6 @@ def is_config_too_old(text: str) -> bool:
     return bool(parse_config_hash(text)) and is_too_old("0.9.0" if _MARK_OF_0_9.search(text) else "0")
 
 
-def _numbers(version: str) -> list[int]:
-    return [int(number) for number in re.findall(r"[0-9]+", version)]
+def release_numbers(version: str) -> list[int]:
+    """The major, minor and patch numbers of a nodegate `version`, for comparing releases."""
+    return [int(number) for number in re.findall(r"[0-9]{1,9}", version)[:3]]
