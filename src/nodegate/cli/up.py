@@ -130,7 +130,8 @@ def up(
     def read() -> Settings:
         given = settings_for(
             config,
-            _environ_for(directory),
+            os.environ,
+            state=directory,
             nodes=nodes,
             sources=source or [],
             listen=listen or [],
@@ -166,17 +167,13 @@ def up(
             directory,
             announce=lambda lines: note("\n".join(lines)),
             source=reloadable,
+            registry_config=file if reloadable and "NODEGATE_REGISTRY__URL" not in os.environ else None,
             restart_command=restart_command,
         )
     except Conflict as error:
         if options := _second_gateway_options(settings, directory):
             raise Conflict(f"{error}\nto run a second gateway, add: {options}") from error
         raise
-
-
-def _environ_for(directory: Path) -> dict[str, str]:
-    """The environment for loading the settings of the gateway in `directory`, so that errors can name that directory."""
-    return {**os.environ, "NODEGATE_STATE": str(directory.absolute())}
 
 
 def _up_command(options: Mapping[str, Sequence[object]], flags: Mapping[str, bool]) -> list[str]:
@@ -201,7 +198,7 @@ def haproxy(config: ConfigFile = None, state: State = None) -> None:
     from nodegate.haproxy.runtime.driver import HaproxyDriver
 
     directory = state or default_state_dir(os.environ)
-    settings = fit_listeners(settings_for(config, _environ_for(directory)), own_families())
+    settings = fit_listeners(settings_for(config, os.environ, state=directory), own_families())
     unblock_output()  # HAProxy's request threads write warnings, and must not block
     HaproxyDriver(settings, directory).become()
 

@@ -225,7 +225,7 @@ async def require_moved(
     settings: Settings, directory: StateDir, clock: Clock, config: Path | None = None
 ) -> None:
     """Raise Refused if the gateway has last run on `gateways://`, and the registry in `settings` has nothing of that
-    state. Raises Unavailable if that registry cannot be read. `config` is the file with the settings, if any."""
+    state. Raises Unavailable if that registry cannot be read. `config` is the file that selects the registry, if any."""
     if _is_external(settings):
         # Only a member of a cluster records that it uses another registry now, and so is checked only once.
         is_checked = settings.cluster.enabled
@@ -242,7 +242,7 @@ async def require_moved(
                 return
     if missing:
         # The file also has the registry's credentials.
-        target = config if config and "NODEGATE_REGISTRY__URL" not in os.environ else settings.registry.url[0]
+        target = config or settings.registry.url[0]
         raise Refused(
             f"this gateway has last run on gateways://, and its new registry lacks that state, such as {min(missing)}: "
             f"run `{move_command(str(target), str(directory.path))}`, "

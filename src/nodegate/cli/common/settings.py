@@ -24,7 +24,9 @@ from nodegate.nodes.sources.make import make_sources
 M = TypeVar("M", bound=BaseModel)
 
 
-def checked_settings(config: Path | None, environ: Mapping[str, str]) -> tuple[Settings, Sequence[Node]]:
+def checked_settings(
+    config: Path | None, environ: Mapping[str, str], state: Path | None = None
+) -> tuple[Settings, Sequence[Node]]:
     """Load and validate the settings and their nodes, after activating the node kinds that are defined for `config`.
 
     Raises BadDocument with all errors. The daemon validates the settings again at startup, but cannot report line
@@ -32,7 +34,7 @@ def checked_settings(config: Path | None, environ: Mapping[str, str]) -> tuple[S
     """
     if config is not None:
         use_config_kinds(config, environ)
-    settings = load_settings(config, environ)
+    settings = load_settings(config, environ, state=state)
     document = None
     if config is not None:
         document = load(config)
@@ -49,6 +51,7 @@ def settings_for(
     config: Path | None,
     environ: Mapping[str, str],
     *,
+    state: Path | None = None,
     nodes: Sequence[str] = (),
     sources: Sequence[str] = (),
     listen: Sequence[str] = (),
@@ -61,7 +64,7 @@ def settings_for(
     join the pool `main`. Every other kind gets a pool named after it. `chains` maps a `KIND=URL` text to its chain; a
     kind's second and third chain get the pools KIND-2 and KIND-3, and so on.
     """
-    settings, _ = checked_settings(config, environ)
+    settings, _ = checked_settings(config, environ, state)
     data = settings.model_dump(exclude_unset=True)
     gateway = data.setdefault("gateway", {})
     if listen:

@@ -26,7 +26,12 @@ from nodegate.common.settings.sections import Settings
 
 
 def load_settings(
-    path: Path | None, environ: Mapping[str, str], *, try_files: bool = True, allow_removed: bool = False
+    path: Path | None,
+    environ: Mapping[str, str],
+    *,
+    state: Path | None = None,
+    try_files: bool = True,
+    allow_removed: bool = False,
 ) -> Settings:
     """The settings of the file at `path` (None: the defaults) with NODEGATE_* of `environ` on top.
 
@@ -35,6 +40,7 @@ def load_settings(
     to the working directory. Raises BadDocument with every error; with `try_files`, also those in referenced files.
 
     Settings of removed features are errors. `allow_removed` accepts them, for commands that only handle stored state.
+    Their messages name the gateway's directory `state`, by default the one in NODEGATE_STATE.
     """
     if path is None:
         document = Document(file="defaults", data={}, lines={})
@@ -49,7 +55,7 @@ def load_settings(
     def error_of(faults: Iterable[Fault]) -> BadDocument:
         return BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults])
 
-    removed = take_removed(data, environ.get("NODEGATE_STATE"))
+    removed = take_removed(data, str(state.absolute()) if state else environ.get("NODEGATE_STATE"))
     faults = [] if allow_removed else [merged.fault(key, message) for key, message in removed]
     try:
         settings = with_companion_pools(Settings.model_validate(data))

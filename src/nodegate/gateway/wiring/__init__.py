@@ -38,10 +38,11 @@ def run(
     *,
     announce: Announce,
     source: ConfigSource | None = None,
+    registry_config: Path | None = None,
     restart_command: Sequence[str] = (),
 ) -> None:
     """Run the daemon until a signal ends it. SIGINT stops HAProxy too, and SIGTERM leaves it serving. SIGHUP reloads
-    the configuration from `source`.
+    the configuration from `source`. `registry_config` is the file that selects the registry, if any.
 
     `announce` gets the lines to print for the operator. If the daemon hangs, `restart_command` is executed in its
     place. Raises NodegateError if the daemon cannot start, and then leaves nothing half-started."""
@@ -50,7 +51,7 @@ def run(
     if (directory.path / REPLICATED_FILE).exists():
         from nodegate.gateway.registry_move import require_moved
 
-        asyncio.run(require_moved(settings, directory, SystemClock(), source.path if source else None))
+        asyncio.run(require_moved(settings, directory, SystemClock(), registry_config))
     release_inodes(directory.lock)
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)

@@ -140,7 +140,7 @@ def install(
     source = given or CONFIG
     if given is None and not source.exists():
         raise NotFound(f"there is no {source}: name the file that `nodegate init` has written")
-    settings = load_settings(source, {"NODEGATE_STATE": str(SERVICE_STATE)})
+    settings = load_settings(source, {}, state=SERVICE_STATE)
     files = {CONFIG.parent / name: source.parent / name for name in relative_files(load(source))}
     files = {CONFIG: source, **files}
     survey = Survey()

@@ -46,6 +46,8 @@ def test_the_errors_name_the_variables_and_the_state_directory() -> None:
     with pytest.raises(BadDocument, match="--state '/my state'`") as raised:
         load_settings(None, variables | {"NODEGATE_STATE": "/my state"})
     assert [fault.file for fault in raised.value.faults] == list(variables)
+    with pytest.raises(BadDocument, match="--state /given`"):
+        load_settings(None, variables | {"NODEGATE_STATE": "/my state"}, state=Path("/given"))
 
 
 @pytest.mark.parametrize("toml", ["registry = 1", "[registry]\nurl = 1", '[registry]\nurl = "etcd://a"'])
