@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
@@ -141,9 +142,11 @@ def _reopen_consul_loss(state: Path) -> None:
     """Let the gateway write back the nodes that Consul has lost, which the field `lost` used to list. With the id that
     Consul's data had before, the gateway detects that loss again."""
     file = state / "inventory.json"
-    document = json.loads(file.read_bytes())
+    content = file.read_bytes()
+    # Search before parsing, because the file may hold thousands of nodes, and the registry parses it anyway.
+    document = json.loads(content) if re.search(rb'"lost":\s*\[\s*"', content) else None
     if isinstance(document, dict) and document.pop("lost", None):
-        confirmed_at = file.stat().st_mtime  # it tells the age of the nodes
+        confirmed_at = file.stat().st_mtime  # the age of the nodes is computed from it
         write_private(file, json.dumps(document | {"store": document.get("after") or "lost", "after": ""}))
         os.utime(file, (confirmed_at, confirmed_at))
 

@@ -65,7 +65,7 @@ class _Record(BaseModel):
     model_config = ConfigDict(frozen=True, extra="allow")
 
     keeps_unknown: bool = True
-    """Tells a peer of release 0.9.0 that this record's writer preserves the fields that it does not know."""
+    """Whether this record's writer preserves the fields that it does not know. Peers of release 0.9.0 read it."""
 
     def _replaced(self, **changes: Any) -> Self:
         """Return a copy with the given fields changed. It avoids pydantic's `model_copy`, which would carry over cached
