@@ -10,9 +10,10 @@ import re
 from dataclasses import dataclass
 from typing import Annotated, Any
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
 
 from nodegate.common.model.api_keys import KEY_PREFIX
+from nodegate.common.origins import can_match, normal_origin
 
 RATE_LIMIT = "rate limit"
 """The label of the table row in which all rate limits are shown."""
@@ -44,6 +45,7 @@ _Origin = Annotated[
         r"[A-Za-z*][A-Za-z0-9+.*-]{0,31}://[A-Za-z0-9_.:*\[\]-]{1,255}",
         "an origin without a path, such as https://app.example.com or https://*.example.com",
     ),
+    BeforeValidator(normal_origin),
 ]
 _Units = Annotated[int, Field(ge=1, le=2_000_000_000, strict=True)]
 _Quota = Annotated[int, Field(ge=1, le=10**15, strict=True)]
@@ -216,6 +218,15 @@ WORDINGS = {
 }
 
 LimitName = Annotated[str, matching("|".join(LIMITS), f"one of {', '.join(LIMITS)}")]
+
+
+def usable_origins(origins: tuple[str, ...]) -> tuple[str, ...]:
+    """Validate newly given origins. Stored ones are exempt, because a key must load even if one never matches."""
+    if not all(map(can_match, origins)):
+        raise ValueError(
+            "must be origins of pages, such as https://app.example.com: no ws://, wss:// or default port"
+        )
+    return origins
 
 
 def is_narrower(new: object, old: object) -> bool:

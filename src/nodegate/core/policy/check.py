@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 
 from nodegate.common.errors import BadDocument, Fault
+from nodegate.common.origins import can_match
 from nodegate.core.policy.controls import exposures, needs_named_key
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.patterns import PathRule, parse_path
@@ -386,6 +387,9 @@ def _headers(policy: Policy) -> Iterable[RawFinding]:
     for origin in policy.cors.origins:
         if " " in origin:
             yield _error(("cors", "origins"), f"{origin!r} has a space: list each origin separately")
+        elif not can_match(origin):
+            advice = "write the page's scheme and host, without a path or default port, such as https://app.example.org"
+            yield _warning(("cors", "origins"), f"{origin!r} matches no browser's origin: {advice}")
 
 
 def _takes_named_calls_at_root(policy: Policy) -> bool:

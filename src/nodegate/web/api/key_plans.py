@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from fastapi import APIRouter
-from pydantic import ConfigDict
+from pydantic import ConfigDict, field_validator
 from starlette.responses import Response
 
 from nodegate.core.api_keys import KeyName, PlanSettings
+from nodegate.core.key_limits import usable_origins
 from nodegate.core.views.key_plans import KeyPlanRow, KeyPlansDocument
 from nodegate.web.api.bodies import StrictRoute
 from nodegate.web.api.change_warning import warn_of_unconfirmed
@@ -29,6 +30,7 @@ class PlanChanges(PlanSettings):
     """The limits to change; those that are left out stay as they are. Null or an empty list lifts one."""
 
     model_config = ConfigDict(extra="forbid")
+    _origins = field_validator("origins")(usable_origins)
 
 
 class NewPlan(PlanChanges):

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import APIRouter, Depends
-from pydantic import ConfigDict, Field
+from pydantic import ConfigDict, Field, field_validator
 from starlette.responses import Response
 
 from nodegate.common.errors import Unavailable
 from nodegate.context import ApiKeys
 from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings
 from nodegate.core.joining import PoolKeys
-from nodegate.core.key_limits import LimitName
+from nodegate.core.key_limits import LimitName, usable_origins
 from nodegate.core.views.api_keys import (
     IssuedKey,
     KeyRow,
@@ -40,6 +40,7 @@ class KeyChanges(KeySettings):
     that is given overrides the key's plan."""
 
     model_config = ConfigDict(extra="forbid")
+    _origins = field_validator("origins")(usable_origins)
 
 
 class KeyUpdate(KeyChanges):
