@@ -23,6 +23,7 @@ from nodegate.common.model.lanes import (
     RECEIPTS_LANE,
     SUBSCRIPTIONS_LANE,
 )
+from nodegate.common.origins import normal_origin
 from nodegate.common.settings import Section
 from nodegate.core.policy.error_table import ErrorRule
 from nodegate.core.policy.patterns import parse_path, parse_pattern
@@ -808,8 +809,8 @@ class Cors(Section):
     """CORS headers for browsers. The gateway responds to preflight (`OPTIONS`) requests itself, and replaces the
     CORS headers of the nodes."""
 
-    origins: tuple[Glob, ...] = ("*",)
-    """Origins that may call the gateway from a browser. `*` matches any text."""
+    origins: tuple[Annotated[Glob, BeforeValidator(normal_origin)], ...] = ("*",)
+    """[Origins](guides/firewall.md#web-pages) that may call the gateway from a browser. `*` matches any text."""
     headers: tuple[Token, ...] = ("*",)
     """Request headers that pages may send; `*` allows any. `Authorization`, `X-Api-Key` and `Cache-Control` are always
     allowed."""
