@@ -224,9 +224,10 @@ def _cors_headers(policy: Policy, name: str) -> dict[str, str]:
     if policy.cors is None:
         return {}
     methods = ",".join(sorted(verb.upper() for verb in policy.head.http))
+    headers = "*" if "*" in policy.cors.headers else ",".join(policy.cors.headers)
     return {
         f"{name}/cors/methods": methods,
-        f"{name}/cors/headers": ",".join(policy.cors.headers) or "content-type",
+        f"{name}/cors/headers": headers or "content-type",
         f"{name}/cors/age": str(policy.cors.max_age),
     }
 

@@ -168,6 +168,7 @@ async def test_a_client_reads_no_older_checkpoint_after_its_node_has_died(is_web
 async def preflights(gateway: Gateway) -> None:
     """Browsers may call the methods that go through the relay while nodes differ in their history."""
     headers = {"origin": "http://localhost:8000", "access-control-request-method": "POST"}
+    headers["access-control-request-headers"] = "content-type,x-grpc-web"
     async with aiohttp.ClientSession() as session:
         for method in ("GetObjects", "GetTransactions", "GetCheckpoint", "StreamCheckpoints"):
             async with session.options(f"{gateway.url}{LEDGER}/{method}", headers=headers) as response:

@@ -72,12 +72,12 @@ async def test_a_wallet_in_a_browser_passes_cors() -> None:
         await lab.start(2)
         async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            status, granted = await preflight(gateway.url, "content-type,x-iota-api-version")
+            requested = "authorization,baggage,content-type,sentry-trace,x-iota-api-version"
+            status, granted = await preflight(gateway.url, requested)
             assert status in {200, 204}
             assert granted["access-control-allow-origin"] in {"*", BROWSER["Origin"]}
-            assert {"content-type", "x-iota-api-version"} <= {
-                name.strip() for name in granted["access-control-allow-headers"].split(",")
-            }
+            assert granted["access-control-allow-headers"] == requested
+            assert "access-control-allow-credentials" not in granted
             async with (
                 aiohttp.ClientSession(headers={**IRI, "Origin": BROWSER["Origin"]}) as session,
                 session.post(gateway.url, json={"command": "getNodeInfo"}) as response,

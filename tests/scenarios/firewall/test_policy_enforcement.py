@@ -62,14 +62,16 @@ async def test_json_rpc_refusals_are_json_rpc_errors_and_batches_pass() -> None:
 
 
 async def test_a_browsers_preflight_is_answered_by_the_gateway() -> None:
-    toml = BEHIND + '[cors]\norigins = ["https://wallet.example"]\n'
+    toml = BEHIND + '[cors]\norigins = ["https://Wallet.example:443/"]\nheaders = ["X-IOTA-API-Version"]\n'
     async with PolicyRig(toml) as rig:
         node = await rig.serve(answer=lambda _: http(headers="Access-Control-Allow-Origin: *\r\n"))
-        asked = await rig.ask(b"", method="OPTIONS", Origin="https://wallet.example")
+        requested = {"Access-Control-Request-Headers": "x-other"}
+        asked = await rig.ask(b"", method="OPTIONS", Origin="https://wallet.example", **requested)
         assert asked.status == 204
         assert asked.headers["access-control-allow-origin"] == "https://wallet.example"
         allowed = asked.headers["access-control-allow-headers"].split(",")
         assert {"x-iota-api-version", "x-api-key", "cache-control"} <= set(allowed)
+        assert not {"*", "x-other"} & set(allowed)
         assert node.requests == []
         other = await rig.ask(b"", method="OPTIONS", Origin="https://wallet.example.evil")
         assert "access-control-allow-origin" not in other.headers

@@ -12,7 +12,12 @@ from nodegate.core.policy.reasons import describe_arg
 from nodegate.core.policy.values import ArgRule, Policy, key_hash
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.enforcement.program import guard_entries, program_parts, request_buffer_bytes
-from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES, UNLIMITED
+from nodegate.haproxy.config.firewall.policies import (
+    MAX_BUFFERED_BYTES,
+    MAX_HISTORY_BYTES,
+    MESSAGES,
+    UNLIMITED,
+)
 from nodegate.haproxy.contract.errors import Style
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
@@ -105,6 +110,19 @@ def test_allowed_cors_origins_are_compiled_into_a_map() -> None:
     assert compile_policy(policy("[cors]\norigins = ['*']")).maps["cors-iri"] == {".": "*"}
     named = compile_policy(policy("[cors]\norigins = ['https://*.a.example']")).maps["cors-iri"]
     assert named == {r"^https://.*\.a\.example$": "\\0"}
+
+
+@pytest.mark.parametrize(
+    ("line", "allowed"),
+    [
+        ("", "*"),
+        ("headers = ['a', '*']", "*"),
+        ("headers = ['A', 'b']", "a,b"),
+        ("headers = []", "content-type"),
+    ],
+)
+def test_pages_may_send_any_header_unless_the_operator_lists_some(line: str, allowed: str) -> None:
+    assert compile_policy(policy(f"[cors]\n{line}")).maps[MESSAGES]["iri/cors/headers"] == allowed
 
 
 def test_the_buffer_fits_requests_that_are_retried_on_a_node_with_more_history() -> None:

@@ -191,13 +191,19 @@ _GATEWAY_HEADERS = "authorization,cache-control,traceparent,tracestate,x-api-key
 def _preflight(policy: EnforcedPolicy) -> tuple[Words, ...]:
     is_preflight = if_outcome(Outcome.PREFLIGHT)
     lookup = f"map_str({map_reference(MESSAGES)})"
+    allowed = f"str({policy.name}/cors/headers),{lookup}"
     headers = {
         "Access-Control-Allow-Methods": f"%[str({policy.name}/cors/methods),{lookup}]",
-        "Access-Control-Allow-Headers": f"%[str({policy.name}/cors/headers),{lookup}],{_GATEWAY_HEADERS}",
+        "Access-Control-Allow-Headers": f"%[{allowed}],{_GATEWAY_HEADERS}",
         "Access-Control-Max-Age": f"%[str({policy.name}/cors/age),{lookup}]",
-        "Vary": "Origin",
+        "Vary": "Origin,Access-Control-Request-Headers",
     }
+    # Under `*`, repeat the requested names. Browsers take `*` literally for requests with credentials, and old ones always.
+    requested = "req.fhdr(access-control-request-headers)"
+    repeats = (*is_preflight, *cond(allowed, "-m", "str", "*"), *cond(requested, "-m", "found"))
+    repeated = headers | {"Access-Control-Allow-Headers": f"%[{requested}]"}
     return (
         set_var(Var.VERDICT, "str(served)", *is_preflight),
+        words("http-request", *return_action(204, repeated), "if", *repeats),
         words("http-request", *return_action(204, headers), "if", *is_preflight),
     )
