@@ -382,9 +382,10 @@ def _headers(policy: Policy) -> Iterable[RawFinding]:
         yield _error(
             ("body", "max_bytes"), f"the guard reads bodies of up to {MAX_INSPECTED_BODY_BYTES} bytes"
         )
-    if policy.cors is None:
-        return
-    for origin in policy.cors.origins:
+
+
+def _origins(policy: Policy) -> Iterable[RawFinding]:
+    for origin in policy.cors.origins if policy.cors else ():
         if " " in origin:
             yield _error(("cors", "origins"), f"{origin!r} has a space: list each origin separately")
         elif not can_match(origin):
@@ -456,5 +457,6 @@ _RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _related_methods,
     _transports,
     _headers,
+    _origins,
     _shadows,
 )
