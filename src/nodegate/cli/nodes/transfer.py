@@ -162,6 +162,10 @@ def import_nodes(
     ] = None,
     kind: Annotated[str | None, Option("--kind", "-k", help="Default kind for the listed nodes.")] = None,
     pool: Annotated[str | None, Option("--pool", "-p", help="Default pool for the listed nodes.")] = None,
+    block: Annotated[
+        list[str] | None,
+        Option(metavar="NAME", help="Import only this upstream, backend or group of the file. Repeatable."),
+    ] = None,
     update: Annotated[
         bool, Option("--update", help="Update existing nodes, instead of leaving them unchanged.")
     ] = False,
@@ -174,12 +178,12 @@ def import_nodes(
     """
     from nodegate.core.views.nodes import ImportDocument
 
-    if source is not None and file is None:
+    if source is not None and file is None and not block:
         nodes, left, document = _read_consul(source, token_file, tls_ca, tag_prefix)
     elif file is not None and source is None:
-        nodes, left, document = _read_file(file, form, kind, pool)
+        nodes, left, document = _read_file(file, form, kind, pool, block or ())
     else:
-        raise BadDocument.at("FILE", "give either a file or --from consul://HOST:PORT")
+        raise BadDocument.at("FILE", "give either a file or --from consul://HOST:PORT; --block needs a file")
     known: Sequence[NodeRow] = ()
     if dry_run and options.no_daemon():
         outcome = _all_new(nodes)
@@ -226,7 +230,9 @@ ParsedNodes = tuple["Sequence[NodeDocument]", "Sequence[str]", "Document"]
 supplies line numbers for errors."""
 
 
-def _read_file(file: str, given: str | None, kind: str | None, pool: str | None) -> ParsedNodes:
+def _read_file(
+    file: str, given: str | None, kind: str | None, pool: str | None, blocks: Sequence[str]
+) -> ParsedNodes:
     from nodegate.nodes.registry.records.lists.read import FORMS, form_of, read_list
 
     name = "standard input" if file == "-" else file
@@ -240,7 +246,9 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
 
         text = with_kinds_in(text, name)
     disk = None if file == "-" else LocalFiles(Path(os.path.expanduser(file)))
-    found = read_list(text, name, form=form, kind=kind, pool=pool, environ=os.environ, disk=disk)
+    found = read_list(
+        text, name, form=form, kind=kind, pool=pool, blocks=blocks, environ=os.environ, disk=disk
+    )
     left = []
     if found.ignored:
         left = [f"ignored, because nodes have no such fields: {', '.join(found.ignored)}"]

@@ -24,7 +24,7 @@ for this long, since it may be half written."""
 
 
 class FileSource:
-    options = ()
+    options = ("block",)
 
     def __init__(self, settings: SourceSettings) -> None:
         host, slash, path = settings.url.partition("://")[2].partition("/")
@@ -32,6 +32,8 @@ class FileSource:
             raise ValueError(f"write file:///PATH with an absolute path, not {without_login(settings.url)}")
         self._path = Path(slash + unquote(path))
         self._settings = settings
+        block = settings.options.get("block", [])
+        self._blocks = [str(name) for name in (block if isinstance(block, list) else [block])]
         self._last: NodeList | None = None
 
     async def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
@@ -61,7 +63,9 @@ class FileSource:
             text = read_text(self._path)
         except UnusableFile as error:
             raise Unavailable(str(error)) from error
-        found = read_list(text, str(self._path), kind=self._settings.kind, pool=self._settings.pool)
+        found = read_list(
+            text, str(self._path), kind=self._settings.kind, pool=self._settings.pool, blocks=self._blocks
+        )
         if found.ignored:
             log.warning("%s: ignored, not a field of nodes: %s", self._path, ", ".join(found.ignored))
         for note in found.notes:

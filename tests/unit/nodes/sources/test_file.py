@@ -33,6 +33,13 @@ async def test_a_changed_file_is_reread_once_it_is_stable(
             await anext(lists)
 
 
+async def test_a_source_can_choose_a_block(tmp_path: Path) -> None:
+    (tmp_path / "f").write_text("upstream a { server 192.0.2.1:1; } upstream b { server 192.0.2.2:1; }")
+    source = FileSource(SourceSettings(url=f"file://{tmp_path}/f", kind="evm", block="b"))
+    async with aclosing(source.lists()) as lists:
+        assert [node["url"] for node in await anext(lists)] == ["http://192.0.2.2:1"]
+
+
 @pytest.fixture
 def watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[Path, FileSource]:
     monkeypatch.setattr(file, "POLL_INTERVAL", 0.02)

@@ -118,7 +118,7 @@ backend safe
 peers others
   server d 192.0.2.9:10000
 """
-    found = read_list(text, "haproxy.cfg", kind="iri")
+    found = read_list(text, "haproxy.cfg", kind="iri", blocks=["api", "safe"])
     assert said(found) == [
         {"id": "a", "url": A, "kind": "iri", "weight": 10, "maxconn": 4},
         {

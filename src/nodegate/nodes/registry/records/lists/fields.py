@@ -276,11 +276,13 @@ def _is_true(value: object) -> bool:
 
 class Entry(NamedTuple):
     """One entry of a node list, before validation. `value` is a URL, or a mapping with the field names that the list
-    uses. `line` counts from 1. `file` is set if the list may span several files."""
+    uses. `line` counts from 1. `file` is set if the list may span several files. `blocks` names the list's groups
+    that have the entry, such as nginx's upstreams."""
 
     value: Mapping[str, object] | str
     line: int
     file: str = ""
+    blocks: tuple[str, ...] = ()
 
 
 class Unusable(NamedTuple):

@@ -33,6 +33,7 @@ class Upstream:
 
     `fields` has its settings that map to node fields, apart from the URL and credentials in `endpoint`. `rest` has the
     settings without an equivalent. `refusal` is the reason why it cannot become a node, if that is already known.
+    `blocks` names the file's groups that have it.
     """
 
     path: KeyPath
@@ -40,6 +41,7 @@ class Upstream:
     fields: Mapping[str, Any]
     rest: Mapping[str, Any] = field(default_factory=dict)
     chain: object = None
+    blocks: tuple[str, ...] = ()
     backup: bool = False
     refusal: str = ""
 
@@ -147,6 +149,7 @@ def _erpc(data: Mapping[str, Any]) -> Iterator[Upstream]:
                 endpoint=_endpoint(rest.pop("endpoint", None), headers=rpc.pop("headers", None)),
                 fields={"name": rest.pop("id", None), "max_batch": rpc.pop("batchMaxSize", None)},
                 chain=evm.pop("chainId", None),
+                blocks=(str(project.get("id") or project_path[-1]),),
                 backup=rest.pop("group", None) == "fallback" or _ERPC_FALLBACK_TAG in tags,
                 rest=rest | evm | rpc,
                 refusal="Solana's nodes are not supported" if architecture == "svm" else "",
@@ -161,7 +164,8 @@ def _erpc(data: Mapping[str, Any]) -> Iterator[Upstream]:
 
 
 def _proxyd(data: Mapping[str, Any]) -> Iterator[Upstream]:
-    groups = [_table(group) for group in _table(data, "backend_groups").values()]
+    named = {str(name): _table(group) for name, group in _table(data, "backend_groups").items()}
+    groups = named.values()
     for name, backend in _table(data, "backends").items():
         if "rpc_url" not in (rest := _table(backend)):
             continue
@@ -180,6 +184,11 @@ def _proxyd(data: Mapping[str, Any]) -> Iterator[Upstream]:
                 "requests_per_second": rest.pop("max_rps", None) or None,  # 0 means unlimited
                 "weight": rest.pop("weight", None) if weighted else None,
             },
+            blocks=tuple(
+                key
+                for key, group in named.items()
+                if name in _list(group, "backends") + _list(group, "fallbacks")
+            ),
             backup=any(name in _list(group, "fallbacks") for group in groups),
             rest=rest,
         )

@@ -7,6 +7,7 @@ import csv
 import json
 import re
 import shlex
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
 from itertools import chain
@@ -19,10 +20,12 @@ from nodegate.common.documents.lines import KeyPath, explain_json_error, field_s
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Intent
 from nodegate.common.settings.ownership import suggests_third_party
+from nodegate.nodes.registry.records.lists.blocks import with_websockets
 from nodegate.nodes.registry.records.lists.fields import (
     BACKUP_TIER,
     Entry,
     Listing,
+    Unusable,
     fields_of,
     repeated_trust_name,
     url_of,
@@ -276,46 +279,66 @@ def _rows(lines: list[str], delimiter: str, file: str) -> Iterator[tuple[int, li
         raise BadDocument.at(file, f"not a table: {error}", line=number) from error
 
 
-_NGINX = re.compile(r"\bserver\s+([^;{}\n]+);")
-_HAPROXY = re.compile(r"\s*(default-server|server|backend|listen|frontend|defaults|peers|ring)\s")
+_NGINX_NOISE = re.compile(r"""#.*|(["'])(?:([\w.:=\[\]-]+)|(?:\\.|[^\\\n])*?)\1""")
+"""A comment or quoted text, which may contain braces and semicolons. The second group has a quoted plain word."""
+_NGINX_SIGN = re.compile(
+    r"(?:^|[;{}])[ \t]*(?:server[ \t][^;{}\n]+;|upstream\s+[^\s;{}]+\s*\{)", re.MULTILINE
+)
+_NGINX = re.compile(
+    r"(?<![^;{}\n])[ \t]*(?:upstream\s+([^\s;{}]+)\s*\{|server\s+((?:\$\{\w+\}|[^;{}])+);|\})"
+)
+"""The start of an upstream, a `server` directive, or the end of a block."""
+_HAPROXY = re.compile(
+    r"\s*(default-server|server|server-template|backend|listen|frontend|defaults|peers|ring)\s"
+)
 
 
 def has_servers(text: str) -> bool:
     return any(re.match(r"\s*server\s+\S+\s+\S", line) for line in text.split("\n")) or bool(
-        _NGINX.search(text)
+        _NGINX_SIGN.search(_NGINX_NOISE.sub(r"\2", text))
     )
 
 
 def read_servers(text: str, file: str) -> Listing:
     """Parse the `server` lines of an HAProxy or nginx configuration as nodes. Parameters that match no node field are
     named in the result's `ignored`. Raises BadDocument."""
-    listing = _nginx(text) if _NGINX.search(text) else _haproxy(text, file)
-    servers = [(fields, line) for fields, line, _ in listing.entries if not isinstance(fields, str)]
-    if not any("weight" in fields for fields, _ in servers):
-        return listing
-    # Some servers have a weight, so give the others the weight 1, the default in HAProxy and nginx. With nodegate's
-    # default of 100 they would outweigh the weighted ones.
-    return listing._replace(entries=[Entry({"weight": 1, **fields}, line) for fields, line in servers])
+    code = _NGINX_NOISE.sub(r"\2", text)
+    listing = _nginx(code) if _NGINX_SIGN.search(code) else _haproxy(text, file)
+    entries = with_websockets(listing.entries)
+    servers = [(entry, entry.value) for entry in entries if isinstance(entry.value, dict)]
+    names = Counter(fields.get("id") for _, fields in servers)
+    has_weights = any("weight" in fields for _, fields in servers)
+    for entry, fields in servers:
+        if "id" in fields and names[fields["id"]] > 1:  # HAProxy's names are unique only within a backend
+            fields["id"] = "-".join((*entry.blocks, fields["id"]))
+        if has_weights:
+            # Some servers have a weight, so give the others the weight 1, the default in HAProxy and nginx. With
+            # nodegate's default of 100 they would outweigh the weighted ones.
+            fields.setdefault("weight", 1)
+    return listing._replace(entries=entries)
 
 
-def _nginx(text: str) -> Listing:
+def _nginx(code: str) -> Listing:
     entries: list[Entry] = []
     ignored: dict[str, None] = {}
-    for number, line in enumerate(text.split("\n"), start=1):
-        for found in _NGINX.finditer(line.partition("#")[0]):
-            address, *words = found[1].split()
-            params = dict(word.partition("=")[::2] for word in words)
-            value: dict[str, object] = {"url": f"http://{address}"}
-            if "weight" in params:
-                value["weight"] = params.pop("weight")
-            if "max_conns" in params:
-                value["maxconn"] = params.pop("max_conns")
-            if params.pop("down", None) is not None:
-                value["intent"] = Intent.DRAIN.value
-            if params.pop("backup", None) is not None:
-                value["tier"] = BACKUP_TIER
-            ignored |= dict.fromkeys(params)
-            entries.append(Entry(value, number))
+    blocks: tuple[str, ...] = ()
+    for found in _NGINX.finditer(code):
+        if not (found[2] or "").strip():
+            blocks = (found[1],) if found[1] else ()
+            continue
+        address, *words = found[2].split()
+        params = dict(word.partition("=")[::2] for word in words)
+        value: dict[str, object] = {"url": f"http://{address}"}
+        if "weight" in params:
+            value["weight"] = params.pop("weight")
+        if "max_conns" in params:
+            value["maxconn"] = params.pop("max_conns")
+        if params.pop("down", None) is not None:
+            value["intent"] = Intent.DRAIN.value
+        if params.pop("backup", None) is not None:
+            value["tier"] = BACKUP_TIER
+        ignored |= dict.fromkeys(params)
+        entries.append(Entry(value, code.count("\n", 0, found.start(2)) + 1, blocks=blocks))
     return Listing(entries, ignored)
 
 
@@ -323,6 +346,8 @@ def _haproxy(text: str, file: str) -> Listing:
     entries: list[Entry] = []
     ignored: dict[str, None] = {}
     section = ""
+    blocks: tuple[str, ...] = ()
+    templates: list[Unusable] = []
     shared: list[str] = []  # `default-server` parameters of this section and of `defaults`
     defaults: list[str] = []
     for number, line in enumerate(text.split("\n"), start=1):
@@ -334,16 +359,20 @@ def _haproxy(text: str, file: str) -> Listing:
             raise BadDocument.at(file, f"not a valid HAProxy line: {error}", line=number) from error
         if first == "default-server":
             shared += words
+        elif first == "server-template":
+            templates.append(
+                Unusable(f"the server-template in line {number}", "names in DNS need a dns:// source")
+            )
         elif first != "server":
             if section == "defaults":
                 defaults = shared
-            section = first
+            section, blocks = first, tuple(words[:1])
             shared = [] if first == "defaults" else list(defaults)
         elif len(words) > 1 and section not in {"peers", "ring"}:
             value, more = _server(words[1], [*shared, *words[2:]])
             ignored |= dict.fromkeys(more)
-            entries.append(Entry({"id": words[0], **value}, number))
-    return Listing(entries, ignored)
+            entries.append(Entry({"id": words[0], **value}, number, blocks=blocks))
+    return Listing(entries, ignored, templates)
 
 
 def _server(address: str, words: Iterable[str]) -> tuple[dict[str, object], list[str]]:

@@ -18,6 +18,7 @@ from nodegate.common.settings.labels import format_labels
 from nodegate.common.settings.ownership import label_faults, marks_third_party
 from nodegate.common.spelling import says_third_party
 from nodegate.nodes.kinds import adapters
+from nodegate.nodes.registry.records.lists.blocks import chosen
 from nodegate.nodes.registry.records.lists.cells import parse_cells
 from nodegate.nodes.registry.records.lists.fields import (
     Entry,
@@ -188,11 +189,12 @@ def read_list(
     form: Form | None = None,
     kind: str | None = None,
     pool: str | None = None,
+    blocks: Sequence[str] = (),
     environ: Mapping[str, str] | None = None,
     disk: Files | None = None,
 ) -> NodeList:
     """Parse and validate the node list in `text`. `file` is its name, for messages and for detecting the format. `kind`
-    and `pool` are defaults for its nodes.
+    and `pool` are defaults for its nodes. `blocks` chooses among its groups of nodes, which is required if it has several.
 
     Raises BadDocument with all errors: syntax, invalid values, unknown kinds or options, and duplicate ids. It is also
     an error if the list has entries, but none is usable.
@@ -206,7 +208,12 @@ def read_list(
     parsed = _read_toml(text, file, defaults) if form == "toml" else READERS[form](text, file)
     if isinstance(parsed, GatewayFile):
         parsed = _read_upstreams(parsed, environ, disk)
-    found = parsed if isinstance(parsed, NodeList) else _validated(parsed, file, defaults)
+    entries = chosen(() if isinstance(parsed, NodeList) else parsed.entries, blocks, file)
+    found = (
+        parsed
+        if isinstance(parsed, NodeList)
+        else _validated(parsed._replace(entries=entries), file, defaults)
+    )
     if found.left_out and not found.nodes:
         messages = ("nothing in it can be used as a node", *found.reasons())
         raise BadDocument(Fault(file=file, line=None, key="", message=message) for message in messages)

@@ -40,10 +40,11 @@ def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:
                 fields["ws_url"] = websocket_url(upstream.endpoint.ws_url, access, variables)
             except UnusableUpstream as error:
                 unusable.append(Unusable(f"the WebSocket URL {place}", str(error)))
-        if all(
-            entry.value != fields for entry in entries.values()
-        ):  # skip duplicates, because eRPC's projects often repeat an upstream
-            entries[position] = Entry(fields, line, file.name)
+        # Merge duplicates, because eRPC's projects often repeat an upstream.
+        first = next((number for number, entry in entries.items() if entry.value == fields), position)
+        entry = entries.setdefault(first, Entry(fields, line, file.name))
+        if not upstream.chain:  # a stated chain selects the pool by itself
+            entries[first] = entry._replace(blocks=entry.blocks + upstream.blocks)
         if file is files[0] and set(variables.names_in(upstream.endpoint.url)) <= {access.reference}:
             literal.add(position)
         if access.reference and variables.environ is not None and not variables.value_of(access.reference):
