@@ -118,7 +118,8 @@ class NodeSource(Protocol):
     option.
 
     Set the attribute `reuses_addresses = True` if other workloads may take over the address of a node that is no longer
-    listed. Such a node then gets no more traffic, even if it was the last one."""
+    listed. Such a node then gets no more traffic, even if it was the last one. Exempt are those whose ids are in the
+    attribute `orphans`, which have just left the list but may still run."""
 
     options: Collection[str]
     """The keys accepted besides `url`, `pool` and `kind`."""

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from nodegate.common.model import Instant
 
 CRITICAL = "critical"
+SERF_CHECK = "serfHealth"
+"""The gossip check by which Consul's agents monitor each other."""
 
 CatalogKey = tuple[str, str]
 """Identifies a service instance or a check: the name of its Consul node, and its id on that node."""
@@ -47,6 +49,11 @@ class Instance:
     datacenter: str = ""
     checks: tuple[Check, ...] = ()
     node_checks: tuple[Check, ...] = ()
+
+    @property
+    def has_agent(self) -> bool:
+        """False for an instance that was written to the catalogue directly, or whose agent has left the cluster."""
+        return any(check.id == SERF_CHECK for check in self.node_checks)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -132,8 +132,9 @@ class RegistrySettings(Section):
     """Largest fraction of all service instances that may disappear from Consul at once. If more disappear, they are
     kept for `vanish_hold`."""
     vanish_hold: float = Field(30.0, ge=0, le=3600)
-    """Seconds for which service instances are kept if more than `max_vanish` disappear at once. Consul checks also keep
-    their state this long after their agent restarts. 0 disables both."""
+    """Seconds for which service instances are kept if more than `max_vanish` disappear at once, or if they were a
+    pool's [last healthy nodes](guides/service-discovery.md#a-pools-last-nodes). Consul checks also keep their state this
+    long after their agent restarts. 0 disables all of this."""
 
     @model_validator(mode="after")
     def _fits_together(self) -> Self:

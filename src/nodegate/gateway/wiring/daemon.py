@@ -282,6 +282,7 @@ class Daemon:
         if isinstance(registry, ConsulRegistry):
             self.publisher = Publisher(registry, self.settings, self.context.snapshot)
             self.context.require_current = registry.require_current
+            registry.status_of = self._status_of
 
     def _make_cluster(self) -> Cluster | None:
         """Create the cluster; None without a shared registry."""

@@ -1,14 +1,14 @@
 """Damping of sudden losses in Consul's catalogue, by comparison with its previous state.
 
-Two harmless events look like an outage: a restarted agent reports its checks as critical until each has run once,
-and an agent that has lost its state reports no services at all."""
+Three harmless events look like an outage: a stopped agent leaves the cluster with its services, a restarted one reports
+its checks as critical until each has run once, and one that has lost its state reports no services at all."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Set
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from nodegate.common.errors import Refused
 from nodegate.common.model import Instant, Seconds
@@ -204,6 +204,22 @@ def refuse_if_filtered(checks: Any, services: Any) -> None:
 
 HOLD_SECONDS = Seconds(30.0)
 MAX_VANISHED_SHARE = 0.5
+RECHECK_INTERVAL = Seconds(1.0)
+"""Seconds between checks whether a pool still needs its vanished instances."""
+
+
+class Absence(NamedTuple):
+    """When an instance vanished from Consul, and whether its agent has been away since. If it has not, somebody has
+    probably deregistered the instance."""
+
+    since: Instant
+    with_agent: bool = False
+
+
+def _is_leaving(before: Instance, after: Instance) -> bool:
+    return after is not before and (
+        (bool(before.checks) and not after.checks) or (before.has_agent and not after.has_agent)
+    )
 
 
 class Damper:
@@ -211,7 +227,7 @@ class Damper:
 
     If more than `share` of the service instances vanish together, they are kept for `hold` seconds. Only instances for
     which `counts` returns True are considered. After an agent restart, checks keep their results for up to `hold`
-    seconds too.
+    seconds too. The callback `needed` selects the missing instances that stay because their pool has no other node.
 
     If Consul has lost data, missing instances are kept until they return. Such a loss is assumed while the attribute
     `data_loss` is set, or if the callback `intact` returns False.
@@ -225,12 +241,17 @@ class Damper:
         hold: Seconds = HOLD_SECONDS,
         counts: Callable[[Instance], bool] = lambda instance: True,
         intact: Callable[[], Awaitable[bool]] | None = None,
+        needed: Callable[[Mapping[CatalogKey, Absence]], Set[CatalogKey]] = lambda absent: frozenset(),
     ) -> None:
         self._client = client
         self._share = share
         self._hold = hold
         self._counts = counts
         self._intact = intact
+        self._needed = needed
+        self._absent: dict[CatalogKey, Absence] = {}
+        self._last_nodes: Set[CatalogKey] = frozenset()
+        self._recheck_at = Instant(0)
         self._held: Held[CatalogKey] = Held()
         self._restarts = Restarts()
         self.data_loss = False
@@ -244,6 +265,8 @@ class Damper:
     def due(self) -> tuple[Instant, ...]:
         """The times at which a delayed removal or check failure may take effect."""
         times = [*self._restarts.until.values()]
+        if self._last_nodes:
+            times.append(self._recheck_at)
         if self._held.next_expiry is not None:
             return (*times, self._held.next_expiry)
         return tuple(times)
@@ -264,6 +287,11 @@ class Damper:
                 f"{len(self._held.kept)} of {count} service instances vanished from Consul together; "
                 f"they are kept for {self._hold:g} s, in case they return"
             )
+        if self._last_nodes:
+            notes.append(
+                f"{len(self._last_nodes)} service instances vanished from Consul, and their pools have no other healthy "
+                "node; they serve for a while, in case they return"
+            )
         notes += [
             f"the agent of Consul node {node!r} has restarted, or its services were re-registered; checks keep "
             "their status until they have run"
@@ -282,7 +310,7 @@ class Damper:
         from `before`. `shown` are all service instances that count as present."""
         lost_checks = {
             (instance.node, check.id): check
-            for key in self._held.lost
+            for key in self._held.all | self._last_nodes
             if (instance := shown.get(key)) is not None
             for check in instance.checks
         }
@@ -292,26 +320,40 @@ class Damper:
         return checks
 
     async def instances(
-        self, before: Mapping[CatalogKey, Instance], found: Mapping[CatalogKey, Instance], now: Instant
+        self,
+        before: Mapping[CatalogKey, Instance],
+        found: Mapping[CatalogKey, Instance],
+        agents: Set[str],
+        now: Instant,
     ) -> Mapping[CatalogKey, Instance]:
         """Return the service instances `found` in Consul, plus those of `before` whose removal is being delayed.
+        `agents` are the Consul nodes whose agents are alive.
 
-        An instance that has lost all its checks counts as removed, because checks and services are read separately. A
-        new removal triggers requests to Consul; if they fail, the error propagates and the damper's state is unchanged.
+        An instance that has lost its agent or all its checks counts as removed, because checks and services are read
+        separately. A new removal triggers requests to Consul; if they fail, the error propagates and the damper's state
+        is unchanged.
         """
         missing = {
             key
             for key, instance in before.items()
-            if (key not in found or (instance.checks and not found[key].checks)) and self._counts(instance)
+            if (key not in found or _is_leaving(instance, found[key])) and self._counts(instance)
         }
         if not missing:
-            self._held = Held()
+            self._held, self._absent, self._last_nodes = Held(), {}, frozenset()
             return found
-        if missing - self._held.all:
+        if missing - self._held.all - self._last_nodes:
             await verify_read_access(self._client)
             self.data_loss = self.data_loss or (self._intact is not None and not await self._intact())
         counted = {key: instance for key, instance in before.items() if self._counts(instance)}
-        present = {key: found[key] for key in counted.keys() - missing}
+        self._absent = {key: self._absent.get(key, Absence(now)) for key in missing - self._held.lost}
+        for key, absence in self._absent.items():
+            if before[key].has_agent and key[0] not in agents:
+                self._absent[key] = absence._replace(with_agent=True)
+        self._last_nodes = self._needed(self._absent) if self._hold and not self.data_loss else frozenset()
+        self._recheck_at = Instant(now + RECHECK_INTERVAL)
+        present = {key: found[key] for key in counted.keys() - missing} | {
+            key: before[key] for key in self._last_nodes
+        }
         shown, self._held = hold_vanished(
             counted, present, self._held, now, share=self._share, hold=self._hold, lost=self.data_loss
         )

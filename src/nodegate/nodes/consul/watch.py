@@ -20,7 +20,7 @@ from typing import Any
 from nodegate.common.memo import Memo
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock
-from nodegate.nodes.catalog import CRITICAL, Catalog, CatalogKey, Check, Instance
+from nodegate.nodes.catalog import CRITICAL, SERF_CHECK, Catalog, CatalogKey, Check, Instance
 from nodegate.nodes.consul.budget import CpuBudget
 from nodegate.nodes.consul.catalog import (
     ServiceFilter,
@@ -41,8 +41,6 @@ SWEEP_DELAY = Seconds(1.0)
 the known change be applied first, and lets one full fetch cover further changes."""
 MAX_CONCURRENT_FETCHES = 8
 
-SERF_CHECK = "serfHealth"
-"""The gossip check by which Consul's agents monitor each other."""
 CHECKS_PATH = "/v1/health/state/any"
 SERVICES_PATH = "/v1/catalog/services"
 
@@ -261,7 +259,7 @@ class CatalogWatch:
             return
         checks = self.damper.checks(self._accepted_checks, self._read_checks, self._accepted, now)
         full = attach_checks(self._registered, checks, self._composed)
-        instances = await self.damper.instances(self._accepted, full, now)
+        instances = await self.damper.instances(self._accepted, full, self.live_agents(), now)
         self._accepted_checks = checks
         self._accepted = instances
         # Once both checks and services were read again after a data loss, further removals are ordinary ones.

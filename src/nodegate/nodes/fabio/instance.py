@@ -23,7 +23,7 @@ from nodegate.common.settings.fabio import FabioSettings
 from nodegate.common.settings.labels import checked_labels, pop_labels
 from nodegate.common.settings.nodes import check_key_usage, checked_headers, checked_key
 from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party, parse_ownership, states_ownership
-from nodegate.nodes.catalog import CRITICAL, Instance
+from nodegate.nodes.catalog import CRITICAL, SERF_CHECK, Instance
 from nodegate.nodes.fabio import tags
 from nodegate.nodes.fabio.options import UPSTREAM
 from nodegate.nodes.fabio.tags import Tag, target_of
@@ -98,7 +98,6 @@ _LEGACY_PARSERS: Mapping[str, Callable[[LegacyTags, str], LegacyTags]] = {
 }
 
 
-SERF_CHECK = "serfHealth"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE = "_service_maintenance:"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,6 +22,7 @@ from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.nodes.probe.detect import kind_of
 from nodegate.nodes.registry.embedded.losses import format_ids
 from nodegate.nodes.registry.records.node import TextNodeDocument, new_node, read_record, write_record
+from nodegate.nodes.registry.records.pools import LAST_NODE_GRACE_SECONDS, StatusOf, still_needed
 from nodegate.nodes.registry.saver import Saver
 
 log = logging.getLogger("nodegate.sources")
@@ -39,16 +40,8 @@ SAVE_INTERVAL = 60.0
 still current, so that the next start knows its age."""
 DETECT_INTERVAL = 1.0
 """Seconds between probes of nodes whose kind is unknown."""
-LAST_NODE_GRACE_SECONDS = 600.0
-"""Seconds for which a pool's last nodes are kept, drained, after a discovery source stops listing them. A replacement
-is usually starting. Until it is ready, clients should be told that the pool has no node, not that the pool does not
-exist."""
 MAX_ERRORS_SHOWN = 3
 """The most errors about unusable nodes that are shown per discovery source. Further ones are only counted."""
-
-StatusOf = Callable[[Node], Status]
-"""A function that returns a node's health status, as probed at its present URL. It returns DOWN for a node that must
-not get requests."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +56,7 @@ class SourceList:
 
     Three fields track nodes that the source no longer lists:
     - `outgoing` has the ids of those that keep serving until a listed node is healthy.
-    - `ended` has those that are kept, drained, because they were the last of their pool.
+    - `ended` has those that are kept, serving or drained, because they were the last of their pool.
     - `gone` has those whose IP address was recently released, and may now belong to something else.
 
     `ended` and `gone` map each id to the time at which the node disappeared.
@@ -94,6 +87,7 @@ def update_list(
     kinds: Mapping[str, str] | None = None,
     *,
     reuses_addresses: bool = False,
+    orphans: Container[str] = (),
     status_of: StatusOf = lambda node: Status.DOWN,
 ) -> SourceList:
     """Return a discovery source's new state after it has listed the nodes `found`. Pure.
@@ -101,8 +95,9 @@ def update_list(
     A node without a kind gets its pool's kind from `kinds`, or else the kind of the pool's previous nodes. A node whose
     entry has become invalid keeps its previous definition.
 
-    A node that is no longer listed may keep serving until a listed node of its pool is healthy. If the source
-    `reuses_addresses`, as Docker and Kubernetes do, it is drained at once instead.
+    A node that is no longer listed may keep serving until a listed node of its pool is healthy, but only for
+    `LAST_NODE_GRACE_SECONDS` if the pool has no listed node. If the source `reuses_addresses`, as Docker and Kubernetes
+    do, it is drained at once instead, unless its id is in `orphans`: those have left the list without stopping.
     """
     known = {node.id: node for node in before.nodes}
     kinds = {**{node.pool: node.kind for node in before.nodes}, **(kinds or {})}
@@ -142,24 +137,24 @@ def update_list(
         for name, at in before.gone.items()
         if name not in listed and now - at < LAST_NODE_GRACE_SECONDS
     }
-    if reuses_addresses:
-        gone = {node.id: now for node in delisted} | gone
-        delisted = [replace(node, intent=Intent.DRAIN) for node in delisted]
-    emptied = not nodes and any(node.intent is not Intent.DRAIN for node in delisted)
-    if outgoing := _outgoing(delisted, nodes, status_of):
-        names = format_ids(sorted(node.id for node in outgoing))
+    emptied = not (nodes or reuses_addresses) and any(node.intent is not Intent.DRAIN for node in delisted)
+    pools = {node.pool for node in nodes}
+    since = {node.id: before.ended.get(node.id, now) for node in delisted if node.pool not in pools}
+    recent = [node for node in delisted if now - since.get(node.id, now) < LAST_NODE_GRACE_SECONDS]
+    running = [
+        node for node in recent if not reuses_addresses or node.id in orphans or node.id in before.outgoing
+    ]
+    outgoing = {node.id: node for node in ([] if emptied else still_needed(running, nodes, status_of))}
+    if outgoing:
+        names = format_ids(sorted(outgoing))
         faults.insert(
             0, f"{before.name}: no longer lists {names}, but they serve until a listed node is healthy"
         )
-    pools = {node.pool for node in nodes}
-    ended = {
-        node.id: since
-        for node in delisted
-        if node.intent is Intent.DRAIN
-        and node.pool not in pools
-        and now - (since := before.ended.get(node.id, now)) < LAST_NODE_GRACE_SECONDS
-    }
-    nodes += [*outgoing, *(node for node in delisted if node.id in ended)]
+    if reuses_addresses:
+        gone = {node.id: now for node in delisted if node.id not in outgoing} | gone
+        recent = [replace(node, intent=Intent.DRAIN) for node in recent]
+    kept = {node.id: node for node in recent if node.intent is Intent.DRAIN and node.id in since} | outgoing
+    nodes += kept.values()
     return SourceList(
         name=before.name,
         nodes=before.nodes if emptied else tuple(nodes),
@@ -167,9 +162,9 @@ def update_list(
         faults=truncate_errors(faults, before.name),
         emptied=emptied,
         kindless=kindless,
-        ended=ended,
+        ended={name: at for name, at in since.items() if name in kept},
         gone=gone,
-        outgoing=frozenset(node.id for node in outgoing),
+        outgoing=frozenset(outgoing),
         parsed=parsed,
     )
 
@@ -188,19 +183,6 @@ def _overrides(settings: SourceSettings) -> dict[str, str]:
     if settings.ownership is None:
         return {}
     return {"ownership": settings.ownership.value}
-
-
-def _outgoing(delisted: Sequence[Node], listed: Sequence[Node], status_of: StatusOf) -> list[Node]:
-    """Select the nodes that keep serving although their discovery source no longer lists them (`delisted`). They do so
-    while none of their pool's `listed` nodes is healthy yet, as after reading a half-written file."""
-    candidates = [node for node in delisted if node.intent is Intent.SERVE]
-    if not candidates:
-        return []
-    replacements = [node for node in listed if node.intent is Intent.SERVE]
-    waiting = {node.pool for node in replacements} - {
-        node.pool for node in replacements if status_of(node).is_healthy
-    }
-    return [node for node in candidates if node.pool in waiting and status_of(node) is not Status.DOWN]
 
 
 def truncate_errors(faults: Sequence[str], name: str) -> tuple[str, ...]:
@@ -330,14 +312,14 @@ class SourceWatch:
             self._found = found
 
     def _updated(self, found: Sequence[Mapping[str, object]], now: Instant) -> SourceList:
-        reuses_addresses = getattr(self._source, "reuses_addresses", False)
         return update_list(
             self.listed,
             found,
             now,
             self._settings,
             self._kinds,
-            reuses_addresses=reuses_addresses,
+            reuses_addresses=getattr(self._source, "reuses_addresses", False),
+            orphans=getattr(self._source, "orphans", ()),
             status_of=self.status_of,
         )
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -258,3 +259,32 @@ def test_a_healthy_node_stays_until_its_replacement_is_healthy(old, new, reuses_
         status_of=lambda node: old if node.id == "a" else new,
     )
     assert (ids(after), bool(after.faults)) == (expected, "a" in expected)
+
+
+def relisted(
+    before: SourceList, found: Found, at: float = 8.0, status: Status = Status.UP, **more: Any
+) -> SourceList:
+    return update_list(before, found, Instant(at), SETTINGS, status_of=lambda node: status, **more)
+
+
+def test_a_pool_that_is_no_longer_listed_serves_for_a_while_if_its_nodes_are_healthy() -> None:
+    other = [{**B, "pool": "q"}]
+    before = take(SourceList(name="s"), A, *other)
+    kept = relisted(before, other)
+    assert (kept.nodes[1], kept.outgoing) == (before.nodes[0], {"a"})
+    assert "no longer lists a" in kept.faults[0]
+    assert ids(relisted(kept, other, 7.0 + LAST_NODE_GRACE_SECONDS)) == ["b", "a"]
+    assert ids(relisted(kept, other, 8.0 + LAST_NODE_GRACE_SECONDS)) == ["b"]
+    assert ids(relisted(kept, other, status=Status.DOWN)) == ["b"]
+    back = relisted(kept, [A, *other])
+    assert (back.faults, back.ended, back.outgoing) == ((), {}, frozenset())
+
+
+def test_a_pod_serves_without_its_service_until_it_is_down() -> None:
+    before = take(SourceList(name="s"), A)
+    assert relisted(before, [], reuses_addresses=True).nodes[0].intent is Intent.DRAIN
+    kept = relisted(relisted(before, [], reuses_addresses=True, orphans={"a"}), [], reuses_addresses=True)
+    assert (kept.nodes, kept.gone) == (before.nodes, {})
+    down = relisted(kept, [], 9.0, Status.DOWN, reuses_addresses=True)
+    assert (down.nodes[0].intent, down.gone) == (Intent.DRAIN, {"a": 9.0})
+    assert relisted(down, [], reuses_addresses=True).nodes[0].intent is Intent.DRAIN

@@ -11,18 +11,19 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from nodegate.common.errors import Conflict, NodegateError, NotFound, Refused
-from nodegate.common.model import Intent, Inventory, Node, Seconds, Source
+from nodegate.common.model import Intent, Inventory, Node, Seconds, Source, Status
 from nodegate.common.ports import Clock, Listing, Registry
 from nodegate.common.settings import FabioSettings, RegistrySettings
 from nodegate.nodes.catalog import Catalog, CatalogKey
 from nodegate.nodes.consul.budget import CpuBudget
 from nodegate.nodes.consul.client import ConsulClient, gather_or_cancel
-from nodegate.nodes.consul.damper import Damper
+from nodegate.nodes.consul.damper import Absence, Damper
 from nodegate.nodes.consul.watch import CatalogWatch, has_failed
 from nodegate.nodes.registry.consul.cache import CachedInventory, CacheWriter
 from nodegate.nodes.registry.consul.nodes import AssemblyCache, StoredNode, assemble, is_node
 from nodegate.nodes.registry.consul.records import EXTERNAL_SERVICE_ERROR, DataChange, RecordKeys
 from nodegate.nodes.registry.embedded.losses import joined, loss_of
+from nodegate.nodes.registry.records.pools import LAST_NODE_GRACE_SECONDS, StatusOf, still_needed
 from nodegate.nodes.registry.recovery.losses import describe_loss, drop_lost_nodes, keep_lost_nodes
 
 REUSE_SECONDS = 0.1
@@ -41,6 +42,7 @@ class ConsulRegistry:
     - `registers` are the extra service names for the gateway that routing tags request with `register=NAME`.
     - `on_write` is called when `registers` changes, or a node is written through this object.
     - `extra_errors` returns further errors to show with the inventory.
+    - `status_of` returns a node's health.
     - `current` is True once Consul has been read.
     """
 
@@ -59,9 +61,11 @@ class ConsulRegistry:
         self.registers: tuple[str, ...] = ()
         self.on_write: Callable[[], None] = lambda: None
         self.extra_errors: Callable[[], tuple[str, ...]] = lambda: ()
+        self.status_of: StatusOf = lambda node: Status.DOWN
         self.current = False
         self.clock = clock
         self._fabio = fabio
+        self._hold = settings.vanish_hold
         self._records = RecordKeys(client, clock, datacenter=settings.datacenter, copy_file=copy_file)
         self.shared = self._records.shared
         damper = Damper(
@@ -70,6 +74,7 @@ class ConsulRegistry:
             hold=Seconds(settings.vanish_hold),
             counts=lambda instance: is_node(instance, fabio),
             intact=self._records.intact,
+            needed=self._needed,
         )
         self._watch = CatalogWatch(client, clock, _service_filter(settings.services), damper)
         self._cache = CacheWriter(cache_file, clock)
@@ -304,6 +309,23 @@ class ConsulRegistry:
             loss=joined(describe_loss(self.shared, store), loss_of(services, f"{store} has lost data")),
             faults=(*found.faults, *self._watch.notes, *self.extra_errors()),
         )
+
+    def _needed(self, absent: Mapping[CatalogKey, Absence]) -> set[CatalogKey]:
+        """Select the `absent` service instances without which their pool would have no healthy node.
+
+        One that was deregistered stays only briefly. A plain HTTP service does not stay at all then, because another
+        service may have taken over its routes."""
+        keys = self._instance_keys
+        delisted, listed = [], []
+        for node in self._nodes():
+            if node.id not in keys or keys[node.id] not in absent:
+                listed.append(node)
+                continue
+            since, with_agent = absent[keys[node.id]]
+            hold = 0 if node.kind == "http" else self._hold
+            if self.clock.now() - since < (max(hold, LAST_NODE_GRACE_SECONDS) if with_agent else hold):
+                delisted.append(node)
+        return {keys[node.id] for node in still_needed(delisted, listed, self.status_of)}
 
     def _nodes(self) -> tuple[Node, ...]:
         return self._last.nodes if self._last is not None else ()

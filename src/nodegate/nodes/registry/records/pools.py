@@ -1,21 +1,42 @@
-"""Pool membership rules: one kind per pool, duplicate nodes, and default paths and routes."""
+"""Pool membership rules: one kind per pool, duplicate nodes, last nodes, and default paths and routes."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Container, Hashable, Iterable, Mapping
+from collections.abc import Callable, Container, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from operator import attrgetter
 
 from nodegate.common.addresses import url_host_port, url_path
 from nodegate.common.errors import Fault
-from nodegate.common.model import Intent, Inventory, Node, Source
+from nodegate.common.model import Intent, Inventory, Node, Source, Status
 from nodegate.common.settings import Settings, routes_of
 from nodegate.common.settings.companions import serving_pool
 
 _FILE_NODE_VOTES = 1_000_000
 """A pool's default path is the one that most of its nodes have. In that count, a node from nodegate.toml counts as this
 many nodes, so that it outvotes all others."""
+
+LAST_NODE_GRACE_SECONDS = 600.0
+"""Seconds for which a pool's last nodes are kept after service discovery stops listing them. They usually return, or a
+replacement is starting. If they cannot serve, clients should be told that the pool has no node, not that it does not
+exist."""
+
+StatusOf = Callable[[Node], Status]
+"""A function that returns a node's health status, as probed at its present URL. It returns DOWN for a node that must
+not get requests."""
+
+
+def still_needed(delisted: Sequence[Node], listed: Iterable[Node], status_of: StatusOf) -> list[Node]:
+    """Select the nodes that keep serving although service discovery no longer lists them (`delisted`). They do so while
+    they are not down and their pool has no healthy `listed` node, as after reading a half-written file."""
+    candidates = [
+        node for node in delisted if node.intent is Intent.SERVE and status_of(node) is not Status.DOWN
+    ]
+    if not candidates:
+        return []
+    served = {node.pool for node in listed if node.intent is Intent.SERVE and status_of(node).is_healthy}
+    return [node for node in candidates if node.pool not in served]
 
 
 def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str = "node") -> Fault | None:

@@ -47,6 +47,8 @@ class KubernetesSource:
         self._select = str(strings["select"]) or f"{LABEL_PREFIX}kind"
         self._kubeconfig = str(strings["kubeconfig"])
         self._context = str(strings["context"])
+        self._listed: Slices = {}
+        self.orphans: set[object] = set()
 
     async def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
         """Yield the pods after each change. Raises Unavailable and Refused with the API's message."""
@@ -64,7 +66,13 @@ class KubernetesSource:
                 await asyncio.sleep(again_at - asyncio.get_running_loop().time())
 
     def _nodes(self, api: Api, slices: Slices) -> Sequence[Mapping[str, object]]:
+        """Convert the `slices` to nodes. `orphans` gets the ids of those whose Service has just disappeared: their pods
+        may still run, as when the Service is created anew."""
         with _parsing(api):
+            services = set(map(_service_of, slices.values()))
+            dropped = (one for one in self._listed.values() if _service_of(one) not in services)
+            self.orphans = {node["id"] for node in nodes_of(dropped, port=self._port, kind=self._kind)}
+            self._listed = dict(slices)
             return nodes_of(slices.values(), port=self._port, kind=self._kind)
 
     async def _list(self, api: Api) -> tuple[Slices, str]:
@@ -73,6 +81,10 @@ class KubernetesSource:
         with _parsing(api):
             slices = {one["metadata"]["name"]: one for one in document["items"]}
             return slices, document["metadata"]["resourceVersion"]
+
+
+def _service_of(endpoint_slice: Mapping[str, Any]) -> object:
+    return (endpoint_slice["metadata"].get("labels") or {}).get("kubernetes.io/service-name")
 
 
 @contextmanager

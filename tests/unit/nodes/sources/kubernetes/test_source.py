@@ -157,3 +157,21 @@ def test_events_change_what_is_known_until_one_of_them_says_nothing() -> None:
 def test_an_option_that_is_not_a_string_is_named_in_the_error() -> None:
     with pytest.raises(ValueError, match="`context` must be a string"):
         KubernetesSource(SourceSettings(url="kubernetes://default", context=1))
+
+
+@pytest.mark.parametrize(("change", "orphans"), [("DELETED", 2), ("MODIFIED", 0)])
+async def test_pods_are_orphans_only_if_their_service_disappears(
+    api: KubernetesApi, change: str, orphans: int
+) -> None:
+    async def watch(stream: web.StreamResponse) -> None:
+        events = ({"type": change, "object": {**one, "endpoints": []}} for one in KUBERNETES["list"]["items"])
+        await stream.write(b"".join(json.dumps(event).encode() + b"\n" for event in events))
+        await asyncio.sleep(3600)
+
+    api.watch = watch
+    pods = source()
+    seen: set[object] = set()
+    async with aclosing(pods.lists()) as lists:
+        while await anext(lists):
+            seen |= pods.orphans
+    assert len(seen | pods.orphans) == orphans
