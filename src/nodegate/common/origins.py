@@ -9,7 +9,7 @@ from nodegate.common.addresses import DEFAULT_PORTS, ascii_host
 
 _TYPED = re.compile(r"(?:([A-Za-z0-9+.*-]+)://|(?=\*[^/]))([^/?#@]+?)(:[0-9*]+)?(?:/\*?)?")
 _WELL_FORMED = re.compile(r"null|file://\*?|(?:[a-z0-9+.*-]+://|\*/?/?|https?:?\*)[\w.:*\[\]-]*", re.ASCII)
-_NEVER_SENT = re.compile(r"wss?://.*|https?://|http://.*:80|https://.*:443")
+_NEVER_SENT = re.compile(r"wss?://.*|https?://|http://.*:80|(?!http://).*:443")
 
 
 def normal_origin(text: object) -> object:

@@ -54,7 +54,8 @@ def test_patterns_that_match_stay_as_they_are(origin: str) -> None:
     [
         "app.example.org",
         "localhost:*",
-        "*/app",
+        "*.example.org/app",
+        "*.example.org:443",
         "https://pages.example/mine",
         "https://pages.example/mine/*",
         "https://a.example?x=1",

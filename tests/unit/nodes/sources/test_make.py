@@ -29,7 +29,7 @@ def test_the_scheme_names_the_class() -> None:
     ("table", "fault"),
     [
         ('url = "fiel:///x"', "t.toml:2: sources[0].url: fiel:// is not a source of nodes; known: {known}; did you mean 'file'?"),
-        ('url = "file:///x"\ntsl = 1', "t.toml:3: sources[0].tsl: is not a key of file:// sources; known: kind, pool, url"),
+        ('url = "file:///x"\ntsl = 1', "t.toml:3: sources[0].tsl: is not a key of file:// sources; known: block, kind, pool, url"),
         ('url = "file://x"', "t.toml:2: sources[0].url: write file:///PATH with an absolute path, not file://x"),
         ('url = "dns://x"\nkind = "evm"', "t.toml:2: sources[0].url: write dns://NAME:PORT, not dns://x"),
         ('url = "dns+srv://x:1"', "t.toml:2: sources[0].url: write dns+srv://NAME, not dns+srv://x:1: the records have the ports"),
