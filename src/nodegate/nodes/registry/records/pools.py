@@ -19,8 +19,8 @@ many nodes, so that it outvotes all others."""
 
 LAST_NODE_GRACE_SECONDS = 600.0
 """Seconds for which a pool's last nodes are kept after service discovery stops listing them. They usually return, or a
-replacement is starting. If they cannot serve, clients should be told that the pool has no node, not that it does not
-exist."""
+replacement is starting. If they cannot serve, clients should get the error for an empty pool, not that for an unknown
+one."""
 
 StatusOf = Callable[[Node], Status]
 """A function that returns a node's health status, as probed at its present URL. It returns DOWN for a node that must

@@ -67,7 +67,7 @@ class KubernetesSource:
 
     def _nodes(self, api: Api, slices: Slices) -> Sequence[Mapping[str, object]]:
         """Convert the `slices` to nodes. `orphans` gets the ids of those whose Service has just disappeared: their pods
-        may still run, as when the Service is created anew."""
+        may still run, as when the Service is recreated."""
         with _parsing(api):
             services = set(map(_service_of, slices.values()))
             dropped = (one for one in self._listed.values() if _service_of(one) not in services)
