@@ -48,7 +48,7 @@ async def api(daemon: DaemonDouble, tmp_path: Path) -> AsyncIterator[httpx.Async
         {"per_1m": True},
         {"methods": ["a b"]},
         {"methods": ["*_call"]},
-        {"origins": ["https://a.example/"]},
+        {"origins": ["https://a.example/app"]},
         {"origins": ["https://a.example\thttps://b"]},
         {"pools": ["nowhere"]},
         {"expires_at": "2030-01-01T00:00:00"},
