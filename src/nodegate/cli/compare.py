@@ -155,8 +155,8 @@ def _progress(pool: str) -> Iterator[Callable[[int, int], None]]:
 
 def _lines(report: Report) -> Iterator[str]:
     summary = (
-        f"{report.calls:,} calls of {len(report.served)} methods, sent {report.requests:,} times through the gateway, "
-        f"and compared with {', '.join(report.nodes)}"
+        f"{report.calls:,} calls of {len(report.served)} methods, sent {report.requests:,} times through the gateway "
+        f"as a client of {', '.join(report.clients)}, and compared with {', '.join(report.nodes)}"
     )
     yield f"{report.pool} ({report.kind}): {summary if report.served else 'nothing could be compared'}"
     yield from _finding_lines(report.findings, "the gateway")

@@ -122,4 +122,4 @@ class Pool:
         if missing := [row.id for row in homes if row.id not in clients]:
             reason = "that needs the gateway's machine, the header that names the node, and no secret API key"
             report.notes.append(f"no client of {', '.join(missing)} was found: {reason}")
-        return clients or {"this machine's node": gateway}
+        return clients or {"any node": gateway}
