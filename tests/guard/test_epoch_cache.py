@@ -59,6 +59,16 @@ def test_the_cache_is_bypassed_once_the_epoch_is_due_and_starts_empty_in_the_nex
     assert ask(cache, method).word == "first"
 
 
+@pytest.mark.parametrize(("height", "word"), [(100, "first"), (200, "hit")])
+def test_a_result_from_the_start_of_an_epoch_is_soon_fetched_again(height: int, word: str) -> None:
+    """An indexer keeps the previous epoch's system packages for ten seconds."""
+    cache = new_cache()
+    grow(cache, height)
+    respond(cache, ask(cache, PRICE))
+    cache.now += 15_000
+    assert ask(cache, PRICE).word == word
+
+
 def test_an_epoch_that_ends_early_takes_its_entries_and_its_late_responses_along() -> None:
     cache = new_cache()
     respond(cache, ask(cache, PRICE))

@@ -54,6 +54,9 @@ const max_epoch_wait_ms = 1000;
 /// An entry that is cached per chain epoch is refreshed in the last `1 / refresh_divisor` of its TTL. One request
 /// fetches the new result, while the old entry still serves all others.
 const refresh_divisor = 5;
+/// A result from the first so many ms of an epoch is cached for no longer than that. An IOTA indexer may return the
+/// previous epoch's system packages for ten seconds.
+const epoch_settling_ms = 15_000;
 
 /// The size limit in bytes for a cache lookup's output, which must fit into an HAProxy buffer.
 pub fn outputLimit(policy: *const policies.Policy) usize {
@@ -674,7 +677,9 @@ pub const Cache = struct {
         // The TTL limits how old the data may be, not just how long it is cached. So the TTL starts when the request
         // arrived, and is shortened by the time that the node lags behind the pool's head.
         const lag_ms = std.math.lossyCast(i64, miss.head -| height) *| pool.state.block_ms;
-        const ttl_ms = call.method.cache * 1000;
+        const age_ms = std.math.lossyCast(i64, height - pool.epoch.first_height) *| pool.state.block_ms;
+        const is_early = pool.state.block_ms > 0 and age_ms < epoch_settling_ms;
+        const ttl_ms = if (is_early) @min(call.method.cache * 1000, epoch_settling_ms) else call.method.cache * 1000;
         const expires = @as(i64, @bitCast(miss.at)) +| ttl_ms -| lag_ms;
         validity.ends_with_epoch = true;
         validity.stale_until = @min(expires, pool.epoch.until);
