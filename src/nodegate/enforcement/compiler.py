@@ -133,6 +133,7 @@ def _history_lane(policy: Policy, others: Mapping[str, LaneConfig]) -> LaneConfi
         partial=(),
         paged=(),
         dated=(),
+        requested=(),
         state_indexed=(),
         oldest_first=(),
         methods=(),
@@ -166,6 +167,12 @@ def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
         historic=tuple(name for name, method in methods.items() if method.history or method.state_index),
         state_indexed=tuple(name for name, method in methods.items() if method.state_index),
         dated=tuple((name, methods[name].height or "") for name, each in partial.items() if each.dated),
+        requested=tuple(
+            (name, path.rpartition(".")[2], field)
+            for name, each in partial.items()
+            for path, field in each.fields.items()
+            if methods[name].held_if and path not in (methods[name].held_if or ())
+        ),
         partial=tuple(partial),
         paged=tuple(name for name, each in partial.items() if each.cursor),
         oldest_first=tuple(

@@ -123,6 +123,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "block_call": _block_call(policy.chain.block_request),
         "logs_method": policy.chain.logs_method,
         "pruned_results": [_hex(text) for text in policy.chain.pruned_results] or None,
+        "await_writes": policy.chain.await_writes,
         "encoded_slashes": any(method.encoded_slash for method in policy.methods.values()),
         "answers": policy.cache.max_answers,
         "answer_bytes": policy.cache.max_bytes,
@@ -341,6 +342,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         or method.history
         or method.state_index
         or method.blobs
+        or (policy.chain.await_writes and method.lookup_ids)
     ):
         # The relay, not the guard, applies these rules to the method's results.
         part["result_rules"] = msgspec.json.encode(result_rules(policy, method)).hex()
@@ -381,9 +383,11 @@ def result_rules(policy: Policy, method: Method) -> ResultRules:
         since=tuple(map(argument, method.since)),
         transaction_lookup=method.transaction_lookup or "",
         transaction_height=policy.method(method.transaction_lookup or "").height or "",
+        awaited_ids=argument(method.lookup_ids[0]) if policy.chain.await_writes and method.lookup_ids else (),
         is_nonce=method.nonce,
         is_partial=method.partial is not None or fill is not None,
-        options=tuple(map(argument, gaps.options)),
+        options=tuple(map(argument, gaps.options or gaps.fields)),
+        fields=tuple((argument(path), field) for path, field in gaps.fields.items()),
         new_texts=method.not_found,
         old_texts=gaps.texts,
         index_texts=gaps.index_texts,

@@ -1,5 +1,5 @@
 """A pool of ordinary IOTA Rebased nodes serves like its best node: whether they are pruned, restored from a snapshot,
-without indexes, behind, dying, or behind the official proxy."""
+without indexes, behind or dying."""
 
 from __future__ import annotations
 
@@ -234,7 +234,7 @@ async def test_a_transaction_is_resent_and_its_response_has_all_fields(failure: 
         assert response == ([expected] if failure == "batch" else expected)
 
 
-async def test_the_official_set_up_works_with_its_proxy_an_indexer_and_a_monitor() -> None:
+async def test_a_pool_of_full_nodes_and_an_indexer_serves_the_methods_of_both_and_a_monitor() -> None:
     async with quick_lab() as lab:
         *full, indexer = nodes = await lab.start(5, "rebased")
         either = {"filter": {"FromOrToAddress": {"addr": RECIPIENT}}}
@@ -243,9 +243,6 @@ async def test_the_official_set_up_works_with_its_proxy_an_indexer_and_a_monitor
             indexer,
             lambda call: page if call["method"] == "iotax_getEpochs" or either in call["params"] else None,
         )
-        away = rpc_error_response(1, -32009, "The node is not available")
-        for node in full[:2]:
-            intercept(node, lambda call: away if call["method"] == "iotax_getBalance" else None)
         async with Gateway(nodes, trusted=True) as gateway:
             await gateway.until_serving(*ids(nodes))
             await gateway.until_history(indexer.id, lane="heavy.indexer")

@@ -160,7 +160,9 @@ async def test_a_volunteer_gets_no_payment_by_being_ahead() -> None:
 
 
 FAILURES = {
-    "proxy": Reply(document=rpc_error_response(1, -32009, "The node is not available")),
+    "internal": Reply(
+        document=rpc_error_response(1, -32603, "Internal error occurred while executing transaction.")
+    ),
     "timeout": Reply(
         document=rpc_error_response(1, -32050, "Transaction timed out before reaching finality")
     ),

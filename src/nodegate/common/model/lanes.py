@@ -92,6 +92,8 @@ class LaneConfig:
     dated: tuple[tuple[str, str], ...] = ()
     """Pairs of a method from `partial` and the name of a field in its result. A result without that field may be
     incomplete, because the node has pruned the data."""
+    requested: tuple[tuple[str, str, str], ...] = ()
+    """Triples of a method, an option, and the field that the option requests, for calls that bypass the relay."""
     state_indexed: tuple[str, ...] = ()
     """The methods, among those in `historic`, that read the node's indexes of current state, such as the list of an
     owner's coins."""

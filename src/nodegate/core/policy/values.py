@@ -242,13 +242,16 @@ def _parse_price(value: Any) -> Any:
 
 
 class Partial(Section):
-    """How to recognise a result from which a node has silently omitted parts, such as pruned events. The relay searches
-    the whole response for the strings given here and in the method's `not_found`, and retries on [nodes with more
-    history](concepts/missing-data.md). Strings are written as in `not_found`. JSON-RPC over HTTP only."""
+    """How to recognise a result from which a node has silently omitted parts, such as pruned events. The relay checks
+    the whole response for the fields and strings given here and in the method's `not_found`, and retries on [nodes with
+    more history](concepts/missing-data.md). Strings are written as in `not_found`. JSON-RPC over HTTP only."""
 
+    fields: Mapping[ArgPath, FieldName] = Field(default_factory=dict)
+    """By argument, the field that it requests for each item of the result, such as `{ "1.showEvents" = "events" }`. If
+    the argument is given and not `false`, an item without that field is incomplete, unless it has an `error`."""
     options: tuple[ArgPath, ...] = ()
     """Boolean arguments with which a client requests parts of the result that a node may have pruned. The relay looks
-    for missing parts only if one of them is `true`, or if this list is empty."""
+    for the strings only if one of them is `true`. The default is the arguments in `fields`, or else any call."""
     texts: tuple[Text, ...] = ()
     """Strings in a result which show that the node has pruned a part of it."""
     index_texts: tuple[Text, ...] = ()
@@ -273,7 +276,7 @@ class Partial(Section):
     without that field is then taken as a sign that the node may have pruned the item's data."""
     ids: ArgPath | None = None
     """Argument that lists the ids of the requested items. An id counts as not found if no item of the result has it as
-    the value of a top-level field."""
+    the value of a top-level field. With `dated`, that item must also have its block or a requested field."""
 
 
 class Fill(Section):
@@ -466,7 +469,8 @@ class Method(Section):
     transaction was submitted is then tried too."""
     not_found: tuple[Text, ...] = ()
     """Strings in a response that mean "not found", such as `'"notExists"'`. If the method sets `lookup`, such a
-    response is retried on a node that is ahead. One `*` may stand for the rest of a JSON string."""
+    response is retried on a node that is ahead. One `*` may stand for the rest of a JSON string. In a text of several
+    words, [case and punctuation](reference/node-errors.md#texts-in-results) do not count."""
     compare_heads: bool = False
     """If a node responds "not found", ask the pool's nodes for their latest blocks, and retry the call on the node that
     is furthest ahead. Set it if clients can learn of a new block or transaction without the gateway seeing its height,
@@ -555,7 +559,11 @@ class Method(Section):
             return tuple(f"{self.fill.options}.{option}" for option in self.fill.fields)
         if self.partial is None:
             return None
-        return () if self.partial.cursor else self.partial.options
+        return (
+            ()
+            if self.partial.cursor or self.partial.ids
+            else self.partial.options or tuple(self.partial.fields)
+        )
 
     @property
     def is_lookup(self) -> bool:
@@ -769,7 +777,7 @@ class TypeEntries(Section):
     """Field of an object that holds its type."""
     option: FieldName
     """The request option that makes a node return each object's type, such as `showType`. It must be a field of the
-    same argument as the options that `partial.options` lists."""
+    same argument as the options that `partial.options` or `partial.fields` lists."""
     never: tuple[Text, ...] = ()
     """Prefixes of the object types that never have metadata in the index."""
 
@@ -792,7 +800,10 @@ class ChainRules(Section):
     pruned_results: tuple[Text, ...] = Field((), max_length=8)
     """Strings near the start of a result which mean that the node has pruned the data, for nodes that report this
     without a JSON-RPC error. For REST, they apply to responses with status 500. The call is then retried on a node with
-    more history, as after an error of the class `pruned`."""
+    more history, as after an error of the class `pruned`. They are written like a method's `not_found`."""
+    await_writes: bool = False
+    """Set it if a node knows a transaction only a moment after it has returned the transaction's result. For five
+    seconds after such a write, a `lookup` of an id from its result waits up to three seconds until a node finds it."""
     id_methods: tuple[MethodName, ...] = ()
     """Methods whose result is the numeric chain id. The head cache does not store a result with another chain's id."""
     subject_fields: Mapping[MethodName, FieldName] = Field(default_factory=dict)

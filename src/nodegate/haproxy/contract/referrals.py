@@ -191,6 +191,8 @@ class Referral(RecordText, frozen=True, kw_only=True):
     is_just_sent: bool = False
     """True if all transactions that the request looks up were recently submitted through this gateway, so that no node
     can have pruned them. Set only if some nodes have more history than others."""
+    awaited: str = ""
+    """A digit for each item that the request looks up: 1 if it was submitted through this gateway a moment ago."""
     referred: bool = False
 
     # The request's attempts and routing state so far.

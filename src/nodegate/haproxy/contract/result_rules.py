@@ -37,10 +37,14 @@ class ResultRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     since: tuple[Argument, ...] = ()
     transaction_lookup: str = ""
     transaction_height: str = ""
+    awaited_ids: Argument = ()
+    """The first argument with ids to look up, if the call waits for items that were just sent."""
     is_nonce: bool = False
     is_partial: bool = False
     """True if a successful result may lack parts, so that the relay must search it for gaps."""
     options: tuple[Argument, ...] = ()
+    fields: tuple[tuple[Argument, str], ...] = ()
+    """Pairs of an argument and the field that it requests for each item of the result."""
     new_texts: tuple[str, ...] = ()
     """Strings in a result which indicate that the node may be behind."""
     old_texts: tuple[str, ...] = ()

@@ -27,6 +27,7 @@ from nodegate.relay.routing import (
     nonces,
     preference,
     selection,
+    sent,
     steps,
 )
 from nodegate.relay.routing.context import HURRIED_WAIT, MAX_WAIT, OwnNode, RoutingContext, Unavailable
@@ -101,12 +102,14 @@ async def _after_lookup(ctx: RoutingContext) -> Instruction | None:
     """Handle a response that has not found the requested item, by trying several ways to search other nodes in turn.
     Return None to accept the response."""
     referral = ctx.referral
+    is_first_miss = not ctx.discarded_as(RetryReason.BEHIND)
+    if is_first_miss and (instruction := await sent.retry_when_known(ctx)):
+        return instruction
     # Accept a partial result, such as 8 of 10 transactions, if the relay's retry loop will fetch the rest and merge it.
     # An ordinary retry would discard the transactions already found. Transactions that were just submitted are an
     # exception: they are looked up at the node that received them, which the guard knows.
     if referral.may_be_old and history.is_left_to_executor(ctx) and not is_error(ctx.text):
         return None
-    is_first_miss = not ctx.discarded_as(RetryReason.BEHIND)
     # Check whether the responding node lacks the newest block that the client has seen. If so, its "not found" is
     # treated as stale, so that the retry waits for a node with that block. An ordinary retry after a "not found" does
     # not wait, and could return another stale result unnoticed.

@@ -28,7 +28,7 @@ from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items
 from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
-from nodegate.relay.routing import faults, floors, heads, iri_transactions, lookups, steps
+from nodegate.relay.routing import faults, floors, heads, iri_transactions, lookups, sent, steps
 from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext, Unavailable
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
@@ -199,7 +199,11 @@ async def select_next(ctx: RoutingContext) -> bool:
     Raises Unavailable."""
     asked = ctx.discarded_as(*_LACKING)
     is_first_miss = len(asked) == 1 and ctx.attempts[-1].reason is RetryReason.BEHIND
-    if ctx.rules.compare_heads and is_first_miss and (server := await heads.highest(ctx, asked[0])):
+    # HAProxy does not see a miss late in a long list, so the call may not have waited for a just sent item yet.
+    server = await sent.await_known(ctx, asked[0]) if is_first_miss else ""
+    if ctx.rules.compare_heads and is_first_miss and not (server and ctx.waited_ms):
+        server = await heads.highest(ctx, asked[0]) or server
+    if server:
         ctx.next_server = server
         await floors.renew_ticket(ctx, server)
         return True
@@ -321,8 +325,11 @@ def _member_discarded_as(ctx: RoutingContext, *reasons: RetryReason) -> str:
 
 def _is_just_sent(ctx: RoutingContext) -> bool:
     """True if the call asks only for transactions recently sent through this gateway, which no node has pruned. It is
-    False for paginated calls and reads of current objects, whose results can include old data even then."""
-    return ctx.referral.is_just_sent and not ctx.rules.cursor and not ctx.query.reaches_head
+    False for reads of current objects and for pages of other transactions, which can include old data even then."""
+    query = ctx.query
+    if ctx.rules.cursor:  # `since` names the page's only transaction, or else a height
+        return ctx.referral.is_just_sent and bool(query.since) and not query.since.isdecimal()
+    return ctx.referral.is_just_sent and not query.reaches_head
 
 
 async def nodes_keeping_more(

@@ -7,13 +7,13 @@ makes the pool's backend retry on another node: 425, which no node returns itsel
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 
 from nodegate.common.model.node_errors import CodedError
 from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, SECRETS, TERMS, VOLUNTEER
 from nodegate.common.model.usage import OWN_CALLS
+from nodegate.common.phrases import phrase_regex
 from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL
 from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -322,7 +322,7 @@ def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Ite
     yield too_many
     for entry in coded:
         if entry.is_throttling:
-            patterns = ['"' + '[^"]*'.join(map(re.escape, each.split("*"))) + '"' for each in entry.messages]
+            patterns = [phrase_regex(f'"{each}"') for each in entry.messages]
             has_message = has_field("message", patterns) if patterns else ()
             yield (*no_table, *cond("status", 200), *has_code(entry.codes), *has_message)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
+from nodegate.common.phrases import phrase_regex
 from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
@@ -89,7 +90,10 @@ def lane_lines(
         # status to trigger a retry.
         rules = [fault, *rules]
     if (responses := gateway.traffic_of(pool).responses) and responses.unready:
-        is_unready = (*cond("status", 400), *cond("res.body", "-m", "sub", *responses.unready))
+        is_unready = (
+            *cond("status", 400),
+            *cond("res.body", "-i", "-m", "reg", *map(phrase_regex, responses.unready)),
+        )
         rules.insert(0, referrals.review("unready", *is_unready))
     # The rules in `slow` set their own `inspect-delay`, and HAProxy warns about a second one.
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]

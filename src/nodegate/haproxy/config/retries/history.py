@@ -136,11 +136,21 @@ def review_rules(pool: str, config: LaneConfig, referrals: Referrals) -> Iterato
     is_unread = (*is_ok, *unless_found(Var.HAS_EXECUTOR)) if config.partial else is_ok
     signs = [
         cond("status", 404),
-        (*cond("method", "POST"), *is_ok, *cond("res.body", "-m", "reg", f'{NOT_FOUND}|"error"')),
+        (*cond("method", "POST"), *is_ok, *cond("res.body", "-m", "reg", f'{NOT_FOUND}|"errors?"')),
         (*if_found(Var.MAY_HIDE_GAP), *is_unread),
         *(
             (*_if_method(method), *is_unread, "!", *cond("res.body", "-m", "sub", f'"{field}"'))
             for method, field in config.dated
+        ),
+        *(
+            (
+                *_if_method(method),
+                *is_unread,
+                "!",
+                *cond("res.body", "-m", "sub", f'"{field}"'),
+                *_if_set(option),
+            )
+            for method, option, field in config.requested
         ),
     ]
     causes = [("!", *if_node_has(pool, HAS_HISTORY), *sign) for sign in signs]
@@ -171,6 +181,10 @@ def counting_conditions(pool: str) -> tuple[Words, ...]:
 
 def _method_acl(name: str, methods: Sequence[str]) -> Iterator[Words]:
     return acl_lines(name, from_guard(Part.METHOD), "str", methods)
+
+
+def _if_set(option: str) -> Words:
+    return cond(f"var({Var.RESEND})", "-m", "reg", f'"{option}"[[:space:]]*:[[:space:]]*true')
 
 
 def _if_method(method: str) -> Words:

@@ -82,7 +82,8 @@ do
     local ticket = txn:get_var(Var.FLOOR)
     if ticket and not match(ticket, "^old") then referral.ticket = ticket end
     if referral.server then referral.body = txn:get_var(Var.RESEND) end
-    referral.is_just_sent = txn:get_var(Var.HISTORIC) and referral.lookups and guard.is_just_sent(referral.lookups)
+    if referral.lookups then referral.is_just_sent, referral.awaited = guard.is_just_sent(referral.lookups) end
+    referral.is_just_sent = txn:get_var(Var.HISTORIC) and referral.is_just_sent
     referral.named = named_in(referral)
     referral.form = guard.form(pool)
     referral.heights = guard.get_heights(pool)
@@ -181,10 +182,10 @@ do
     if not (needs_body or is_repeat or txn:get_var(Var.REQUIRED) or match(txn:get_var(Var.FLOOR) or "", "^ask")) then return end
     if is_repeat then attempts.log(txn) end
     local referral = { cause = "undecided", logs_method = logs_method }
-    -- Send the relay the body of a retried request if the pool has third parties or the data may be pruned. The relay
-    -- reads the calls in it to decide whether a third party may serve them, or whether to wait for a lagging archive
-    -- node.
-    local depends_on_calls = is_repeat and (has_third_parties(txn) or txn:get_var(Var.HISTORIC)) and not txn:get_var(Var.UNBUFFERED)
+    -- Send the relay the body of a retried request if the pool has third parties, the data may be pruned, or it is a
+    -- lookup. The relay reads the calls in it to decide whether a third party may serve them, or whether to wait for a
+    -- lagging node.
+    local depends_on_calls = is_repeat and (has_third_parties(txn) or txn:get_var(Var.HISTORIC) or txn:get_var(Var.LOOKUPS)) and not txn:get_var(Var.UNBUFFERED)
     if needs_body or depends_on_calls then referral.body = txn.f:req_body() end
     local instruction = referrals.refer(txn, lane, referral) or select_without_relay(txn, logs_method)
     referrals.take_variables(txn, instruction)

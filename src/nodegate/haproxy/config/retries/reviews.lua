@@ -69,8 +69,8 @@ do
       -- Lua polls for the rest of the body only if the guard's native HAProxy converters are unavailable: they would
       -- have waited for it already.
       local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn)
-      local ids, is_usable, grades, lacks_old, needs_heads = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
-      if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, may_be_old = lacks_old, needs_heads = needs_heads } end
+      local ids, is_usable, grades, lacks_old, needs_heads, lacks_sent = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
+      if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, may_be_old = lacks_old, needs_heads = needs_heads, lacks_sent = lacks_sent } end
       core.msleep(BODY_POLL_MS)
     end
   end
@@ -85,7 +85,7 @@ do
     -- Do not search other nodes if the relay has pinned the request, because it wants this very node's response.
     if txn:get_var(Var.PINNED) then return end
     found.lacks_old_item = found.may_be_old and txn:get_var(Var.HISTORY_LANE) ~= nil
-    if found.alternatives ~= "" or found.lacks_old_item or found.needs_heads then return found end
+    if found.alternatives ~= "" or found.lacks_old_item or found.needs_heads or found.lacks_sent then return found end
     if may_be_unindexed(txn, found) then return found end
   end
 

@@ -5,6 +5,7 @@ const classify = @import("classify.zig");
 const compare = @import("../validation/compare.zig");
 const json = @import("../validation/json.zig");
 const lookups = @import("lookups.zig");
+const phrases = @import("phrases.zig");
 const policies = @import("../validation/policy.zig");
 const Document = @import("../cache/keys.zig").Document;
 const min_hash_bytes = @import("../validation/blocks.zig").min_hash_bytes;
@@ -19,8 +20,8 @@ pub fn mayLack(policy: *const Policy, text: []const u8) bool {
     for ([_][]const u8{ "null", zero_hash }) |unconfirmed| {
         if (classify.nextValue(text, "\"blockHash\"", 'H', unconfirmed) != null) return true;
     }
-    for (policy.pruned_results orelse &.{}) |phrase| if (classify.contains(text, phrase)) return true;
-    for (policy.methods) |*method| if (method.batch and lookups.saysNotFound(method, text)) return true;
+    if (phrases.containsAny(text, policy.pruned_results)) return true;
+    for (policy.methods) |*method| if (method.batch and phrases.containsAny(text, method.not_found)) return true;
     return false;
 }
 

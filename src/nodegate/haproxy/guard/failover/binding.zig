@@ -14,6 +14,7 @@ const guard = @import("../guard.zig");
 const haproxy = @import("../internals/converters.zig");
 const json = @import("../validation/json.zig");
 const lookups = @import("lookups.zig");
+const phrases = @import("phrases.zig");
 const pools = @import("../pools.zig");
 const transactions = @import("transactions.zig");
 const Document = @import("../cache/keys.zig").Document;
@@ -108,10 +109,8 @@ const Response = struct {
     }
 
     fn saysPruned(self: *const Response, body: []const u8) bool {
-        const texts = (self.policy orelse return false).pruned_results orelse return false;
         const inspected = body[0..@min(body.len, contract.inspected_bytes)];
-        for (texts) |text| if (classify.contains(inspected, text)) return true;
-        return false;
+        return phrases.containsAny(inspected, (self.policy orelse return false).pruned_results);
     }
 
     /// True if a null result of this call means that the node lacks data which it should have. The policy declares this

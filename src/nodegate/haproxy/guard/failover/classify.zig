@@ -383,11 +383,3 @@ pub fn endOfObject(text: []const u8) ?usize {
     }
     return null;
 }
-
-pub fn contains(text: []const u8, phrase: []const u8) bool {
-    var at: usize = 0;
-    while (find(text, at, phrase[0])) |start| : (at = start + 1) {
-        if (startsWith(u8, text[start..], phrase)) return true;
-    }
-    return false;
-}

@@ -2,6 +2,7 @@
 
 const std = @import("std");
 const find = @import("../validation/headers.zig").find;
+const phrases = @import("phrases.zig");
 const verify = @import("../assertions.zig").verify;
 
 /// The category of a node's error, as `nodegate.common.model.node_errors.ErrorClass` describes.
@@ -94,15 +95,19 @@ fn hasCode(entry: *const Entry, code: ?i64) bool {
 
 /// True if the glob `pattern` matches all of `text`. The numbers that match placeholders such as `{limit}` are stored
 /// in `numbers`. Each part between two stars takes its leftmost match, so there is no backtracking across a star.
+/// Punctuation around the text is ignored.
 fn matches(pattern: []const u8, text: Text, numbers: *Numbers) bool {
     var parts = std.mem.splitScalar(u8, pattern, '*');
-    var at = matchPart(parts.first(), text.bytes, 0, numbers) orelse return false;
+    const first = parts.first();
+    const start = if (first.len > 0) phrases.endOfGap(text.bytes, 0, .message) else 0;
+    var at = matchPart(first, text.bytes, start, numbers) orelse
+        matchPart(first, text.bytes, 0, numbers) orelse return false;
     while (parts.next()) |part| {
         const is_last = parts.peek() == null;
         if (part.len == 0 and is_last) return true;
         at = findPart(part, text.bytes, at, is_last, numbers) orelse return false;
     }
-    return text.is_whole and at == text.bytes.len;
+    return text.is_whole and phrases.endOfGap(text.bytes, at, .message) == text.bytes.len;
 }
 
 /// Search `text` for `part`, a piece of a glob pattern without stars, starting at index `from`, and return the index
@@ -110,11 +115,12 @@ fn matches(pattern: []const u8, text: Text, numbers: *Numbers) bool {
 fn findPart(part: []const u8, text: []const u8, from: usize, at_end: bool, numbers: *Numbers) ?usize {
     if (part.len == 0) return from;
     var start = from;
-    while (start < text.len) : (start += 1) {
-        if (part[0] != '{') start = find(text, start, part[0]) orelse return null;
-        const end = matchPart(part, text, start, numbers) orelse continue;
-        verify(end > start);
-        if (!at_end or end == text.len) return end;
+    while (start <= text.len) : (start += 1) {
+        if (phrases.isWordAt(part, 0)) start = find(text, start, part[0]) orelse return null;
+        const found = matchPart(part, text, start, numbers);
+        if (found) |end| if (!at_end or phrases.endOfGap(text, end, .message) == text.len) return end;
+        // Try a long run of punctuation only once, because a client can make a node quote one.
+        if (find(part, 0, '"') == null) start = @max(start, phrases.endOfGap(text, start, .message) -| 1);
     }
     return null;
 }
@@ -138,9 +144,10 @@ fn matchPart(part: []const u8, text: []const u8, start: usize, numbers: *Numbers
             at = number.end;
             rest = rest[@tagName(placeholder).len + "{}".len ..];
         } else {
-            if (at == text.len or text[at] != rest[0]) return null;
-            at += 1;
-            rest = rest[1..];
+            var length = find(rest, 1, '{') orelse rest.len;
+            while (length < rest.len and placeholderAt(rest[length..]) == null) length += 1;
+            at = phrases.match(rest[0..length], text, at, .message) orelse return null;
+            rest = rest[length..];
         }
     }
     return at;

@@ -78,6 +78,8 @@ const ResponseReader = struct {
     /// The response lacks a requested item, and the policy says to ask the nodes for their heads before choosing one
     /// for a retry. A node may have the item in a new block that the guard has not heard of.
     needs_heads: bool = false,
+    /// The response lacks a requested item that was submitted a moment ago, and the policy says to wait for it.
+    lacks_sent_item: bool = false,
     /// An optional output with one entry per requested item: whether it is missing, pending, possibly preconfirmed or
     /// complete.
     grades: ?[]sightings.Grade = null,
@@ -114,6 +116,9 @@ const ResponseReader = struct {
         const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
         if (!may_be_behind or reads_pending) return &.{};
         self.needs_heads = self.comparesHeads() and !is_paid and response.pool.nodes().len > 1;
+        self.lacks_sent_item = self.context.policy.await_writes and for (request.all(), own_results) |item, result| {
+            if (result == .not_found and sightings.isAwaited(state, item, response.now)) break true;
+        } else false;
         self.has_usable_results = response.hasUsableResults();
         return response.alternatives(&server_ids);
     }
@@ -219,7 +224,7 @@ fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(
     const ids = reader.alternatives() orelse return 0;
     // Setting the sample also ends HAProxy's wait for more of the body.
     haproxy.setString(sample, "retry");
-    return @intFromBool(ids.len > 0 or reader.needs_heads);
+    return @intFromBool(ids.len > 0 or reader.needs_heads or reader.lacks_sent_item);
 }
 
 fn isDiverted(sample: *Sample) bool {
@@ -247,7 +252,8 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
 /// - whether the client could use this response, as with a pending transaction;
 /// - a digit per item, from 0 for a missing result to 3 for a complete one;
 /// - whether a missing item may be old, because nobody has submitted it through this gateway lately;
-/// - whether the nodes must be asked for their heads before a retry.
+/// - whether the nodes must be asked for their heads before a retry;
+/// - whether a missing item was submitted a moment ago, so that the call should wait for it.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
     context.is_diverted = api.toBoolean(lua, 8);
@@ -269,18 +275,24 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     pushed += api.pushString(lua, std.mem.sliceAsBytes(grades[0..request.count]));
     pushed += api.pushBoolean(lua, reader.lacks_old_item);
     pushed += api.pushBoolean(lua, reader.needs_heads);
-    return pushed;
+    return pushed + api.pushBoolean(lua, reader.lacks_sent_item);
 }
 
 /// is_just_sent(LOOKUPS): true if every item that a request looks up, such as a transaction, was recently submitted
-/// through this gateway.
+/// through this gateway. The second result has a digit per item, which is 1 if it was submitted a moment ago.
 fn luaIsJustSent(lua: *Lua) callconv(.c) c_int {
-    return api.pushBoolean(lua, request.restore(toString(lua, 1)) and isJustSent());
+    if (!request.restore(toString(lua, 1))) return 0;
+    var awaited: [lookups.max_items]u8 = @splat('0');
+    const is_just_sent = isJustSent(&awaited);
+    return api.pushBoolean(lua, is_just_sent) + api.pushString(lua, awaited[0..request.count]);
 }
 
-fn isJustSent() bool {
+fn isJustSent(awaited: []u8) bool {
     defer shared.unlock();
-    return sightings.isJustSent(shared.lock() orelse return false, &request, clock.monotonic());
+    const state = shared.lock() orelse return false;
+    const now = clock.monotonic();
+    for (request.all(), 0..) |item, index| awaited[index] += @intFromBool(sightings.isAwaited(state, item, now));
+    return sightings.isJustSent(state, &request, now);
 }
 
 pub const functions = .{

@@ -6,6 +6,7 @@ const blocks = @import("../validation/blocks.zig");
 const classify = @import("classify.zig");
 const decisions = @import("../decision.zig");
 const json = @import("../validation/json.zig");
+const phrases = @import("phrases.zig");
 const policies = @import("../validation/policy.zig");
 const shown_block = @import("../chain/shown_block.zig");
 const Block = @import("../chain/block_history.zig").Block;
@@ -366,25 +367,8 @@ pub fn resultOfCall(
     if (status != ok_status and !is_rpc) return if (status == not_found_status) .not_found else .unknown;
     // JSON-RPC 1.0 nodes send errors with HTTP error statuses, so such a response may still say "not found".
     if (status != ok_status and classify.readSingle(body).failure == null) return .unknown;
-    if (saysNotFound(called orelse return .unknown, body)) return .not_found;
+    if (phrases.containsAny(body, (called orelse return .unknown).not_found)) return .not_found;
     return if (is_rpc) resultOfRpc(policy, status, body) else .found;
-}
-
-pub fn saysNotFound(method: *const policies.Method, body: []const u8) bool {
-    for (method.not_found orelse &.{}) |phrase| if (hasPhrase(body, phrase)) return true;
-    return false;
-}
-
-/// True if `body` contains `phrase`, in which a `*` stands for the text up to the next quote.
-fn hasPhrase(body: []const u8, phrase: []const u8) bool {
-    const before, const after = std.mem.cutScalar(u8, phrase, '*') orelse return classify.contains(body, phrase);
-    var at: usize = 0;
-    while (std.mem.findPos(u8, body, at, before)) |start| {
-        const quote = find(body, start + before.len, '"') orelse return false;
-        if (std.mem.startsWith(u8, body[quote..], after)) return true;
-        at = quote + 1;
-    }
-    return false;
 }
 
 fn resultOfRpc(policy: *const policies.Policy, status: i64, response: []const u8) Result {

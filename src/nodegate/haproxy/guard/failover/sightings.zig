@@ -15,6 +15,8 @@ const few_nodes = @import("../chain/node_table.zig").few_nodes;
 /// Milliseconds for which the guard remembers which node has returned or received an item, such as a transaction. After
 /// this long, the item has reached the other nodes, or the daemon's probes have revealed that they lag.
 const ttl_ms = 60_000;
+/// Milliseconds after a write for which a lookup of its transaction may wait, if the policy has `await_writes`.
+const await_ms = 5_000;
 /// The longest gap, in ms, between two nodes' probes that the guard allows for when it compares their heights. For
 /// example, with one block per second, a node that was probed three seconds later and is three blocks higher does not
 /// count as ahead.
@@ -54,6 +56,12 @@ pub fn isJustSent(state: *shared.State, request: *const lookups.Request, now: i6
         if (sighting.written_to == 0 or now - sighting.written_at >= ttl_ms) return false;
     }
     return request.count > 0;
+}
+
+/// True if `item` was submitted through this gateway a moment ago. The caller holds the lock on `state`.
+pub fn isAwaited(state: *shared.State, item: lookups.Item, now: i64) bool {
+    const sighting = state.sightings.get(item.key) orelse return false;
+    return sighting.written_to != 0 and now - sighting.written_at < await_ms;
 }
 
 /// A node's results for the items that a request looks up. It decides on which nodes to retry for missing items, such

@@ -319,6 +319,8 @@ pub const Policy = struct {
     /// Strings by which a node says that it has pruned the requested data without returning a JSON-RPC error, such as
     /// "failed to load state at height".
     pruned_results: ?[]const []const u8,
+    /// True if a node may not know a transaction yet when it has returned its result.
+    await_writes: bool,
     /// True if any method allows `%2F` in its path.
     encoded_slashes: bool,
     /// True if calls give block heights as JSON numbers or decimal strings, and hashes in any encoding. False for EVM's
@@ -387,6 +389,7 @@ const Reader = struct {
         .keyless_pools = null,
         .epoch = .none,
         .omits_unknown = false,
+        .await_writes = false,
     };
 
     /// Read a field as type `T`. JSON `null` is valid only for optional types.

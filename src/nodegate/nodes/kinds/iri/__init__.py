@@ -28,6 +28,7 @@ from nodegate.common.model import (
     Seconds,
     Traffic,
 )
+from nodegate.common.phrases import phrase_pattern
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import fields
 from nodegate.nodes.kinds.adapter import (
@@ -191,7 +192,7 @@ def _is_open(response: Answer) -> bool | None:
         return False
     if response.status in INCONCLUSIVE_STATUSES or 300 <= response.status < 400:
         return None
-    return not (response.status in {400, 404} and b"is unknown" in response.body)
+    return not (response.status in {400, 404} and phrase_pattern("is unknown").search(response.body))
 
 
 def _features(info: Mapping[str, Any], limits: Mapping[str, bool | None]) -> tuple[str, ...] | None:

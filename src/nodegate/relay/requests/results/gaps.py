@@ -1,15 +1,14 @@
 """Finds out whether a pruned or lagging node's response lacks data, so that another node should be asked. Pure.
 
-Most missing data shows in the response, as an error or as a string that the method's policy names. But a list that is
-cut off where the node's history begins looks complete. Such a result is *in doubt*, unless the node is known to keep
-the old data."""
+Most missing data shows in the response: as an error, a requested field that is absent, or a string that the method's
+policy names. But a list that is cut off where the node's history begins looks complete. Such a result is *in doubt*,
+unless the node is known to keep the old data."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
 from enum import IntEnum, auto
-from functools import lru_cache
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
@@ -26,9 +25,10 @@ from nodegate.common.model.holdings import (
     availability,
 )
 from nodegate.common.model.node_errors import Classification, ErrorClass
+from nodegate.common.phrases import phrase_pattern
 from nodegate.haproxy.contract.referrals import NOT_FOUND
 from nodegate.haproxy.contract.result_rules import Argument, ResultRules
-from nodegate.relay.requests.results.items import result_items
+from nodegate.relay.requests.results.items import Item, result_items
 
 NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
 
@@ -38,7 +38,6 @@ pool's head, it counts as cut short by pruning."""
 
 _HEIGHT = re.compile(r"[0-9]{1,19}")
 _NOT_FOUND = re.compile(NOT_FOUND.encode())
-_SPELLINGS = {"*": rb'[^"]*', ":": rb":\s*", ",": rb",\s*"}
 _LACKS_DATA = frozenset({ErrorClass.NOT_FOUND, ErrorClass.MISSING, ErrorClass.PRUNED})
 
 
@@ -121,7 +120,8 @@ class Query(NamedTuple):
         - `found`: the guard's classification of the response, such as success or "not found".
         - `is_whole`: False if `text` is only the beginning of the response."""
         is_result = status < HTTPStatus.BAD_REQUEST and found.outcome is CallOutcome.OK
-        is_empty = is_result and not self.rules.is_partial and _NOT_FOUND.search(text) is not None
+        may_be_empty = is_result and not self.rules.is_partial
+        is_empty = may_be_empty and (_NOT_FOUND.search(text) or _matches(self.rules.new_texts, text))
         if is_empty or status == HTTPStatus.NOT_FOUND or found.error_class in _LACKS_DATA:
             gaps = Gaps(ResponseKind.NOT_FOUND, need=Need() if self._is_recent else self.need)
         elif not is_result:
@@ -251,17 +251,25 @@ class Query(NamedTuple):
     def _gaps_of_result(self, text: bytes, *, is_whole: bool) -> Gaps:
         rules = self.rules
         has_parts = not rules.options or any(argument(self.params, path) is True for path in rules.options)
-        omitted = self._omitted_ids(text) if is_whole else ()
+        requested = {
+            field for path, field in rules.fields if argument(self.params, path) not in (None, False)
+        }
+        items = result_items(text) if is_whole and (requested or rules.is_dated or rules.ids) else []
+        if rules.ids and rules.is_dated:  # an unknown item may be listed with its id and some error
+            items = [item for item in items if rules.height_field in item or not requested.isdisjoint(item)]
+        omitted = self._omitted_ids(items) if is_whole else ()
+        reported = self._as_ids(_matches(rules.new_texts, text))
         gaps = Gaps(
-            unfound=self._as_ids(_matches(rules.new_texts, text)) + omitted,
-            pruned=len(_matches(rules.old_texts, text)) * has_parts,
+            unfound=reported + tuple(each for each in omitted if each not in reported),
+            pruned=len(_matches(rules.old_texts, text)) * has_parts
+            + sum(len(requested.difference(item)) for item in items if "error" not in item),
         )
         if not self.holdings:
             return gaps
         if not is_whole and (has_parts or rules.cursor or rules.is_dated):
             return gaps._replace(is_in_doubt=True, need=self.need)
         if rules.is_dated and (has_parts or not rules.cursor):
-            gaps = gaps._replace(undated=self._count_undated(text) + len(omitted))
+            gaps = gaps._replace(undated=self._count_undated(items) + len(omitted))
         is_in_doubt = self._is_page_in_doubt(text) or (has_parts and bool(_matches(rules.index_texts, text)))
         may_be_old = bool(gaps.unfound) and not rules.live and not self._is_recent
         if gaps.pruned or gaps.undated or may_be_old:
@@ -275,11 +283,9 @@ class Query(NamedTuple):
         ids = argument(self.params, self.rules.ids)
         return [f'"{each}"'.encode() for each in ids] if isinstance(ids, list) else []
 
-    def _omitted_ids(self, text: bytes) -> tuple[bytes, ...]:
-        """Return the ids that the call requests, such as transaction digests, for which the response `text` has no
-        item."""
-        ids = self._ids
-        if not ids or len(items := result_items(text)) >= len(ids):
+    def _omitted_ids(self, items: list[Item]) -> tuple[bytes, ...]:
+        """Return the ids that the call requests, such as transaction digests, which none of the result's items has."""
+        if len(items) >= len(ids := self._ids):
             return ()
         found = {bytes(value) for item in items for value in item.values()}
         return tuple(each for each in ids if each not in found)
@@ -290,8 +296,8 @@ class Query(NamedTuple):
         ids = self._ids if excerpts else []
         return tuple(next((each for each in ids if each in excerpt), excerpt) for excerpt in excerpts)
 
-    def _count_undated(self, text: bytes) -> int:
-        are_dated = [self.rules.height_field in item for item in result_items(text)]
+    def _count_undated(self, items: list[Item]) -> int:
+        are_dated = [self.rules.height_field in item for item in items]
         # An item without a block height normally counts as partly pruned. Skip such items at the newest end of a page,
         # because those are just not in a block yet.
         if self.rules.cursor and any(are_dated):
@@ -347,12 +353,4 @@ def argument(params: Any, path: Argument) -> Any:
 
 
 def _matches(texts: Sequence[str], response: bytes) -> tuple[bytes, ...]:
-    return tuple(match for text in texts for match in _pattern(text).findall(response))
-
-
-@lru_cache(maxsize=256)
-def _pattern(text: str) -> re.Pattern[bytes]:
-    """Compile a string that the policy searches for in responses. `*` in it matches any characters except a quote.
-
-    The pattern allows spaces after colons and commas, because a proxy in front of a node may reformat the JSON."""
-    return re.compile(b"".join(_SPELLINGS.get(char) or re.escape(char.encode()) for char in text))
+    return tuple(match for text in texts for match in phrase_pattern(text).findall(response))

@@ -71,6 +71,7 @@ SENT = [
     call("iota_devInspectTransactionBlock", ID, "AAAB/w==", None, None),
     call("iota_executeTransactionBlock", "AAAB/w==", ["AP8="], None),
     call("iota_executeTransactionBlock", "AAAB/w==", ["AP8="], {"showEffects": True}, "WaitForLocalExecution"),
+    call("iotax_getSmartAccounts", DIGEST, None, 10),
     call("rpc.discover"),
 ]  # fmt: skip
 
@@ -122,13 +123,11 @@ def test_no_batch_reaches_a_node(count: int) -> None:
     assert [one.facts is not None for one in verdict.calls] == [True] * count
 
 
-def test_a_gateway_needs_fewer_connections_to_a_node_than_the_official_proxy_gives_it() -> None:
-    """A full node refuses the methods of indexers at once, so their lane keeps no connection busy."""
-    lanes = [
-        lane.concurrency for lane in compile_policy(LOADED.policy).lanes.values() if lane.feature != "indexer"
-    ]
+def test_a_gateway_needs_at_most_half_of_the_connections_that_a_node_gives_an_address() -> None:
+    """A node accepts 1,024. During a reload, two processes of HAProxy have connections."""
+    lanes = [lane.concurrency for lane in compile_policy(LOADED.policy).lanes.values()]
     assert None not in lanes
-    assert sum(filter(None, lanes)) < 64
+    assert sum(filter(None, lanes)) < 1024 / 2
 
 
 def test_rules_and_prices_apply_to_named_arguments_too() -> None:

@@ -71,6 +71,67 @@ def test_a_bare_digest_is_a_gap_only_if_the_query_has_asked_for_more(pool: dict[
             assert gaps("iotax_queryTransactionBlocks", params, page, pool).pruned == missing
 
 
+FIELDS = {
+    "showInput": "transaction",
+    "showRawInput": "rawTransaction",
+    "showEffects": "effects",
+    "showRawEffects": "rawEffects",
+    "showEvents": "events",
+    "showObjectChanges": "objectChanges",
+    "showBalanceChanges": "balanceChanges",
+}
+
+
+@pytest.mark.parametrize("said", [{}, {"errors": ["any wording"]}])
+@pytest.mark.parametrize(("option", "field"), FIELDS.items())
+def test_a_requested_field_that_is_absent_is_a_gap_whatever_the_node_says(
+    option: str, field: str, said: dict[str, Any]
+) -> None:
+    def reasons(item: dict[str, Any], options: dict[str, bool]) -> set[RetryReason | None]:
+        page = {"data": [item], "hasNextPage": True}
+        calls = (
+            ("iota_getTransactionBlock", ["a", options], item),
+            ("iota_getTransactionBlock", {"digest": "a", "options": options}, item),
+            ("iota_multiGetTransactionBlocks", [["a"], options], [item]),
+            ("iotax_queryTransactionBlocks", [{"options": options}, "b", 1, True], page),
+        )
+        return {gaps(*call).reason for call in calls}
+
+    whole = {"digest": "a", "checkpoint": "7", **dict.fromkeys(FIELDS.values(), ()), **said}
+    without = {name: value for name, value in whole.items() if name != field}
+    everything = dict.fromkeys(FIELDS, True)
+    assert reasons(without, everything) == reasons(without, {option: True}) == {RetryReason.PRUNED}
+    assert reasons(whole, everything) == reasons(without, everything | {option: False}) == {None}
+
+
+@pytest.mark.parametrize("pool", [EQUAL, UNEQUAL])
+@pytest.mark.parametrize(
+    "unknown", [{"digest": "b"}, {"digest": "b", "errors": ["?"]}, {"errors": ["?"], "digest": "b"}]
+)
+def test_a_listed_transaction_without_data_is_unknown(unknown: Any, pool: dict[str, Holdings]) -> None:
+    new = {"digest": "a", "effects": {}}  # executed, but not in a checkpoint yet
+    found = gaps("iota_multiGetTransactionBlocks", [["a", "b"], {"showEffects": True}], [new, unknown], pool)
+    assert (found.unfound, found.pruned) == ((b'"b"',), 0)
+
+
+def test_an_object_needs_its_display_unless_it_is_deleted() -> None:
+    def reason(entry: Any) -> RetryReason | None:
+        return gaps("iota_multiGetObjects", [["0x1"], {"showDisplay": True}], [entry]).reason
+
+    assert reason({"data": {"objectId": "0x1"}, "error": {"code": "renamed"}}) is RetryReason.PRUNED
+    assert reason({"data": {"objectId": "0x1", "display": {"data": {"name": "a"}, "error": None}}}) is None
+    assert reason({"error": {"code": "deleted", "object_id": "0x1"}}) is None
+
+
+def test_the_events_of_a_transaction_need_their_time() -> None:
+    def reason(event: Any) -> RetryReason | None:
+        page = {"data": [event], "hasNextPage": False}
+        return gaps("iotax_queryEvents", [{"Transaction": "a"}, None, 5, False], page).reason
+
+    assert reason({"sender": "0x1"}) is RetryReason.PRUNED
+    assert reason({"sender": "0x1", "timestampMs": "1799509272140"}) is None
+
+
 @pytest.mark.parametrize(
     ("cursor", "is_descending", "has_next", "is_in_doubt"),
     [
@@ -119,7 +180,10 @@ def test_a_last_page_of_checkpoints_must_end_near_the_head(cursor: int, counts: 
 def test_only_a_pages_newest_transactions_may_lack_their_checkpoint(
     is_descending: bool, counts: bool
 ) -> None:
-    page = {"data": [{"digest": "a", "effects": {}}, {"digest": "b", "checkpoint": "9"}], "hasNextPage": True}
+    page = {
+        "data": [{"digest": "a", "effects": {}}, {"digest": "b", "effects": {}, "checkpoint": "9"}],
+        "hasNextPage": True,
+    }
     params = [{"options": {"showEffects": True}}, "c", 2, is_descending]
     assert gaps("iotax_queryTransactionBlocks", params, page).node_has_data is counts
 
