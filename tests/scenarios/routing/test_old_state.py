@@ -29,7 +29,7 @@ async def grow(node: Peer) -> None:
     await ask(node, [("anvil_setBalance", HOLDER, hex(NEW)), ("anvil_mine", hex(1))])
 
 
-async def test_old_state_comes_from_nodes_that_have_it_and_is_refused_clearly_when_none_has() -> None:
+async def test_old_state_comes_from_nodes_that_have_it_and_a_node_is_still_asked_when_none_has() -> None:
     async with Peer("archive") as archive, Pruned("pruned") as pruned:
         nodes = [archive, pruned]
         for node in nodes:
@@ -84,13 +84,19 @@ async def test_old_state_comes_from_nodes_that_have_it_and_is_refused_clearly_wh
 
             assert (await gateway.cli("nodes", "drain", archive.id)).code == 0
 
-            async def is_refused() -> bool:
-                return "old-state" in (await asked("0x5"))[1]
+            async with aiohttp.ClientSession() as session:
+                balance = {**fifth, "method": "eth_getBalance", "params": [HOLDER, "0x5"]}
+                async with session.post(pruned.url, json=balance) as response:
+                    message = (await response.json())["error"]["message"]
 
-            await until(is_refused, what="no node has old state")
+            async def is_asked() -> bool:
+                return message in (await asked("0x5"))[1]
+
+            await until(is_asked, what="the client gets the pruned node's own error")
             output = await output_of("old-state.mjs", gateway.url)
             for library, (old, new, *_) in output.items():
-                assert "no node here has the state of blocks before 101" in old, library
+                assert old != OLD, library
+                assert "no node here" not in old, library
                 assert new == NEW, library
 
 

@@ -231,7 +231,7 @@ class Inventory:
 
 class Retention(NamedTuple):
     """How far back a pool's nodes keep one type of data. Below block `old`, only some nodes have it. Below block
-    `first`, which is at most `old`, no node has it."""
+    `first`, which is at most `old`, no node has it, and calls for it are refused."""
 
     old: int = 0
     first: int = 0

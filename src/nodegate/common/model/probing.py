@@ -133,6 +133,9 @@ class Reading:
     """The oldest block for which the node has receipts and logs."""
     first_indexed: int | None = None
     """The oldest block that the node's indexes of transactions and logs cover."""
+    soft_limits: tuple[str, ...] = ()
+    """The types of history, such as `OLD_STATE`, whose limit guides routing, but is no reason to refuse a call. Either
+    no sample has confirmed the limit, or the node itself returns an error for what it lacks."""
     first_object: int | None = None
     """IOTA only: the height from which the node keeps old versions of objects."""
     transactions_only: bool = False
@@ -219,10 +222,12 @@ class Observation:
         if reading.has_state_index is None and known.has_state_index is not None:
             reading = replace(reading, has_state_index=known.has_state_index)
         if known.state or known.transactions or known.blobs:
+            index = newer_reach(reading.transactions, known.transactions)
             reading = replace(
                 reading,
                 state=newer_reach(reading.state, known.state),
-                transactions=newer_reach(reading.transactions, known.transactions),
+                transactions=index,
+                first_indexed=(reading if index is reading.transactions else known).first_indexed,
                 blobs=newer_reach(reading.blobs, known.blobs),
             )
         if not reading.history_failed:
@@ -235,6 +240,7 @@ class Observation:
             first_block=known.first_block if reading.first_block is None else reading.first_block,
             first_receipt=known.first_receipt if reading.first_receipt is None else reading.first_receipt,
             first_indexed=known.first_indexed if reading.first_indexed is None else reading.first_indexed,
+            soft_limits=tuple(sorted({*reading.soft_limits, *known.soft_limits})),
         )
         return replace(self, outcome=completed)
 

@@ -277,8 +277,8 @@ def _retention(
     nodes: Sequence[Node], lane: str, head: int, facts: ReconcileFacts, outcome: Routing
 ) -> Retention:
     """Return how far back a pool keeps the type of history that `lane` serves: state, blocks or receipts. The result
-    has two heights. Below its field `old`, only some of the pool's nodes have the data, and below `first`, none
-    does."""
+    has two heights. Below its field `old`, only some of the pool's nodes have the data, and below `first`, calls are
+    refused."""
     feature = HISTORY_FEATURES[lane]
     pool = nodes[0].pool
     if feature == OLD_STATE and any(_has_state_reach(node, facts) for node in nodes):
@@ -293,13 +293,16 @@ def _retention(
         in_all = max(0, head - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
     least = min(pruned.values())
     first = min(in_all, least and least + 1)
-    # A node may silently omit logs that it has pruned. So logs and receipts count as available only from the first
-    # block for which every least-pruned node has logs.
-    if feature == OLD_RECEIPTS and least:
-        best = _least_pruned(pruned)
-        first = max(first, *(_first_log(node, facts) for node in able if node.id in best))
-    has_lane = any((backend_name(pool, lane), node.id) in outcome.servers for node in nodes)
-    if not has_lane and not absent_archives(feature, able, facts):
+    least_pruned = _least_pruned(pruned)
+    best = [node for node in able if node.id in least_pruned]
+    if all(_has_soft_limit(feature, node, facts) for node in best):
+        first = 0
+    elif feature == OLD_RECEIPTS and least:
+        # A node may silently omit logs that it has pruned. So logs and receipts count as available only from the first
+        # block for which every least-pruned node has logs.
+        first = max(first, *(_first_log(node, facts) for node in best))
+    members = [each for node in nodes if (each := outcome.servers.get((backend_name(pool, lane), node.id)))]
+    if not members and not absent_archives(feature, able, facts):
         return Retention(old=first, first=first)
     if any(
         _block_parameter(node, facts) is BlockParameter.IGNORED for node in nodes if node.id not in pruned
@@ -310,7 +313,9 @@ def _retention(
     if _short_nodes(feature, able, facts):
         in_all = max(in_all, first + 1)
     if feature == OLD_STATE and in_all:
-        in_all += _extra_lead(pool, facts)
+        is_down = not any(server.is_up for server in members)
+        stand_ins = [node for node in nodes if is_down and node.id not in least_pruned]
+        in_all = max(first, min(in_all + _extra_lead(pool, facts), _first_worth_asking(stand_ins, facts)))
     if any(
         (backend_name(pool, lane), name) not in outcome.servers for name in _with_gaps(feature, nodes, facts)
     ):
@@ -319,6 +324,29 @@ def _retention(
         finalized = facts.consensus_of(pool).finalized
         in_all = max(in_all, finalized.height + 1 if finalized else head)
     return Retention(old=in_all, first=first)
+
+
+def _first_worth_asking(nodes: Sequence[Node], facts: ReconcileFacts) -> int:
+    """Return the first block for whose state `nodes` are asked while the least-pruned ones are down: the oldest that
+    one of them may have. That is no block at all if one of them would hide its lack."""
+    if not nodes or not all(_has_soft_limit(OLD_STATE, node, facts) for node in nodes):
+        return ALL_BLOCKS
+    return first_kept(OLD_STATE, nodes, facts)
+
+
+def _has_soft_limit(feature: str, node: Node, facts: ReconcileFacts) -> bool:
+    """Whether a node should be asked even for data of the type `feature` that it seems to lack. That does not hold for
+    a node that has pruned more logs than blocks, because it may omit them silently."""
+    reading = facts.last_reading_of(node.id)
+    if reading is None or feature not in reading.soft_limits:
+        return False
+    return feature != OLD_RECEIPTS or _pruned_height(feature, node, facts) < max(1, reading.first_block or 0)
+
+
+def first_kept(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> int:
+    """Return the height below which none of a pool's `nodes` is known to have one type of history (`feature`)."""
+    pruned = {node.id: _pruned_height(feature, node, facts) for node in nodes if _keeps_history(node, facts)}
+    return min(_confirmed(pruned, nodes, facts).values(), default=0) + 1
 
 
 def _has_state_reach(node: Node, facts: ReconcileFacts) -> bool:

@@ -10,7 +10,7 @@ from nodegate.common.model.holdings import Claim, Data, Holdings, Need, Shortfal
 from nodegate.common.model.lanes import HISTORY_FEATURES, LaneConfig, Lanes, backend_name
 from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.features import absent_archives
+from nodegate.core.planner.features import absent_archives, first_kept
 from nodegate.core.planner.holdings import (
     PoolHoldings,
     PoolReadings,
@@ -126,8 +126,8 @@ def _by_lanes(
     """Return the data that a pool cannot serve, for a pool whose calls name their blocks, and so go directly to a
     lane of the least-pruned nodes."""
     down: set[str] = set()
+    nodes = [node for node in facts.index.pools.get(pool, ()) if is_meant_to_serve(node)]
     for lane in HISTORY_FEATURES.keys() & lanes:
-        nodes = [node for node in facts.index.pools.get(pool, ()) if is_meant_to_serve(node)]
         down |= absent_archives(HISTORY_FEATURES[lane], nodes, facts)
         members = [
             server for node in nodes if (server := routing.servers.get((backend_name(pool, lane), node.id)))
@@ -139,6 +139,8 @@ def _by_lanes(
         "receipts": heights.receipts.first,
         "state": heights.state.first,
     }
+    if HISTORY_FEATURES.keys() & lanes:
+        starts = {data: first or first_kept(f"old {data}", nodes, facts) for data, first in starts.items()}
     return Shortfall(down=tuple(sorted(down)), lacks=tuple(_describe_missing(starts, heights.head or 0)))
 
 

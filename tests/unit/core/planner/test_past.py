@@ -183,6 +183,46 @@ def test_a_node_whose_probe_has_failed_still_lacks_what_it_had_pruned(
     assert heights == Heights(head=HEAD, blocks=retention, receipts=retention)
 
 
+def heights_with(readings: Mapping[str, Reading], **lane: ServerState) -> Heights:
+    """The guard's heights, if these nodes in these states are in the lane for old state."""
+    nodes = [Node(id=name, url="http://192.0.2.1", kind="evm") for name in readings]
+    seen = {
+        name: Observation(node_id=name, at=Instant(0.0), duration=Seconds(0.0), outcome=reading)
+        for name, reading in readings.items()
+    }
+    servers = {
+        (LANE, name): Server(backend=LANE, name=name, address="", port=1, weight=1, state=state)
+        for name, state in lane.items()
+    }
+    return guard_heights(nodes, seen, Routing(config_hash="s", servers=servers))["main"]
+
+
+SOFT = Reading(pruned=9800, first_block=5000, soft_limits=(OLD_STATE, OLD_BLOCKS, OLD_RECEIPTS))
+
+
+def test_calls_are_refused_only_if_a_least_pruned_node_would_hide_its_lack() -> None:
+    assert heights_with({"a": SOFT, "b": SOFT}) == Heights(head=HEAD)
+    mixed = heights_with({"a": SOFT, "b": replace(SOFT, soft_limits=())})
+    assert (mixed.state.first, mixed.blocks.first, mixed.receipts.first) == (9801, 5000, 5000)
+    fewer_receipts = heights_with({"a": replace(SOFT, first_receipt=7000)})
+    assert fewer_receipts == Heights(head=HEAD, receipts=Retention(7000, 7000))
+
+
+@pytest.mark.parametrize(
+    ("archive", "soft_limits", "old"),
+    [
+        (ServerState.READY, (OLD_STATE,), 9880),
+        (ServerState.MAINT, (OLD_STATE,), 3001),
+        (ServerState.MAINT, (), 9880),
+    ],
+)
+def test_while_the_archive_is_down_the_others_are_asked_for_the_state_that_they_may_have(
+    archive: ServerState, soft_limits: tuple[str, ...], old: int
+) -> None:
+    readings = {"a": Reading(pruned=0), "b": Reading(pruned=3000, soft_limits=soft_limits), "c": SOFT}
+    assert heights_with(readings, a=archive).state == Retention(old)
+
+
 def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
     nodes = [Node(id=name, url="http://192.0.2.1", kind="evm") for name in ("a", "b")]
     readings = {"a": Reading(first_receipt=5000, unsettled=60), "b": Reading(first_block=0, unsettled=70)}

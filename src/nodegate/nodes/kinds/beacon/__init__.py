@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Seconds, Traffic
+from nodegate.common.model.lanes import OLD_BLOCKS
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
 from nodegate.nodes.kinds.beacon import blobs, checks, history
@@ -109,6 +110,7 @@ class Beacon(KindAdapter):
             healthy=state.get("el_offline") is not True and state.get("is_optimistic") is not True,
             epoch=epoch,
             first_block=first_block,
+            soft_limits=() if history.is_settled(options) else (OLD_BLOCKS,),
             blobs=blobs.SEARCH.reach(options, head),
             expected=not forked,
             note=warning if forked else "",

@@ -177,6 +177,7 @@ class Evm(KindAdapter):
             first_block=evm_history.first(history, evm_history.FIRST_BLOCK, height),
             first_receipt=evm_history.first(history, evm_history.FIRST_RECEIPT, height),
             first_indexed=evm_history.first(history, evm_history.FIRST_INDEXED, height),
+            soft_limits=evm_history.soft_limits(history),
             transactions=transaction_index.SEARCH.reach({**options, **learned}, height),
             history_failed=evm_history.has_failed({**options, **learned}),
             unsettled=evm_history.count(history, evm_history.UNSETTLED),

@@ -1,7 +1,8 @@
 """History detection for EVM nodes: archive state, oldest blocks, receipts and logs, and trace support.
 
-Recent clients report this in `eth_capabilities`. Others are probed for their earliest block, a balance in old blocks,
-and the trace of a nonexistent transaction. This runs once an hour, and is skipped for what the node's options declare.
+Nodes are probed for their earliest block, a balance in old blocks, and the trace of a nonexistent transaction. Recent
+clients also claim limits in `eth_capabilities`, which samples must confirm: geth's receipts seem to end with its index.
+This runs once an hour, and is skipped for what the node's options declare.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from nodegate.common.model import Scalar
+from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE
 from nodegate.common.model.node_errors import ACCOUNT_LIMITS, ErrorClass
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, boolean, noting_timeouts, whole_number
@@ -45,6 +47,9 @@ UNSETTLED = "unsettled"
 """The names of two options that probes learn, and operators cannot set. `lost_state` is a depth in blocks at which the
 node has pruned its state. `unsettled` is the number of its blocks that are not finalized yet."""
 
+_SOFT_LIMITS: Final = {"soft_state": (OLD_STATE,), "soft_blocks": (OLD_BLOCKS, OLD_RECEIPTS)}
+"""Learned options, each with the types of history that the node does not pretend to have if the option is true."""
+
 _FAILURES = "history_failures"
 """Learned option: the number of consecutive probes in which the calls for the node's oldest block have failed. Absent
 until its history has been probed."""
@@ -64,10 +69,9 @@ KEPT_INDEXED = "kept_indexed"
 the oldest indexed block, and `kept_indexed` the number of recent blocks that are indexed. If neither the operator nor
 `eth_capabilities` supplies them, `transaction_index.py` searches for the limit."""
 
-_RESOURCES: Final = {FIRST_BLOCK: ("blocks",), FIRST_RECEIPT: ("receipts",), FIRST_INDEXED: ("tx", "logs")}
-"""Maps each option for a node's oldest data to the entries of the `eth_capabilities` result that determine it. The
-entries `tx` and `logs` describe only indexes, so they do not limit receipts: geth keeps older receipts, and searches
-those for logs."""
+_RESOURCES: Final = {FIRST_BLOCK: "blocks", FIRST_RECEIPT: "receipts", FIRST_INDEXED: "tx"}
+"""Maps each option for a node's oldest data to the entry of the `eth_capabilities` result that claims it. The entry
+`logs` describes only an index, without which geth searches its receipts."""
 
 _RETENTION_OPTIONS: Final = {
     FIRST_BLOCK: "kept_blocks",
@@ -132,13 +136,46 @@ def _probe(options: Mapping[str, Scalar], height: int, *, batches: bool) -> Conv
     replies = yield from _send(calls, batches=batches)
     if failed := _failed_starts(replies):
         replies |= yield from _send(failed, batches=False)
-    false_zeros, has_timed_out = yield from noting_timeouts(_false_zeros(height, replies, batches=batches))
+    state, _ = _claim(replies[_CAPABILITIES].result, "state", height)
+    false_zeros, has_timed_out = yield from noting_timeouts(
+        _false_zeros(height, replies, is_claimed=bool(state), batches=batches)
+    )
     if has_timed_out:
         # The zero balances in old blocks could not be verified. Drop the latest balance, so that no conclusion is drawn
         # about the node's old state.
         del replies[_LATEST_STATE]
-    failures = int(options.get(_FAILURES, 0)) + 1 if _failed_starts(replies) else 0
-    return _learned(options, height, replies, false_zeros) | {_FAILURES: failures}
+    found = _state_limit(options, height, replies, false_zeros, state)
+    for name, call in _TRACES.items():
+        if call in replies and is_conclusive(replies[call]):
+            found[name] = not is_unsupported(replies[call])
+    if (final := _number_of(replies.get(_FINALIZED))) is not None:
+        found[UNSETTLED] = max(0, height - final)
+    limits, is_failed = yield from _sampled_claims(options, height, replies)
+    failures = int(options.get(_FAILURES, 0)) + 1 if is_failed or _failed_starts(replies) else 0
+    return found | limits | {_FAILURES: failures}
+
+
+def _sampled_claims(
+    options: Mapping[str, Scalar], height: int, replies: Mapping[Call, Reply]
+) -> Conversation[tuple[dict[str, Scalar], bool]]:
+    """Test the limits that a node claims for its blocks and receipts. Return those that hold as options, and whether a
+    sample of its blocks has failed. The limit of its index needs no test, because no call is refused for it."""
+    found: dict[str, Scalar] = {}
+    is_failed = False
+    for option, resource in _RESOURCES.items():
+        claimed, window = _claim(replies[_CAPABILITIES].result, resource, height)
+        if claimed is None and option == FIRST_BLOCK:
+            claimed = _number_of(replies.get(_EARLIEST))
+        if claimed is None or option in options:
+            continue
+        if claimed > 1 and option == FIRST_BLOCK:
+            found |= yield from _block_limit(claimed)
+            is_failed = option not in found
+        elif claimed <= 1 or option == FIRST_INDEXED or (yield from _lacks_receipts(claimed - 1)):
+            found[option] = claimed
+        if window is not None and found.get(option) == claimed:
+            found[_RETENTION_OPTIONS[option]] = window
+    return found, is_failed
 
 
 def _failed_starts(replies: Mapping[Call, Reply]) -> list[Call]:
@@ -162,97 +199,110 @@ def _send(calls: Sequence[Call], *, batches: bool) -> Conversation[dict[Call, Re
     return dict(zip(calls, replies, strict=True))
 
 
-def _false_zeros(height: int, replies: Mapping[Call, Reply], *, batches: bool) -> Conversation[set[int]]:
+def _ask(method: str, *params: Any) -> Conversation[Reply]:
+    call = Call(method=method, params=params)
+    (response,) = yield (replace(single(call), optional=True),)
+    return parse_single(call, response)
+
+
+def _false_zeros(
+    height: int, replies: Mapping[Call, Reply], *, is_claimed: bool, batches: bool
+) -> Conversation[set[int]]:
     """Return the probed blocks for which the node returns a zero balance because it has pruned their state.
 
     The probed account may really have been empty at such a block. So the block's fee recipient, which cannot have been,
-    is checked too.
+    is checked too. A zero at the head or only at block 1 is suspicious only if a limit of the state `is_claimed`.
     """
-    if not _balance(replies.get(_LATEST_STATE)):
+    latest = _balance(replies.get(_LATEST_STATE))
+    if not latest and not is_claimed:
         return set()
     old = {block: _balance(replies.get(call)) for block, call in _old_states(height).items()}
     zeros = {block for block, balance in old.items() if balance == 0}
-    if zeros <= {1}:
+    if not zeros or (zeros == {1} and not is_claimed):
         return set()
     block = hex(max(zeros))
-    header = Call(method=_EARLIEST.method, params=(block, False))
-    miner = dig((yield from _send([header], batches=False))[header].result, "miner")
+    miner = dig((yield from _ask(_EARLIEST.method, block, False)).result, "miner")
     then = now = None
     if isinstance(miner, str) and miner != _ZERO_ADDRESS:
         calls = [Call(method=_LATEST_STATE.method, params=(miner, each)) for each in (block, "latest")]
         then, now = map(_balance, (yield from _send(calls, batches=batches)).values())
-    is_pruned = not then and (now or not any(old.values()))
+    is_pruned = not then and (now or (latest and not any(old.values())))
     return zeros if is_pruned else set()
 
 
-def _learned(
-    options: Mapping[str, Scalar], height: int, replies: Mapping[Call, Reply], false_zeros: Collection[int]
+def _state_limit(
+    options: Mapping[str, Scalar],
+    height: int,
+    replies: Mapping[Call, Reply],
+    false_zeros: Collection[int],
+    claimed: int | None,
 ) -> dict[str, Scalar]:
-    found: dict[str, Scalar] = {}
-    for name, call in _TRACES.items():
-        if call in replies and is_conclusive(replies[call]):
-            found[name] = not is_unsupported(replies[call])
-    if (first := _number_of(replies.get(_EARLIEST))) is not None:
-        found[FIRST_BLOCK] = first
-    if (final := _number_of(replies.get(_FINALIZED))) is not None:
-        found[UNSETTLED] = max(0, height - final)
-    capabilities = _parse_capabilities(replies.get(_CAPABILITIES), height)
-    if _LATEST_STATE in replies and ARCHIVE not in capabilities and _has_state(replies[_LATEST_STATE]):
-        old = {block: replies[call] for block, call in _old_states(height).items() if call in replies}
-        pruned_depths = [
-            height - block
-            for block, reply in old.items()
-            if block in false_zeros or (not _has_state(reply) and is_conclusive(reply))
-        ]
-        if pruned_depths:
-            found |= {ARCHIVE: False, _PRUNED_DEPTH: min(pruned_depths)}
-        elif all(map(_has_state, old.values())):
-            found[ARCHIVE] = True
-    return found | {name: value for name, value in capabilities.items() if name not in options}
-
-
-def _parse_capabilities(reply: Reply | None, height: int) -> dict[str, Scalar]:
-    """Convert the `eth_capabilities` result of a node at `height` to options; empty if it is unsupported."""
-    if reply is None or not isinstance(reply.result, dict):
+    """Return how far back a node has state, as options. `claimed` is the first block whose state it says that it has.
+    That is more precise than the sampled balances, so it applies unless one of them disproves it."""
+    if claimed == 0:
+        return {ARCHIVE: True}
+    depths = [max(1, height - claimed + 1)] if claimed else []
+    if ARCHIVE in options:
+        return {_PRUNED_DEPTH: depths[0]} if depths else {}
+    if _balance(replies.get(_LATEST_STATE)) is None:
         return {}
-    parts = reply.result
-    found: dict[str, Scalar] = {}
-    if (state := _first_of(parts, height, "state")) is not None:
-        found[ARCHIVE] = state == 0
-        if state != 0:
-            found[_PRUNED_DEPTH] = max(1, height - state + 1)
-    for option, names in _RESOURCES.items():
-        if (first := _first_of(parts, height, *names)) is not None:
-            found[option] = first
-            if kept := [window for name in names if (window := _window(parts[name])) is not None]:
-                found[_RETENTION_OPTIONS[option]] = min(kept)
-    return found
+    old = {block: replies[call] for block, call in _old_states(height).items()}
+    if claimed and any(_balance(reply) for block, reply in old.items() if block < claimed):
+        depths = []
+    lacking = {
+        block: reply
+        for block, reply in old.items()
+        if block in false_zeros or (_balance(reply) is None and is_conclusive(reply))
+    }
+    if depths := depths + [height - block for block in lacking]:
+        is_soft = all(reply.error for reply in lacking.values())
+        return {ARCHIVE: False, _PRUNED_DEPTH: min(depths), "soft_state": is_soft}
+    return {} if None in map(_balance, old.values()) else {ARCHIVE: True}
 
 
-def _first_of(parts: Mapping[str, Any], height: int, *names: str) -> int | None:
-    """Return the first block from which a node has all the types of data in `names`, such as "receipts". `parts` is its
-    `eth_capabilities` result. Return None if that does not say."""
-    first = 0
-    for name in names:
-        part = parts.get(name)
-        if not isinstance(part, dict):
-            return None
-        oldest = height if part.get("disabled") is True else optional_quantity(part.get("oldestBlock"))
-        if oldest is None and (window := _window(part)) is not None:
-            oldest = max(0, height - window)
-        if oldest is None:
-            return None
-        first = max(first, oldest)
-    return first
+def _block_limit(claimed: int) -> Conversation[dict[str, Scalar]]:
+    """Find the oldest block of a node that says that it has none before `claimed`, and return it as options; empty if
+    a sample has failed. A true claim takes one sample. Otherwise block 1 is next, and then a binary search."""
+    lacking, first, block = 0, claimed, claimed - 1
+    is_soft = False
+    while first - lacking > 1:
+        if not is_conclusive(reply := (yield from _ask(_EARLIEST.method, hex(block), False))):
+            return {}
+        if _number_of(reply) == block:
+            first = block
+        else:
+            lacking, is_soft = block, reply.error is not None
+        block = (lacking + first) // 2 if lacking else 1
+    if is_soft:
+        logs = yield from _ask("eth_getLogs", {"fromBlock": hex(lacking), "toBlock": hex(lacking)})
+        is_soft = logs.error is not None and is_conclusive(logs)
+    return {FIRST_BLOCK: first if lacking else 0, "soft_blocks": is_soft}
 
 
-def _window(part: Mapping[str, Any]) -> int | None:
-    """Return how many recent blocks a node keeps, according to one entry of its `eth_capabilities` result; None if it
-    does not prune by block count."""
-    strategy = part.get("deleteStrategy")
-    if not isinstance(strategy, dict):
-        return None
-    return optional_quantity(strategy.get("retentionBlocks"))
+def _lacks_receipts(block: int) -> Conversation[bool]:
+    """True if a sample proves that a node lacks a block's receipts. Any limit that it misses is left to the search for
+    old logs in `data_checks/log_retention.py`."""
+    reply = yield from _ask("eth_getBlockReceipts", hex(block))
+    if reply.result == []:
+        return bool(dig((yield from _ask(_EARLIEST.method, hex(block), False)).result, "transactions"))
+    return reply.result is None and is_conclusive(reply) and not is_unsupported(reply)
+
+
+def _claim(capabilities: Any, resource: str, height: int) -> tuple[int | None, int | None]:
+    """Return the first block from which a node at `height` claims to have a `resource`, such as "receipts", and the
+    number of recent blocks to which it prunes that. Each is None if its `eth_capabilities` result does not say."""
+    window = optional_quantity(dig(capabilities, f"{resource}.deleteStrategy.retentionBlocks"))
+    oldest = optional_quantity(dig(capabilities, f"{resource}.oldestBlock"))
+    if dig(capabilities, f"{resource}.disabled") is True:
+        oldest = height
+    elif oldest is None and window is not None:
+        oldest = max(0, height - window)
+    return oldest, window
+
+
+def soft_limits(options: Mapping[str, Scalar]) -> tuple[str, ...]:
+    """Return the types of history for which a node is asked even below its limit, according to its options."""
+    return tuple(each for name, types in _SOFT_LIMITS.items() if options.get(name) for each in types)
 
 
 def pruned(options: Mapping[str, Scalar], height: int) -> int | None:
@@ -335,10 +385,6 @@ def _class_of(reply: Reply) -> ErrorClass | None:
     if reply.raw_error is None:
         return None
     return classify("evm", HTTPStatus.OK, json.dumps({"error": reply.raw_error}).encode()).error_class
-
-
-def _has_state(reply: Reply) -> bool:
-    return _balance(reply) is not None
 
 
 def _balance(reply: Reply | None) -> int | None:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Answer, Node, Question, Reading, Scalar, Seconds
+from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE
 from nodegate.nodes.kinds.adapter import TIMED_OUT
 from nodegate.nodes.kinds.evm import Evm
 from nodegate.nodes.kinds.evm import history as evm_history
@@ -77,7 +78,7 @@ def with_state_since(first: int, error: Mapping[str, Any], traces: Mapping[str, 
 def test_a_pruned_node_is_known_by_its_refusals(kept: int, code: int, words: str, lost: int) -> None:
     reading, node, asked = probed(with_state_since(HEAD - kept, {"code": code, "message": words}))
     assert (reading.pruned, reading.first_block, reading.features) == (HEAD - lost, FIRST, ())
-    assert len(asked) == 1, "all in one batch"
+    assert len(asked) == 2, "one batch, and a sample below the earliest block"
     again, _, asked = probed(with_state_since(0, {}), **node.options)
     assert (again, asked) == (reading, []), "it is asked once"
 
@@ -93,7 +94,7 @@ def test_a_node_that_refuses_the_batch_gets_single_calls() -> None:
         return Answer(status=403, body=b"no traces here", duration=Seconds(0.01)) if is_refused else None
 
     reading, _, asked = probed(with_state_since(0, {}, NOT_FOUND), refused)
-    assert (reading.pruned, reading.features, len(asked)) == (0, ("archive", "debug", "trace"), 1 + 11)
+    assert (reading.pruned, reading.features, len(asked)) == (0, ("archive", "debug", "trace"), 1 + 11 + 1)
 
 
 @pytest.mark.parametrize("code", [429, -32005])
@@ -164,7 +165,7 @@ KEPT = {"type": "window", "retentionBlocks": 90_000}
         ({}, {"disabled": False}, HEAD - 200, None),
     ],
 )
-def test_the_history_that_a_node_reports_is_used_without_probing_for_it(
+def test_the_history_that_a_node_reports_is_used_if_samples_agree(
     state: dict[str, Any], receipts: dict[str, Any], pruned: int, first_receipt: int | None
 ) -> None:
     everything = {"disabled": False, "oldestBlock": "0x7"}
@@ -178,7 +179,8 @@ def test_the_history_that_a_node_reports_is_used_without_probing_for_it(
     probed_state = with_state_since(HEAD - 128, {"code": -32000, "message": "pruned"})
 
     def reply(method: str, height: int) -> Mapping[str, Any]:
-        return {"result": capabilities} if method == "eth_capabilities" else probed_state(method, height)
+        results = {"eth_capabilities": capabilities, "eth_getBlockReceipts": None}
+        return {"result": results[method]} if method in results else probed_state(method, height)
 
     reading, node, _ = probed(reply)
     assert (reading.pruned, reading.first_block, reading.first_receipt) == (pruned, 7, first_receipt)
@@ -239,6 +241,115 @@ def test_short_indexes_do_not_count_as_missing_receipts() -> None:
         lambda method, _: {"result": capabilities if method == "eth_capabilities" else None}
     )
     assert (reading.first_receipt, reading.first_indexed) == (0, HEAD - 500)
+
+
+PRUNED = {"error": {"code": 4444, "message": "pruned history unavailable"}}
+BUSY = {"error": {"code": 429, "message": "slow down"}}
+NULL: Mapping[str, Any] = {"result": None}
+EMPTY: Mapping[str, Any] = {"result": []}
+CLAIMED = 300_000
+
+
+def claiming(resource: str, first: int, lacking: Mapping[str, Mapping[str, Any]]) -> tuple[Reading, int]:
+    """Probe a node that claims to have `resource` since `CLAIMED`. Below the block `first`, the methods in `lacking` have
+    those responses. Return the reading, and the number of requests for it."""
+    claims = {name: {"oldestBlock": "0x0"} for name in ("state", "blocks", "receipts", "tx", "logs")}
+    claims[resource] = {"oldestBlock": hex(CLAIMED)}
+
+    def reply(call: dict[str, Any]) -> Mapping[str, Any]:
+        method, params = call["method"], call["params"]
+        named = [each["fromBlock"] if isinstance(each, dict) else each for each in params]
+        tag = named[method == "eth_getBalance"] if named else "latest"
+        height = int(tag, 16) if tag.startswith("0x") else {"earliest": 0}.get(tag, HEAD)
+        if method in lacking and 0 < height < first:
+            return lacking[method]
+        block = {
+            "number": hex(height),
+            "timestamp": "0x1",
+            "miner": "0x" + "fe" * 20,
+            "transactions": ["0x1"],
+        }
+        results = {
+            "eth_chainId": "0x1",
+            "eth_capabilities": claims,
+            "eth_getBlockByNumber": block,
+            "eth_getBlockReceipts": [{"status": "0x1"}],
+            "eth_getBalance": hex(height + 1),
+        }
+        return {"result": results[method]} if method in results else NO_TRACES
+
+    def respond(question: Question) -> Answer:
+        calls = json.loads(question.body)
+        replies = [
+            {"id": each["id"], **reply(each)} for each in (calls if isinstance(calls, list) else [calls])
+        ]
+        body = json.dumps(replies if isinstance(calls, list) else replies[0])
+        return Answer(status=200, body=body.encode(), duration=Seconds(0.01))
+
+    reading, _, asked = probed(with_state_since(0, {}), respond)
+    return reading, len(asked)
+
+
+@pytest.mark.parametrize(
+    ("response", "first", "first_receipt"),
+    [
+        (NULL, CLAIMED, CLAIMED),
+        (EMPTY, CLAIMED, CLAIMED),
+        (PRUNED, CLAIMED, CLAIMED),
+        (NULL, 0, None),
+        (NULL, CLAIMED - 1, None),
+        (BUSY, CLAIMED, None),
+        (NO_TRACES, CLAIMED, None),
+    ],
+)
+def test_a_claimed_limit_of_receipts_counts_only_if_a_sample_confirms_it(
+    response: Mapping[str, Any], first: int, first_receipt: int | None
+) -> None:
+    reading, _ = claiming("receipts", first, {"eth_getBlockReceipts": response})
+    assert (reading.first_receipt, reading.soft_limits) == (first_receipt, ())
+
+
+@pytest.mark.parametrize(("first", "most_requests"), [(CLAIMED, 2), (0, 3), (15_537, 22), (CLAIMED - 1, 22)])
+def test_samples_find_the_oldest_block_whatever_a_node_claims(first: int, most_requests: int) -> None:
+    reading, requests = claiming("blocks", first, {"eth_getBlockByNumber": NULL})
+    assert (reading.first_block, reading.soft_limits) == (first, ())
+    assert requests <= most_requests
+
+
+@pytest.mark.parametrize(("logs", "soft_limits"), [(PRUNED, (OLD_BLOCKS, OLD_RECEIPTS)), (EMPTY, ())])
+def test_a_node_is_asked_for_pruned_blocks_if_it_hides_neither_them_nor_their_logs(
+    logs: Mapping[str, Any], soft_limits: tuple[str, ...]
+) -> None:
+    reading, _ = claiming("blocks", CLAIMED, {"eth_getBlockByNumber": PRUNED, "eth_getLogs": logs})
+    assert (reading.first_block, reading.soft_limits) == (CLAIMED, soft_limits)
+
+
+def test_a_claimed_limit_of_blocks_is_sampled_again_after_a_rate_limit() -> None:
+    reading, _ = claiming("blocks", CLAIMED, {"eth_getBlockByNumber": BUSY})
+    assert (reading.first_block, reading.history_failed) == (None, True)
+
+
+@pytest.mark.parametrize(
+    ("response", "first", "pruned", "soft_limits"),
+    [
+        (PRUNED, CLAIMED, CLAIMED - 1, (OLD_STATE,)),
+        (PRUNED, 0, 0, ()),
+        (PRUNED, HEAD - 128, HEAD - 200, (OLD_STATE,)),
+        ({"result": "0x0"}, HEAD - 128, HEAD - 200, ()),
+        ({"result": "0x0"}, CLAIMED, CLAIMED - 1, ()),
+        (NULL, CLAIMED, CLAIMED - 1, ()),
+    ],
+)
+def test_old_state_is_refused_only_for_a_node_that_hides_its_lack(
+    response: Mapping[str, Any], first: int, pruned: int, soft_limits: tuple[str, ...]
+) -> None:
+    reading, _ = claiming("state", first, {"eth_getBalance": response})
+    assert (reading.pruned, reading.soft_limits) == (pruned, soft_limits)
+
+
+def test_a_short_index_of_logs_limits_nothing() -> None:
+    reading, _ = claiming("logs", 0, {})
+    assert (reading.first_receipt, reading.first_indexed) == (0, 0)
 
 
 def test_a_node_without_batch_support_has_its_history_probed_with_single_calls() -> None:
