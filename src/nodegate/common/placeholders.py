@@ -17,7 +17,8 @@ NULL = "{null}"
 
 def fill(template: Any, height: int, previous: Any = None) -> Any:
     """Copy the JSON value `template`, and replace each string that is exactly a placeholder: `{height}` and its
-    variants by `height`, `{previous}` by `previous`, and `{null}` by None."""
+    variants by `height`, `{previous}` by `previous`, and `{null}` by None. Within a longer string, such as a query, a
+    placeholder is replaced by its text."""
     if isinstance(template, list | tuple):
         return [fill(each, height, previous) for each in template]
     if isinstance(template, Mapping):
@@ -29,6 +30,8 @@ def fill(template: Any, height: int, previous: Any = None) -> Any:
         PREVIOUS: previous,
         NULL: None,
     }
+    if isinstance(template, str) and template not in values:
+        return PLACEHOLDER.sub(lambda found: str(values.get(found[0], found[0])), template)
     return values.get(template, template)
 
 

@@ -83,12 +83,19 @@ class Comet:
 
     Without `genesis_of`, it is the only validator of a new chain. With it, it follows that node's chain through `peer`, which is
     `ID@HOST:PORT`. With `genesis_of` and no `peer`, it has a copy of the validator's key, and so makes a fork.
+    With `indexer`, such as "null", it keeps its data on disk, so that it can `restart` with another.
     """
 
     kind = "cometbft"
 
     def __init__(
-        self, name: str, *, genesis_of: Comet | None = None, peer: str = "", block_time: str = "1s"
+        self,
+        name: str,
+        *,
+        genesis_of: Comet | None = None,
+        peer: str = "",
+        block_time: str = "1s",
+        indexer: str = "",
     ) -> None:
         self.id = name
         self.port = free_port()
@@ -99,7 +106,8 @@ class Comet:
         self._peer = peer
         self._settings = {
             "CMT_PROXY_APP": "kvstore",
-            "CMT_DB_BACKEND": "memdb",
+            "CMT_DB_BACKEND": "goleveldb" if indexer else "memdb",
+            "CMT_TX_INDEX_INDEXER": indexer or "kv",
             "CMT_RPC_LADDR": f"tcp://127.0.0.1:{self.port}",
             "CMT_RPC_UNSAFE": "true",
             "CMT_P2P_LADDR": f"tcp://127.0.0.1:{self.peer_port}",
@@ -139,6 +147,13 @@ class Comet:
         if self._process.returncode is None:
             self._process.kill()
             await self._process.wait()
+
+    async def restart(self, *, indexer: str) -> None:
+        self._process.terminate()
+        await self._process.wait()
+        self._settings["CMT_TX_INDEX_INDEXER"] = indexer
+        self._process = await self._spawn("start", asyncio.subprocess.DEVNULL)
+        await until(self._is_ready, what=f"{self.id} has joined its chain again", every=0.1)
 
     def freeze(self) -> None:
         """SIGSTOP: the kernel still takes connections, and nobody responds."""

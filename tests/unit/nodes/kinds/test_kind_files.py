@@ -93,6 +93,7 @@ def test_the_guides_example_reads_a_node_with_one_request() -> None:
         syncing=False,
         first_block=400,
         pruned=399,
+        soft_limits=("old state", "old blocks", "old receipts"),
         version="2.6.3",
     )
     assert node.calls == {"status []": 1}

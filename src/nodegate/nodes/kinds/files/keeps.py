@@ -10,6 +10,7 @@ from http import HTTPStatus
 from typing import Final
 
 from nodegate.common.model import Node, Reading, Scalar
+from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE
 from nodegate.common.model.reach import Reach
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator
@@ -58,21 +59,42 @@ def with_keeps(reading: Reading, probe: ProbeTable, options: Mapping[str, Scalar
     }
     if (blocks := reaches.get("blocks")) and blocks.is_known:
         # The search has only bracketed the node's oldest block. Use the lower bound, because calls for blocks before
-        # `first_block` are rejected.
+        # `first_block` go to other nodes.
         first = 1 if blocks.lost is None else max(1, head - blocks.lost + 1)
         reading = replace(reading, first_block=first, pruned=first - 1)
-    return replace(reading, state=reaches.get("state"), transactions=reaches.get("transactions"))
+    # Only the operator's word is a reason to refuse calls. `earliest` is a claim, and a sampled depth is outdated at
+    # once on a node that has stopped pruning. State may outlive its block.
+    soft_limits = (OLD_STATE,) if blocks and blocks.is_stated else (OLD_STATE, OLD_BLOCKS, OLD_RECEIPTS)
+    index = reaches.get("transactions")
+    # `first_indexed` keeps searches for the heights before it away from the node, which would silently omit matches.
+    first_indexed = (index.first(head) or None) if index else None
+    return replace(
+        reading,
+        state=reaches.get("state"),
+        transactions=index,
+        first_indexed=first_indexed,
+        soft_limits=soft_limits if reading.pruned else (),
+    )
 
 
 def _sample(read: KeepsRead, version: str, height: int) -> Conversation[Finding]:
+    """Test whether a node has a block's data, with the alternative read `otherwise` if `read` proves nothing."""
     value = None
     for step in filter(None, (read, read.then)):
         (response,) = yield (replace(request_of(step, version, height, value), optional=True),)
-        if any(text.encode() in response.body for text in read.pruned):
+        body = _folded(response.body)
+        if any(_folded(text.encode()) in body for text in read.pruned):
             return Finding.LACKS
         if response.status in {0, HTTPStatus.TOO_MANY_REQUESTS}:
             return Finding.FAILED
         value = dig(result_of(step, response).value, step.path)
         if value is None:
-            return Finding.NOTHING
-    return Finding.HAS if read.equals is None or read.equals == value else Finding.NOTHING
+            break
+    if value is not None and (read.equals is None or read.equals == value):
+        return Finding.HAS
+    return (yield from _sample(read.otherwise, version, height)) if read.otherwise else Finding.NOTHING
+
+
+def _folded(text: bytes) -> bytes:
+    """The text in lower case and without white space, both of which differ between a node's releases."""
+    return b"".join(text.lower().split())

@@ -84,10 +84,12 @@ class KeepsRead(Step):
     """A kind file's instructions for testing whether a node still has one block's data.
 
     The node has the data if the request, or its follow-up `then`, returns a value. If `equals` is set, the value must
-    equal it. The node lacks the data if a response contains one of the strings in `pruned`.
+    equal it. The node lacks the data if a response contains one of the strings in `pruned`. If neither holds, as for an
+    empty block, `otherwise` is tried.
     """
 
     then: Step | None = None
+    otherwise: KeepsRead | None = None
     equals: str | int | None = None
     pruned: tuple[Annotated[str, Field(min_length=1, max_length=200)], ...] = Field(min_length=1)
 
@@ -184,7 +186,12 @@ def parse_kind_file(kind: str, document: Document) -> KindFile:
 
 def _placeholder_faults(probe: ProbeTable) -> Iterator[tuple[KeyPath, str]]:
     reads: dict[KeyPath, Read | KeepsRead] = {("probe", key): read for key, read in probe.reads.items()}
-    reads |= {("probe", "keeps", key): read for key, read in probe.keeps.reads.items()}
+    for name, first in probe.keeps.reads.items():
+        key: KeyPath = ("probe", "keeps", name)
+        each: KeepsRead | None = first
+        while each is not None:
+            reads[key] = each
+            key, each = (*key, "otherwise"), each.otherwise
     for key, read in reads.items():
         allowed = {NULL}
         needs_height = key[1] in {"hash_at", "keeps"}
@@ -198,7 +205,7 @@ def _placeholder_faults(probe: ProbeTable) -> Iterator[tuple[KeyPath, str]]:
             yield key, f"{min(unknown)} is not a placeholder here; known: {known}"
         elif needs_height and not read.placeholders & HEIGHT_PLACEHOLDERS:
             yield key, f"the request needs one of {', '.join(sorted(HEIGHT_PLACEHOLDERS))}"
-        elif read.then is not None and PREVIOUS not in read.then.placeholders:
+        elif read.then is not None and not read.then.placeholders - {NULL}:
             yield (*key, "then"), f"the request needs {PREVIOUS}"
 
 

@@ -66,6 +66,11 @@ class CometNode(ChainNode):
             return max(1, self.height(now) - kept + 1)
         return 1
 
+    def first_indexed(self, now: Instant) -> int:
+        """The oldest block that is in the node's index of transactions and blocks."""
+        kept = self.fault_blocks(FaultName.PRUNED_INDEX)
+        return max(self.earliest(now), kept and self.height(now) - kept + 1)
+
     def block_hash(self, height: int, now: Instant) -> str:
         return self.hash_of(height, now).removeprefix("0x").upper()
 
@@ -286,7 +291,8 @@ def _block_results(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _height_of_tx(node: CometNode, wanted: str, now: Instant) -> int | None:
-    return _recent_height(node, now, lambda each: transaction_hash(transaction_of(each)) == wanted)
+    height = _recent_height(node, now, lambda each: transaction_hash(transaction_of(each)) == wanted)
+    return height if height and height >= node.first_indexed(now) else None
 
 
 def _tx_at(height: int) -> dict[str, Any]:
@@ -318,7 +324,7 @@ def _tx_search(node: CometNode, arguments: Arguments, now: Instant) -> Any:
         first = last = _height_of_tx(node, query["hash"].upper(), now) or 0
     else:
         first, last = (int(query["height"] or query[end]) for end in ("first", "last"))
-    heights = range(max(first, node.earliest(now)), min(last, node.height(now)) + 1)
+    heights = range(max(first, node.first_indexed(now)), min(last, node.height(now)) + 1)
     return {"txs": [_tx_at(height) for height in heights[:_SEARCH_PAGE]], "total_count": str(len(heights))}
 
 
