@@ -1,4 +1,5 @@
-"""What clients and the gateway rely on in a Bitcoin node. The simulated node and Litecoin Core must both pass."""
+"""What clients and the gateway rely on in a Bitcoin node. The simulated node, Litecoin Core and its recording must
+all pass."""
 
 from __future__ import annotations
 
@@ -8,6 +9,7 @@ from typing import Any
 import pytest
 from yarl import URL
 
+from contract.recordings import Recording
 from support.gateway import calm_lab
 from support.nodes.bitcoin import Litecoind, call, needs_litecoind, post, result
 
@@ -39,17 +41,22 @@ ERRORS: list[tuple[object, int, int, str]] = [
 
 
 @pytest.fixture(
-    params=["simulated", pytest.param("litecoind", marks=[pytest.mark.extended, needs_litecoind])]
+    params=["simulated", "recorded", pytest.param("litecoind", marks=[pytest.mark.extended, needs_litecoind])]
 )
 async def url(request: pytest.FixtureRequest) -> AsyncIterator[str]:
+    recording = Recording("litecoin-0.21", request)
     if request.param == "simulated":
         async with calm_lab() as lab:
             yield (await lab.add("bitcoin")).url
+    elif request.param == "recorded":
+        async with recording.replayed() as urls:
+            yield urls["node"]
     else:
         async with Litecoind("real", "-txindex") as node:
             await node.mine(3)
             await node.call("syncwithvalidationinterfacequeue")
-            yield node.url
+            async with recording.made_from(node=node.url) as urls:
+                yield urls["node"]
 
 
 async def test_a_failed_call_has_an_error_status_unless_it_is_in_a_batch(url: str) -> None:

@@ -1,4 +1,5 @@
-"""What clients and the gateway rely on in a CometBFT node. The simulated node and the real one must both pass."""
+"""What clients and the gateway rely on in a CometBFT node. The simulated node, the real one and its recording must
+all pass."""
 
 from __future__ import annotations
 
@@ -6,14 +7,16 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import AsyncIterator
+from typing import Any
 
 import aiohttp
 import pytest
 
+from contract.recordings import Recording
 from nodegate.enforcement.program import url_arguments
 from nodegate.haproxy.contract.url_calls import method_of, to_json_rpc
 from nodegate.nodes.kinds.policies import load_policy
-from support import TEST_TIMEOUT
+from support import TEST_TIMEOUT, until
 from support.gateway import quick_lab
 from support.nodes.cometbft import (
     NEW_BLOCKS,
@@ -42,14 +45,32 @@ ERRORS: list[tuple[dict[str, object], int, str]] = [
 """A call, the code of its error, and a pattern for the error's `data`."""
 
 
-@pytest.fixture(params=["simulated", pytest.param("real", marks=[pytest.mark.system, needs_cometbft])])
+REAL = pytest.param("real", marks=[pytest.mark.system, needs_cometbft])
+
+
+@pytest.fixture(params=["simulated", "recorded", REAL])
 async def url(request: pytest.FixtureRequest) -> AsyncIterator[str]:
+    recording = Recording("cometbft-0.38", request)
     if request.param == "simulated":
         async with quick_lab() as lab:
             yield (await lab.add("cometbft")).url
+    elif request.param == "recorded":
+        async with recording.replayed() as urls:
+            yield urls["node"]
+    else:
+        async with Comet("real", block_time="200ms") as node, recording.made_from(node=node.url) as urls:
+            yield urls["node"]
+
+
+@pytest.fixture(params=["simulated", REAL])
+async def socket_url(request: pytest.FixtureRequest) -> AsyncIterator[str]:
+    """Recordings have no WebSockets."""
+    if request.param == "simulated":
+        async with quick_lab() as lab:
+            yield f"{(await lab.add('cometbft')).url}/websocket"
     else:
         async with Comet("real", block_time="200ms") as node:
-            yield node.url
+            yield f"{node.url}/websocket"
 
 
 async def test_an_error_has_status_200_and_its_cause_in_data(url: str) -> None:
@@ -88,6 +109,23 @@ async def test_blocks_form_a_chain_and_an_unknown_hash_is_not_an_error(url: str)
     assert await result(url, "header_by_hash", hash=UNKNOWN_HASH.hex()) == {"header": None}
 
 
+async def test_the_index_has_each_transaction_under_its_height(url: str) -> None:
+    """The probes sample the index in this way."""
+    await result(url, "broadcast_tx_sync", tx=b64encode(b"indexed=1").decode())
+
+    async def indexed() -> list[Any]:
+        head = await height_of(url)
+        query = f"tx.height>={head - 2} AND tx.height<={head}"
+        return list((await result(url, "tx_search", query=query))["txs"])
+
+    found, *_ = await until(indexed, what="a transaction is in the index", every=0.1)
+    block = await result(url, "block", height=found["height"])
+    assert block["block"]["data"]["txs"] == [found["tx"]]
+    page = await result(url, "tx_search", query=f"tx.height={found['height']}", per_page="1")
+    assert (page["total_count"], page["txs"]) == ("1", [found])
+    assert await result(url, "tx_search", query="tx.height=99000000") == {"txs": [], "total_count": "0"}
+
+
 async def test_a_url_call_has_the_response_of_its_translation(url: str) -> None:
     policy = load_policy("cometbft").policy
     height = await height_of(url) - 1
@@ -119,8 +157,8 @@ async def test_a_method_is_also_reached_by_a_form_with_any_http_method(url: str)
     assert (await request("GET", f"{url}/Status")).status == 404
 
 
-async def test_events_repeat_the_id_of_their_subscription(url: str) -> None:
-    async with aiohttp.ClientSession() as session, session.ws_connect(f"{url}/websocket") as socket:
+async def test_events_repeat_the_id_of_their_subscription(socket_url: str) -> None:
+    async with aiohttp.ClientSession() as session, session.ws_connect(socket_url) as socket:
 
         async def cause(method: str, **params: object) -> str:
             response = await response_to(socket, call(method, 2, **params))

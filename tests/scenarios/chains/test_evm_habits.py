@@ -59,4 +59,4 @@ async def test_a_single_check_passes_whatever_the_habit() -> None:
             command = ["check", node.url, "--kind", "evm", "--timeout", "30", "--max-latency", "30"]
             said = await asyncio.to_thread(CliRunner().invoke, application(), command)
             assert said.exit_code == 0, said.output
-            assert "NodegateLab 1.0.0, height 19000" in said.output
+            assert "Geth 1.17.12-stable, height 19000" in said.output

@@ -26,6 +26,12 @@ pytestmark = pytest.mark.scenario
 Clients = Sequence[aiohttp.ClientSession]
 
 
+@pytest.fixture(autouse=True)
+def without_capabilities(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The EVM nodes do not report their limits, like most software but geth, so that samples must find them."""
+    monkeypatch.delitem(evm.METHODS, "eth_capabilities")
+
+
 @asynccontextmanager
 async def clients_of(gateway: Gateway) -> AsyncIterator[Clients]:
     """Clients with so many addresses that each node is the sticky node of some."""

@@ -1,4 +1,4 @@
-"""A simulated EVM node: JSON-RPC 2.0 over HTTP, single and batch. Pure.
+"""A simulated EVM node, modelled on geth: JSON-RPC 2.0 over HTTP, single and batch. Pure.
 
 Enough for clients and probes that read the chain: all nodes of a lab share one chain of token transfers.
 """
@@ -64,9 +64,12 @@ def logs_of(height: int, block_hash: str) -> list[dict[str, Any]]:
 
 CHAIN_ID: Final = 1337  # the usual id of development chains
 OTHER_CHAIN_ID: Final = 31337
+VERSION: Final = "Geth/NodegateLab/v1.17.12-stable/linux-amd64"
+INDEXED_BLOCKS: Final = 2_350_000  # the default length of geth's indexes of transactions and logs
 MAX_BATCH: Final = 1_000
 HEALTHY_LAG: Final = 2  # blocks that a wasp node may lag and still report healthy
 _TRANSFER_GAS: Final = 50_000
+_HASH_LENGTH: Final = 66
 _GAS_LIMIT: Final = 30_000_000
 # The root hash of an empty trie.
 _EMPTY_ROOT: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
@@ -246,6 +249,8 @@ def _logs(node: EvmNode, params: list[Any], now: Instant) -> Result:
         first, last = (
             _height_of(node, str(wanted.get(end, "latest")), now) for end in ("fromBlock", "toBlock")
         )
+    if first > last and wanted.get("toBlock", "latest") != "latest":
+        raise rpc_rejection(-32602, "invalid block range params")
     heights = range(max(first, node.chain.first), min(last, node.height(now)) + 1)
     logs = (log for height in heights for log in logs_of(height, node.hash_of(height, now)))
     if node.has_fault(FaultName.NO_LOGS):
@@ -353,21 +358,42 @@ def _block(node: EvmNode, height: int, now: Instant, *, full: bool = False) -> R
 def _with_state(
     index: int, result: Callable[[EvmNode], Result]
 ) -> Callable[[EvmNode, list[Any], Instant], Result]:
-    """Build a JSON-RPC method that returns `result(node)`, but fails if the requested block's state is pruned.
+    """Build a JSON-RPC method that returns `result(node)`, but fails if the node lacks the requested block's state.
 
     `index` is the position of the block number or tag among the method's parameters."""
 
     def call(node: EvmNode, params: list[Any], now: Instant) -> Result:
         tag = params[index] if index < len(params) else None
-        if (
-            node.first_state(now)
-            and isinstance(tag, str)
-            and _height_of(node, tag, now) < node.first_state(now)
-        ):
-            raise rpc_rejection(-32000, "historical state is not available")
+        height = _height_of(node, tag if isinstance(tag, str) and len(tag) != _HASH_LENGTH else "latest", now)
+        if height > node.height(now):
+            raise rpc_rejection(-32000, "header not found")
+        if height < node.first_state(now):
+            raise rpc_rejection(-32000, f"state not available: historical state {_EMPTY_ROOT}")
         return result(node)
 
     return call
+
+
+def _capabilities(node: EvmNode, params: list[Any], now: Instant) -> Result:
+    """eth_capabilities. As in geth, `receipts` begins with the index of transactions, although older ones are served."""
+    head = node.height(now)
+    first_block = _height_of(node, "earliest", now)
+
+    def newest(count: int, first: int = 0) -> dict[str, Any]:
+        window = {"deleteStrategy": {"type": "window", "retentionBlocks": hex(count)}} if count else {}
+        return {"disabled": False, "oldestBlock": hex(max(first, count and head + 1 - count))} | window
+
+    state = newest(node.fault_blocks(FaultName.PRUNED_STATE))
+    index = newest(node.fault_blocks(FaultName.PRUNED_INDEX) or INDEXED_BLOCKS, first_block)
+    return {
+        "head": {"number": hex(head), "hash": node.hash_of(head, now)},
+        "state": state,
+        "tx": index,
+        "logs": index,
+        "receipts": {"disabled": False, "oldestBlock": index["oldestBlock"]},
+        "blocks": newest(0, first_block),
+        "stateproofs": state,
+    }
 
 
 def _send(node: EvmNode, params: list[Any], now: Instant) -> Result:
@@ -379,6 +405,7 @@ METHODS: Final[Mapping[str, Callable[[EvmNode, list[Any], Instant], Result]]] = 
     "debug_traceBlockByNumber": _with_state(0, lambda node: []),
     "eth_blockNumber": lambda node, params, now: hex(node.height(now)),
     "eth_call": lambda node, params, now: "0x",  # there are no contracts
+    "eth_capabilities": _capabilities,
     "eth_chainId": lambda node, params, now: hex(node.chain_id),
     "eth_gasPrice": lambda node, params, now: "0x3b9aca00",
     "eth_getBalance": _with_state(1, lambda node: "0x1" if node.has_fault(FaultName.WRONG_STATE) else "0x0"),
@@ -396,5 +423,5 @@ METHODS: Final[Mapping[str, Callable[[EvmNode, list[Any], Instant], Result]]] = 
     "net_listening": lambda node, params, now: True,
     "net_peerCount": lambda node, params, now: hex(node.peers),
     "net_version": lambda node, params, now: str(node.chain_id),
-    "web3_clientVersion": lambda node, params, now: "NodegateLab/v1.0.0/linux-amd64",
+    "web3_clientVersion": lambda node, params, now: VERSION,
 }
