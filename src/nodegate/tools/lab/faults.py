@@ -76,7 +76,11 @@ class FaultName(StrEnum):
         "has only recent state (EVM, CometBFT) or objects (IOTA Rebased)",
         "milestones",
     )
-    PRUNED_INDEX = "pruned-index", "finds only recent transactions by their hashes (EVM)", "milestones"
+    PRUNED_INDEX = (
+        "pruned-index",
+        "finds only recent transactions by their hashes (CometBFT, EVM)",
+        "milestones",
+    )
     PRUNED_BLOBS = "pruned-blobs", "returns an empty list for all but recent blobs (beacon)", "milestones"
     WRITE_ONLY = "write-only", "serves nothing but transactions, like a sequencer (EVM)"
     NO_BLOBS = "no-blobs", "stores too few data columns to serve blobs (beacon)"
