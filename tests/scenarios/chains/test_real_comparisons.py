@@ -8,6 +8,7 @@ from support import until
 from support.gateway import Gateway, ids, run
 from support.nodes.bitcoin import Litecoind, needs_litecoind
 from support.nodes.cometbft import Comet, height_of, needs_cometbft, result
+from support.nodes.geth import GethChain, needs_geth
 
 pytestmark = [pytest.mark.scenario, pytest.mark.system]
 
@@ -20,6 +21,16 @@ async def compared(gateway, nodes):
     assert (report["findings"], report["unknown"], said.code) == ([], [], 0), said.out
     assert sorted(report["clients"]) == sorted(ids(nodes))
     return report
+
+
+@needs_geth
+async def test_geth_with_its_defaults_a_short_index_and_an_archive():
+    async with GethChain(block_time=2) as chain, Gateway(chain.nodes.values()) as gateway:
+        await gateway.until_history("archive", lane="archive")
+        report = await compared(gateway, list(chain.nodes.values()))
+    assert report["not_compared"] == []
+    assert {"eth_getLogs", "eth_getProof", "debug_traceTransaction"} <= set(report["served"])
+    assert "debug_getBadBlocks" in report["denied"]
 
 
 @needs_litecoind
