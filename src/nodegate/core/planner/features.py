@@ -158,12 +158,19 @@ def with_receipts_fallbacks(
         with_blocks = eligible.get(backend_name(pool, BLOCKS_LANE), frozenset())
         if lane := _receipts_fallback(nodes, with_blocks, facts):
             entries[pool + RECEIPTS_FALLBACK] = lane
-            if any(_lacks_only_transactions(node, facts) for node in nodes if node.id not in longest):
+            others = [node for node in nodes if node.id not in longest]
+            if _are_down(longest, facts) or any(_lacks_only_transactions(node, facts) for node in others):
                 entries[pool + FALLBACK_FIRST] = lane
         pruned = {node.id: _pruned_height(OLD_RECEIPTS, node, facts) for node in nodes}
         if longer := longer_indexes(nodes, longest, pruned, facts):
             entries[pool + LONGER_INDEXES] = ",".join(longer)
     return replace(wanted, maps={**wanted.maps, HOLDINGS: dict(sorted(entries.items()))})
+
+
+def _are_down(names: Iterable[str], facts: ReconcileFacts) -> bool:
+    """Whether all these nodes are down. HAProxy does not know that of a node which a safety check keeps in service."""
+    healths = map(facts.health.nodes.get, names)
+    return all(health is not None and health.status is Status.DOWN for health in healths)
 
 
 def longer_indexes_in(routing: Routing, pool: str) -> tuple[str, ...]:
@@ -313,7 +320,7 @@ def _retention(
     if _short_nodes(feature, able, facts):
         in_all = max(in_all, first + 1)
     if feature == OLD_STATE and in_all:
-        is_down = not any(server.is_up for server in members)
+        is_down = _are_down(least_pruned, facts) or not any(server.is_up for server in members)
         stand_ins = [node for node in nodes if is_down and node.id not in least_pruned]
         in_all = max(first, min(in_all + _extra_lead(pool, facts), _first_worth_asking(stand_ins, facts)))
     if any(
