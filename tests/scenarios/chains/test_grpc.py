@@ -20,6 +20,7 @@ from playwright.async_api import expect
 
 from nodegate.nodes.kinds.protobuf import field, number, repeated
 from nodegate.nodes.kinds.rebased_grpc import results
+from nodegate.nodes.kinds.rebased_grpc.requests import Wanted
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until
@@ -220,12 +221,12 @@ async def old_start(gateway: Gateway, lab: Lab, node: str, channel: grpc.aio.Cha
     (answer,) = [
         each async for each in channel.unary_stream(f"{LEDGER}/GetTransactions")(field(1, b"".join(digests)))
     ]
-    assert sum(results.lacks(answer)) == 0
+    assert not any(results.lacks(answer, Wanted()))
     versions = (field(1, field(1, number(2, each))) for each in (first, 2**40))
     (answer,) = [
         each async for each in channel.unary_stream(f"{LEDGER}/GetObjects")(field(1, b"".join(versions)))
     ]
-    assert sum(results.lacks(answer)) == 1
+    assert results.lacks(answer, Wanted()).count(results.Gap.ABSENT) == 1
 
     stream = number(1, first) + number(2, first)
     assert await until(lambda: asked("StreamCheckpoints", stream), what=what, every=0.5) == longest.id

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
+import aiohttp
 import pytest
 
+from nodegate.nodes.kinds.protobuf import framed
 from support import TEST_TIMEOUT, until
 from support.daemon.relay_outage import cut_off_relay
 from support.gateway import QUICK, Gateway, declared, ids
-from support.nodes.grpcnode import EXECUTION, MESSAGES, SERVICE, ExecutingNode, executed, grpc
+from support.nodes.grpcnode import EXECUTION, MESSAGES, SERVICE, ExecutingNode, PruningNode, executed, grpc
 
 pytestmark = pytest.mark.scenario
 
@@ -35,6 +38,34 @@ class Client:
     address: str
 
     async def find(self, *digests: bytes) -> list[bool]:
+        return [each.HasField("executed_transaction") for each in await self.results(*digests)]
+
+    async def dates(self, *transactions: bytes) -> list[int]:
+        results = await self.results(*map(digest_of, transactions))
+        assert all(each.HasField("executed_transaction") for each in results)
+        return [each.executed_transaction.checkpoint for each in results]
+
+    async def checkpoints(
+        self, method: str, paths: str = "checkpoint transactions", **request: Any
+    ) -> list[int]:
+        """The numbers of the checkpoints that arrive, each of which must be whole."""
+        kind = MESSAGES["CheckpointRequest" if method == "GetCheckpoint" else "StreamRequest"]
+        message = kind(read_mask={"paths": paths.split()}, **request).SerializeToString()
+        call = self.channel.unary_stream(f"/{SERVICE}/{method}")(message, **self._options)
+        messages = [MESSAGES["CheckpointData"].FromString(each) async for each in call]
+        begun, ended = (
+            [getattr(each, name).sequence_number for each in messages if each.HasField(name)]
+            for name in ("checkpoint", "end_marker")
+        )
+        assert begun == ended
+        return ended
+
+    async def stream(self, first: int, last: int, **request: Any) -> list[int]:
+        return await self.checkpoints(
+            "StreamCheckpoints", start_sequence_number=first, end_sequence_number=last, **request
+        )
+
+    async def results(self, *digests: bytes) -> Any:
         request = MESSAGES["LookupRequest"](
             requests={"requests": [{"digest": {"digest": each}} for each in digests]}
         )
@@ -44,7 +75,7 @@ class Client:
         (message,) = [MESSAGES["Results"].FromString(each) async for each in call]
         headers = dict(await call.initial_metadata())
         assert {name for name in headers if name.startswith("x-nodegate-")} == {"x-nodegate-node"}
-        return [each.HasField("executed_transaction") for each in message.transaction_results]
+        return message.transaction_results
 
     async def execute(self, *transactions: bytes) -> Any:
         request = MESSAGES["ExecuteRequest"](
@@ -129,6 +160,108 @@ async def test_a_transaction_that_was_just_sent_can_be_polled_while_the_archive_
         assert await client.find(digest_of(b"slow")) == [False]
         with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
             await client.find(digest_of(b"old"))
+
+
+async def until_ranked(gateway: Gateway, *pruned: PruningNode, archive: PruningNode) -> None:
+    for node in pruned:
+        await gateway.until_node(node.id, lambda row: row["first_object"], "is known to be pruned")
+    await gateway.until_history(archive.id)
+
+
+async def test_a_checkpoint_whose_objects_are_pruned_comes_from_the_archive_or_is_unavailable() -> None:
+    pruned = PruningNode("pruned", lowest=10_000, lowest_objects=90_000)
+    archive = PruningNode("archive")
+    async with pool([pruned, archive]) as (gateway, client_of), aiohttp.ClientSession() as session:
+        await until_ranked(gateway, pruned, archive=archive)
+        client = await client_of(pruned)
+        assert await client.checkpoints("GetCheckpoint", sequence_number=80_000) == [80_000]
+        assert await client.checkpoints("GetCheckpoint", "events", digest={"digest": b"\xff\xff"}) == [65_535]
+        assert await client.stream(89_998, 90_001) == [89_998, 89_999, 90_000, 90_001]
+        assert await client.stream(80_000, 80_005, filter_checkpoints=True) == [80_001, 80_004]
+
+        request = MESSAGES["CheckpointRequest"](sequence_number=80_000, read_mask={"paths": ["events"]})
+        headers = {"content-type": "application/grpc-web", "origin": "https://example.org"}
+        async with session.post(
+            f"{gateway.url}/{SERVICE}/GetCheckpoint",
+            data=framed(request.SerializeToString()),
+            headers=headers | {"x-forwarded-for": client.address},
+        ) as response:
+            assert b"grpc-status: 0" in await response.read()
+            assert response.headers["x-iota-sdk-grpc-client-version-min"] == "1.0.0"
+            assert "*" in response.headers["access-control-expose-headers"].split(", ")
+            assert "access-control-allow-credentials" not in response.headers
+
+        # The node prunes while a stream is under way.
+        pruned.lacks_objects = lambda number: number < 90_000 or number >= 95_002
+        assert await client.stream(95_000, 95_004) == list(range(95_000, 95_005))
+
+        archive.kill()
+        await gateway.until_out(archive.id)
+        assert await client.stream(80_000, 80_001, paths="checkpoint") == [80_000, 80_001]
+        assert await client.checkpoints("GetCheckpoint", "checkpoint", sequence_number=80_000) == [80_000]
+        assert await client.checkpoints("GetCheckpoint", sequence_number=90_000) == [90_000]
+        with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
+            await client.checkpoints("GetCheckpoint", sequence_number=80_000)
+        with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
+            await client.stream(80_000, 80_001)
+
+
+async def test_the_node_with_the_most_objects_need_not_have_the_most_checkpoints() -> None:
+    longest, _, short = nodes = (
+        PruningNode("longest", lowest_objects=90_000),
+        PruningNode("objects", lowest=50_000, lowest_objects=50_000),
+        PruningNode("short", lowest=70_000, lowest_objects=95_000),
+    )
+    async with pool(nodes) as (gateway, client_of):
+        await until_ranked(gateway, *nodes, archive=longest)
+        for client in (await client_of(longest), await client_of(short)):
+            assert await client.checkpoints("GetCheckpoint", sequence_number=80_000) == [80_000]
+            assert await client.stream(60_000, 60_001) == [60_000, 60_001]
+            assert await client.find(UNKNOWN) == [False]
+
+
+def undate(node: ExecutingNode, transaction: bytes) -> None:
+    found = executed(transaction)
+    found.ClearField("checkpoint")
+    found.ClearField("timestamp")
+    node.known[digest_of(transaction)] = found
+
+
+async def test_a_transaction_without_its_checkpoint_is_served_only_if_it_is_new() -> None:
+    pruned, archive = nodes = PruningNode("pruned", lowest=90_000), PruningNode("archive")
+    async with pool(nodes) as (gateway, client_of):
+        await until_ranked(gateway, pruned, archive=archive)
+        client = await client_of(pruned)
+        knows(archive, b"old")
+        for each in (b"old", b"new"):
+            undate(pruned, each)
+        assert await client.dates(b"old", b"new") == [99_000, 0]
+
+        archive.kill()
+        await gateway.until_out(archive.id)
+        await client.execute(b"sent")
+        undate(pruned, b"sent")
+        assert await client.dates(b"sent") == [0]
+        asyncio.get_running_loop().call_later(0.5, knows, pruned, b"new")
+        assert await client.dates(b"new") == [99_000]
+        with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
+            await client.dates(b"old")
+
+
+@pytest.mark.parametrize("size", [1, 2])
+async def test_a_lookup_waits_only_for_a_transaction_that_was_just_executed(size: int) -> None:
+    nodes = [ExecutingNode(f"node-{number}") for number in range(size)]
+    async with pool(nodes) as (_, client_of):
+        own = nodes[0]
+        client = await client_of(own)
+        await client.execute(b"paid", b"lost")
+        own.known.clear()
+        own.calls.clear()
+        assert await client.find(UNKNOWN) == [False]
+        assert own.calls == ["lookup"]
+        asyncio.get_running_loop().call_later(0.7, knows, own, b"paid")
+        assert await client.find(digest_of(b"paid"), UNKNOWN) == [True, False]
+        assert await client.find(digest_of(b"lost")) == [False]
 
 
 async def _finds(client: Client, digest: bytes) -> bool:

@@ -12,6 +12,7 @@ from aiohttp import web
 from nodegate.common.model import Seconds
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, field, number
 from nodegate.nodes.kinds.rebased_grpc import results
+from nodegate.nodes.kinds.rebased_grpc.requests import Wanted
 from nodegate.tools.lab.beacon.node import EVENTS_PATH
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.loopback import LoopbackServer
@@ -287,7 +288,7 @@ async def test_pruned_iota_objects_are_looked_up_at_the_node_that_keeps_them_lon
                     result = frames[
                         GRPC_PREFIX_BYTES : GRPC_PREFIX_BYTES + int.from_bytes(frames[:GRPC_PREFIX_BYTES])
                     ]
-                    assert (response.headers["X-Nodegate-Node"], sum(results.lacks(result))) == (
+                    assert (response.headers["X-Nodegate-Node"], sum(results.lacks(result, Wanted()))) == (
                         longest.id,
                         0,
                     )

@@ -40,6 +40,11 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, str]]]] = {
         "events_filter": (5, "BYTES"),
         "filter_checkpoints": (6, "BOOL"),
     },
+    "CheckpointRequest": {
+        "sequence_number": (2, "UINT64"),
+        "digest": (3, "Digest"),
+        "read_mask": (4, "Mask"),
+    },
     "Numbered": {"sequence_number": (1, "UINT64")},
     "Items": {"items": (1, "BYTES")},
     "CheckpointData": {
@@ -56,8 +61,10 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, str]]]] = {
     "Objects": {"objects": (1, "Object")},
     "Executed": {
         "transaction": (1, "Hashed"),
+        "signatures": (2, "BYTES"),
         "effects": (3, "Hashed"),
         "checkpoint": (5, "UINT64"),
+        "timestamp": (6, "Timestamp"),
         "output_objects": (8, "Objects"),
     },
     "Status": {"code": (1, "INT32")},
@@ -111,6 +118,7 @@ class GrpcNode:
     every call. `pem` are certificate and key for TLS."""
 
     kind = "rebased-grpc"
+    lowest_objects = 0
 
     def __init__(self, name: str, *, behind: int = 0, lowest: int = 0, pem: bytes | None = None) -> None:
         self.id = name
@@ -165,7 +173,7 @@ class GrpcNode:
             "executed_checkpoint_height": self.height,
             "executed_checkpoint_timestamp": MESSAGES["Timestamp"](seconds=int(now)),
             "lowest_available_checkpoint": self.lowest,
-            "lowest_available_checkpoint_objects": 0,
+            "lowest_available_checkpoint_objects": self.lowest_objects,
             "server": "iota-node/1.15.1-0a1b2c",
         }
         answer: bytes = MESSAGES["Info"](**{name: known[name] for name in asked}).SerializeToString()
@@ -244,7 +252,10 @@ def executed(data: bytes) -> Any:
     coin = {"reference": {"object_id": {"digest": digest[::-1]}, "version": 7}, "bcs": {"data": b"5 IOTA"}}
     return MESSAGES["Executed"](
         transaction={"digest": {"digest": digest}},
+        signatures=b"",
         effects={"bcs": {"data": b"success of " + digest}},
+        checkpoint=99_000,
+        timestamp={"seconds": 1},
         output_objects={"objects": [coin]},
     )
 
@@ -278,6 +289,44 @@ class StreamingNode(GrpcNode):
                     time.sleep(0.02)
                 yield message.SerializeToString()
             number += 1
+
+
+class PruningNode(ExecutingNode):
+    """Serves checkpoints as `iota-node` 1.38.2 does once it has pruned their objects: it sends the header, and then
+    fails if the mask has transactions or events. A stream that skips checkpoints by a filter fails before the header."""
+
+    def __init__(self, name: str, *, lowest: int = 0, lowest_objects: int = 0) -> None:
+        super().__init__(name, lowest=lowest)
+        self.lowest_objects = lowest_objects
+
+    def _begin(self, context: grpc.ServicerContext) -> None:
+        version = ("x-iota-sdk-grpc-client-version-min", "1.0.0")
+        context.send_initial_metadata([("x-iota-checkpoint-height", str(self.height)), version])
+
+    def _checkpoint(self, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
+        """A checkpoint's digest is its number."""
+        asked = MESSAGES["CheckpointRequest"].FromString(request)
+        number = asked.sequence_number or int.from_bytes(asked.digest.digest)
+        as_stream = MESSAGES["StreamRequest"](
+            start_sequence_number=number, end_sequence_number=number, read_mask=asked.read_mask
+        )
+        return self._stream(as_stream.SerializeToString(), context)
+
+    def _stream(self, request: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
+        asked = MESSAGES["StreamRequest"].FromString(request)
+        if asked.start_sequence_number < self.lowest:
+            context.abort(grpc.StatusCode.NOT_FOUND, "below the lowest available checkpoint")
+        self._begin(context)
+        needs_objects = any(each.startswith(("transactions", "events")) for each in asked.read_mask.paths)
+        for number in range(asked.start_sequence_number, asked.end_sequence_number + 1):
+            messages = checkpoint_messages(number, asked, 10)
+            if needs_objects and self.lacks_objects(number):
+                yield from (each.SerializeToString() for each in messages[: not asked.filter_checkpoints])
+                context.abort(grpc.StatusCode.INTERNAL, "transaction stream error: missing input object key")
+            yield from (each.SerializeToString() for each in messages[:: 1 if needs_objects else 3])
+
+    def lacks_objects(self, number: int) -> bool:
+        return number < self.lowest_objects
 
 
 def checkpoint_messages(number: int, asked: Any, size: int) -> list[Any]:

@@ -35,9 +35,9 @@ _NODE_GONE = frozenset({_OK, b"8", b"14"})
 and UNAVAILABLE."""
 
 _NODE_FAILED = frozenset({b"2", b"5", b"13"})
-"""The gRPC statuses UNKNOWN, NOT_FOUND and INTERNAL. A stream that ends with one of them gets only one attempt to
-resume. Further attempts would be futile: they go to the same node, unless that node has just left service or pruned the
-data."""
+"""The gRPC statuses UNKNOWN, NOT_FOUND and INTERNAL. A stream that ends with one of them is resumed only once at
+each checkpoint. Further attempts would be futile: they go to the same node, unless that node has just left service or
+pruned the data."""
 
 Resume = Callable[[bytes, ExitStack], Awaitable[Upstream | None]]
 """A function that requests the rest of a stream, and registers its clean-up on the stack. It returns None if no node
@@ -175,9 +175,10 @@ class ResumedStream:
             return None
         if status == _OK:
             self.trailers = NODE_LOST
-        if cursor.next != self._resumed_from and _now() - self._resumed_at >= STABLE_SECONDS:
+        has_advanced = cursor.next != self._resumed_from
+        if has_advanced and _now() - self._resumed_at >= STABLE_SECONDS:
             self._attempts = 0
-        may_help = status in _NODE_GONE or (status in _NODE_FAILED and not self._attempts)
+        may_help = status in _NODE_GONE or (status in _NODE_FAILED and (has_advanced or not self._attempts))
         if not may_help or self._is_overflowing:
             return None
         self._drop_held()
@@ -199,6 +200,7 @@ class ResumedStream:
                 self._resumed_at = _now()
                 self._resumed_from = cursor.next
                 return upstream
+            self.trailers = NODE_LOST
         return None
 
 

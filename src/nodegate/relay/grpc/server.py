@@ -25,7 +25,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, framed
 from nodegate.nodes.kinds.rebased_grpc.cursor import PATH as RESUMABLE_PATH
-from nodegate.nodes.kinds.rebased_grpc.cursor import Cursor
+from nodegate.nodes.kinds.rebased_grpc.cursor import Cursor, begins_checkpoint
 from nodegate.nodes.kinds.rebased_grpc.requests import SERVICE_INFO
 from nodegate.relay.billing import Bill
 from nodegate.relay.grpc.lookups import Lookup
@@ -154,6 +154,9 @@ class GrpcProxy:
         async def attempt(bill: Bill, path: str, body: bytes, headers: Pairs) -> Upstream:
             upstream = Upstream(self._clients[request.headers[GRPC]], self._reserve(request), bill)
             await stack.enter_context(upstream).start(path, headers, body)
+            # A node that has pruned a checkpoint's objects fails only after it has sent the checkpoint's header.
+            if upstream.kept_from is not None and begins_checkpoint(path, bytes(upstream.part)):
+                await upstream.look_ahead()
             return upstream
 
         async def repeat(path: str, body: bytes, further: Pairs) -> Upstream:

@@ -113,6 +113,13 @@ class Upstream:
             return None
         return dict(self.trailers).get(b"grpc-status", b"2")
 
+    async def look_ahead(self) -> None:
+        """Wait for what follows the first message. If that is an error, drop the message, so that the call counts as
+        one that has failed at once."""
+        if not await self._fill(1) and dict(self.trailers).get(b"grpc-status") != b"0":
+            self.part = bytearray()
+            self._has_messages = False
+
     async def advance(self) -> None:
         """Read the next message, or the next piece of a large one, into `part`."""
         self.part = bytearray()

@@ -1,8 +1,8 @@
 """Chooses the node at which to repeat a gRPC call that has not found an item, such as a transaction.
 
-The candidates are a node that has recently returned the item, and the node with the highest head. `routing/lookups.py`
-and `routing/heads.py` have the same rules for other protocols. gRPC needs its own code, because the guard cannot read
-protobuf."""
+The candidates are a node that has recently returned the item, one that keeps more, and the one with the highest head.
+`routing/lookups.py` and `routing/heads.py` have the same rules for other protocols. gRPC needs its own code, because the
+guard cannot read protobuf."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from functools import partial
 from random import sample
 from typing import NamedTuple, TypeVar
 
+from nodegate.common.model.holdings import HISTORY, nodes_with_more
 from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, framed
 from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER, parse_height
 from nodegate.nodes.kinds.rebased_grpc.requests import SERVICE_INFO
@@ -66,6 +67,7 @@ class Whereabouts:
         self._now = now
         self._shown: _Table = OrderedDict()
         self._sent: _Table = OrderedDict()
+        self._executed: _Table = OrderedDict()
         self._avoided: dict[tuple[str, str], float] = {}
         """The time until which a node that has timed out is not asked for missing items or for its head, by pool and
         server name."""
@@ -73,6 +75,9 @@ class Whereabouts:
 
     def note_sent(self, pool: str, digests: Sequence[bytes]) -> None:
         self._note(self._sent, pool, digests, _Sighting("", self._now() + SENT_SECONDS))
+
+    def note_executed(self, pool: str, digests: Sequence[bytes]) -> None:
+        self._note(self._executed, pool, digests, _Sighting("", self._now() + SIGHTING_SECONDS))
 
     def note_shown(self, pool: str, node: str, subjects: Sequence[bytes]) -> None:
         """Remember that a node has returned the items with the ids in `subjects`, so that calls which miss them
@@ -82,6 +87,21 @@ class Whereabouts:
 
     def are_just_sent(self, pool: str, digests: Sequence[bytes]) -> bool:
         return bool(digests) and len(self._current(self._sent, pool, digests)) == len(digests)
+
+    def is_any_coming(self, pool: str, digests: Sequence[bytes]) -> bool:
+        """Whether the validators have just executed one of these transactions, so that nodes will soon know it."""
+        return bool(self._current(self._executed, pool, digests))
+
+    def keeping_more(self, pool: str, nodes: Iterable[str]) -> list[str] | None:
+        """Return the server names of the nodes that keep more old data than all `nodes` together, even if they are
+        down. The one with the most object versions comes first. None if it is not known what the pool's nodes keep."""
+        if not (holdings := self._members_of(pool).holdings):
+            return None
+        servers = nodes_with_more(HISTORY, [self.server_of(pool, node) for node in nodes], holdings)
+        return sorted(servers, key=lambda server: holdings[server].objects)
+
+    def first_responsive(self, pool: str, servers: Iterable[str]) -> str | None:
+        return next((each for each in servers if each in self._responsive(pool).values()), None)
 
     def server_of(self, pool: str, node: str) -> str:
         """HAProxy's name for the node; its id if it has just left service."""

@@ -8,8 +8,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
-from nodegate.nodes.kinds.protobuf import field, number
-from nodegate.nodes.kinds.rebased_grpc import results
 from nodegate.relay.grpc.server import (
     MAX_BASE64_PADDING,
     check_call,
@@ -51,16 +49,3 @@ def test_a_message_cut_anywhere_or_with_a_length_that_lies_is_malformed(message:
 def test_trailers_are_the_last_frame() -> None:
     frame = trailer_frame([(b"Grpc-Status", b"0"), (b"grpc-message", b"")])
     assert frame == b"\x80\0\0\0\x20grpc-status: 0\r\ngrpc-message: \r\n"
-
-
-def test_results_that_a_node_does_not_have_are_counted() -> None:
-    lacks, failed = (field(1, field(2, number(1, code) + field(2, b"sorry"))) for code in (5, 13))
-    found = field(1, field(1, field(2, b"\x08\x05")))
-    assert sum(results.lacks(found + lacks + failed + lacks + number(2, 1))) == 2
-    assert (
-        sum(results.lacks(found))
-        == sum(results.lacks(b""))
-        == sum(results.lacks(lacks[:-1]))
-        == sum(results.lacks(b"\xff"))
-        == 0
-    )

@@ -96,6 +96,10 @@ async def test_a_stream_that_no_node_can_continue_fails_after_a_whole_checkpoint
     assert await read(losses) == (list(parts_of(FIRST))[:4], trailers)
 
 
+async def test_a_node_s_error_at_a_later_checkpoint_gets_its_own_attempt() -> None:
+    assert await read([(6, NODE_LOST), (5, INTERNAL)]) == (list(parts_of(FIRST)), OK)
+
+
 async def test_a_checkpoint_too_large_to_hold_passes_and_is_never_repeated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

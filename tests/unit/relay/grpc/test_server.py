@@ -90,7 +90,7 @@ class Haproxy:
         self, kind: str, body: bytes = framed(b"m"), way: str = CALL
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         headers = {"content-type": kind, GRPC: way, "x-own": "1"}
-        async with self.client.post("http://service/p.S/M", data=body, headers=headers) as response:
+        async with self.client.post("http://service/p.S/GetObjects", data=body, headers=headers) as response:
             yield response
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import HISTORY_LANE, backend_name
+from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.model.runtime_maps import HAS_HISTORY
 from nodegate.haproxy.config.backend.error_responses import http_errors
 from nodegate.haproxy.config.firewall import bans, uploads
@@ -175,8 +175,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _optional_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Yield the rules that send lookups and small transaction executions through the relay while it has capacity. They
-    apply to pools in which one node may have data that another lacks."""
+    """Yield the rules that send lookups and small transaction executions through the relay while it has capacity. Another
+    node may have what a lookup lacks, and even a pool's only node knows a transaction only after it has returned it."""
     own_rate = f"var({gateway.client_network}),table_http_req_rate({OPTIONAL_BACKEND})"
     has_room = (
         *cond(f"be_sess_rate({OPTIONAL_BACKEND})", "lt", MAX_OPTIONAL_RATE),
@@ -188,15 +188,9 @@ def _optional_lines(gateway: GatewaySpec) -> Iterator[Words]:
         here = (*if_equals(Var.POOL, pool), *cond("method", "POST"))
         is_lookup = (*here, *cond("path", *sorted(traffic.historic)), *has_room)
         is_execution = (*here, *cond("path", *sorted(traffic.executes)), *has_room)
-        has_others = cond(f"nbsrv({backend_name(pool)})", "gt", 1)
-        yield set_var(Var.GRPC, f"str({_OPTIONAL})", *is_lookup, *has_others)
+        yield set_var(Var.GRPC, f"str({_OPTIONAL})", *is_lookup)
         yield from uploads.wait_lines(gateway, *is_execution, *if_admitted())
-        is_whole = cond("internal.htx.has_eom")
-        yield set_var(Var.GRPC, f"str({_OPTIONAL})", *is_execution, *is_whole, *has_others)
-        if HISTORY_LANE in gateway.guarded.lanes(pool):
-            yield set_var(
-                Var.GRPC, f"str({_OPTIONAL})", *is_execution, *is_whole, *history.if_nodes_differ(pool)
-            )
+        yield set_var(Var.GRPC, f"str({_OPTIONAL})", *is_execution, *cond("internal.htx.has_eom"))
 
 
 def _sharing_pools(gateway: GatewaySpec) -> list[str]:

@@ -40,7 +40,9 @@ class RebasedGrpc(KindAdapter):
         http2=True,
         grpc=True,
         lasting=frozenset({f"{LEDGER}/StreamCheckpoints"}),
-        historic=frozenset(f"{LEDGER}/{name}" for name in ("GetCheckpoint", "GetObjects", "GetTransactions")),
+        historic=frozenset(
+            f"{LEDGER}/Get{name}" for name in ("Checkpoint", "Epoch", "Objects", "Transactions")
+        ),
         executes=frozenset({EXECUTE}),
         counts_hops=True,
     )
@@ -68,16 +70,17 @@ class RebasedGrpc(KindAdapter):
         (response,) = yield (request(SERVICE_INFO, protobuf.field(1, mask)),)
         info = protobuf.fields(_message(response))
         epoch = info.get(_EPOCH)
-        lowest = info.get(_LOWEST)
-        server = info.get(_SERVER)
-        objects = info.get(_LOWEST_OBJECTS)
-        app, _, version = _text(server).partition("/")
+        lowest, objects = (
+            each if isinstance(each, int) else None for each in (info.get(_LOWEST), info.get(_LOWEST_OBJECTS))
+        )
+        app, _, version = _text(info.get(_SERVER)).partition("/")
         reading = Reading(
             height=_number(info.get(_HEIGHT), "executed_checkpoint_height"),
             head_time=Instant(_number(_first(info.get(_TIME)), "executed_checkpoint_timestamp")),
             chain=_identifier(_first(info.get(_CHAIN))),
-            pruned=max(0, lowest - 1) if isinstance(lowest, int) else None,
-            first_object=objects if isinstance(objects, int) and objects else None,
+            pruned=None if lowest is None else max(0, lowest - 1),
+            first_block=lowest,
+            first_object=None if objects is None else max(objects, lowest or 0),
             epoch=epoch if isinstance(epoch, int) else None,
             app=app or None,
             version=version.partition("-")[0] or None,

@@ -6,6 +6,7 @@ that a filter skips, the node now and then reports its progress."""
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from enum import Enum, auto
 
 from nodegate.common.errors import Malformed
@@ -34,6 +35,13 @@ _NUMBER = 1
 def parse_height(text: bytes) -> int | None:
     """The number in a `HEIGHT_HEADER`; None if it has none."""
     return int(text) if text.isdigit() and len(text) < 20 else None
+
+
+def begins_checkpoint(path: str, message: bytes) -> bool:
+    """Whether a message of the response to the gRPC method at `path`, with its prefix, is a checkpoint's header."""
+    with suppress(Malformed):
+        return path in {PATH, f"{LEDGER}/GetCheckpoint"} and bool(message) and _payload(message)[0] == _HEADER
+    return False
 
 
 class Place(Enum):

@@ -91,6 +91,19 @@ async def test_a_grpc_server_is_probed_over_http_2() -> None:
     assert failure.text == 'gRPC status "14": "the node is starting: 5 %"'
 
 
+@pytest.mark.parametrize(
+    ("lowest", "objects", "starts"),
+    [(69, 164, (69, 164)), (0, 164, (0, 164)), (69, 0, (69, 69)), (0, 0, (0, 0))],
+)
+async def test_a_grpc_node_reports_where_its_checkpoints_and_objects_begin(
+    lowest: int, objects: int, starts: tuple[int, int]
+) -> None:
+    with GrpcNode("n", lowest=lowest) as node:
+        node.lowest_objects = objects
+        reading = await probed(node.url)
+    assert (reading.first_block, reading.first_object) == starts
+
+
 async def test_a_server_without_http_2_is_reported_as_such() -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1000)
@@ -134,6 +147,7 @@ def test_fields_are_read_as_they_were_written(values: dict[int, bytes]) -> None:
         ("rebased-graphql", "POST", "/graphql/2025.2/subscriptions", "version-subscriptions"),
         ("rebased-grpc", "POST", f"/{SERVICE}/GetServiceInfo", "info"),
         ("rebased-grpc", "POST", f"/{SERVICE}/GetObjects", "ledger"),
+        ("rebased-grpc", "POST", "/iota.grpc.v1.state_service.StateService/ListSmartAccountsByKey", "state"),
         ("rebased-grpc", "POST", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", None),
         ("rebased-grpc", "GET", f"/{SERVICE}/GetObjects", None),
     ],

@@ -22,6 +22,7 @@ PAST = field(1, field(1, field(1, b"id") + number(2, 7)))
         ("GetObjects", field(1, CURRENT + PAST), True),
         ("GetObjects", b"\xff", True),
         ("GetTransactions", b"", True),
+        ("GetEpoch", number(1, 3), True),
         ("GetServiceInfo", b"", False),
     ],
 )
