@@ -102,7 +102,7 @@ class _PoolContext:
     clock_error: float
     """Seconds by which the daemon's clock is ahead of the system's time."""
     common_age: float | None
-    """The age in seconds of the pool's newest block; None unless all voters' latest blocks are about equally old."""
+    """The age in seconds of the voters' latest blocks on arrival; None unless it is about the same for all."""
 
 
 class _Hysteresis(NamedTuple):
@@ -202,9 +202,6 @@ def _after_reading(
         latency=observation.latency,
         is_advancing=is_advancing,
     )
-    is_following = keeps_pace(old, reading, at)
-    if is_following:
-        findings = with_clock_hint(findings, context.common_age)
     if context.network is not None:
         findings = without_network_faults(findings, reading, context.network, quorum.criteria.max_lag)
     sample = sample_of(observation, old, context.clock_error)
@@ -222,6 +219,8 @@ def _after_reading(
         findings = [wrong_chain, *(finding for finding in findings if finding.rule != CHAIN)]
     elif from_pool := pool_findings(sample, quorum):
         findings = sorted((*from_pool, *findings), key=lambda finding: finding.severity is not Status.DOWN)
+    if is_following := keeps_pace(old, reading, at):
+        findings = with_clock_hint(findings, context.common_age)
     target = _indicated_status(findings)
     # A node's recorded address changes only when a probe at the new address finds the node fit to serve.
     address = old.address if old else None

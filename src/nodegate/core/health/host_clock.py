@@ -29,8 +29,9 @@ def keeps_pace(old: NodeHealth | None, reading: Reading, at: Instant) -> bool:
 
 
 def common_age(samples: Iterable[Sample]) -> float | None:
-    """Return the age in seconds of the nodes' newest block, or None unless all their latest blocks are about as old."""
-    ages = [sample.at - sample.head_time for sample in samples if sample.head_time is not None]
+    """Return the age in seconds that the nodes' latest blocks had on arrival, or None unless all were about as old.
+    Their present age would not do, because it also grows while the chain is halted."""
+    ages = [sample.since - sample.head_time for sample in samples if sample.head_time is not None]
     if ages and max(ages) - min(ages) <= MAX_CLOCK_SKEW:
         return min(ages)
     return None
@@ -39,10 +40,10 @@ def common_age(samples: Iterable[Sample]) -> float | None:
 def with_clock_hint(findings: Sequence[Finding], age: float | None) -> Sequence[Finding]:
     """Reword a node's "head age" findings to blame this host's clock, if all nodes' blocks seem equally late or early.
 
-    - `findings`: the findings of a node that advances at the chain's normal pace.
+    - `findings`: all findings of a node that has recently advanced at the chain's normal pace.
     - `age`: the age in seconds that the latest blocks of the pool's nodes share; None if their ages differ.
     """
-    if age is None or abs(age) <= MAX_CLOCK_SKEW:
+    if age is None or abs(age) <= MAX_CLOCK_SKEW or any(each.rule in {"halt", "stall"} for each in findings):
         return findings
     direction = "late" if age > 0 else "early"
     text = f"all nodes advance, but their blocks seem {format_age(abs(age))} {direction}: check this host's clock"

@@ -42,6 +42,16 @@ def test_the_clock_is_not_blamed_for_nodes_that_stall_or_catch_up(fleet: Build, 
     assert pool["a"].reasons[0].startswith("syncing")
 
 
+@pytest.mark.parametrize("delay", [5, 20, 55, 3600])
+def test_a_stalled_node_is_never_said_to_advance(fleet: Build, delay: int) -> None:
+    pool = fleet(2, max_head_age=60, max_stall=40)
+    for elapsed in range(0, 200, 5):
+        pool.see(START + delay + elapsed, **dict.fromkeys(pool.nodes, head(START + min(elapsed, 60))))
+        reasons = " ".join(pool["a"].reasons)
+        assert "advance" not in reasons or (delay > 60 and "stalled" not in reasons)
+    assert "stalled" in reasons
+
+
 def test_the_clock_is_not_blamed_for_one_late_node(fleet: Build) -> None:
     pool = fleet(3, max_head_age=60)
     for time in (START, START + 5, START + 10):
