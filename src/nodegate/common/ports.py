@@ -44,8 +44,6 @@ class Conventions:
     """The kind's name as shown to node owners; empty to show the kind's id."""
     peers: str = ""
     """A hint for operators on where to manage a node's peers, if the node's API cannot do that."""
-    closed: str = ""
-    """A hint for operators on the likely cause when a node closes connections without a response."""
     finality_depth: int | None = None
     """The kind's default for the pool setting `finality_depth`."""
     brief_probe: Mapping[str, Scalar] = field(default_factory=dict)

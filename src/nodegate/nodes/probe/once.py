@@ -27,7 +27,7 @@ from nodegate.common.ports import Adapter, Clock, Learner
 from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.nodes import KEY
 from nodegate.core.planner.upstream import without_key
-from nodegate.nodes.kinds import adapter_of, conventions_of
+from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.adapter import NO_RESPONSE, TIMED_OUT, Conversation, Result
 from nodegate.nodes.kinds.fields import quote
 from nodegate.nodes.kinds.probe_errors import is_throttled
@@ -183,10 +183,7 @@ async def _probe_at(
     ):
         outcome = replace(outcome, kind=FailureKind.LIMITED)
     if isinstance(outcome, Failure):
-        text = outcome.text
-        if outcome.kind is FailureKind.CLOSED and (hint := conventions_of(node.kind).closed):
-            text += f"; {hint}"
-        text = without_key(text, node)
+        text = without_key(outcome.text, node)
         # Redact the API key however short it is. An accidental match does no harm, because the text is only an error
         # message.
         outcome = replace(outcome, text=text.replace(node.secret.value or KEY, KEY))

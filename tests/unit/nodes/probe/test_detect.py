@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 
 from contract.nodes import installed
 from contract.registry_contract import FixedClock
@@ -97,3 +99,15 @@ async def test_a_status_that_all_probes_get_is_explained_once(
     assert isinstance(outcome, Failure)
     assert expected in outcome.text
     assert len(outcome.text) < 160
+
+
+async def test_an_iota_node_without_json_rpc_gets_a_hint_at_grpc() -> None:
+    async def health(_: web.Request) -> web.Response:
+        return web.Response(text="up")
+
+    app = web.Application()
+    app.router.add_get("/health", health)
+    async with TestServer(app) as server:
+        _, outcome = await found_at(f"http://127.0.0.1:{server.port}")
+    assert isinstance(outcome, Failure)
+    assert outcome.text.endswith("`enable-jsonrpc-api: false`; try its gRPC port, usually 50051")

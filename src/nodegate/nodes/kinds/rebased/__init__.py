@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Criteria, Instant, Node, Reading, Scalar, Seconds, Traffic
+from nodegate.common.model import Criteria, Instant, Node, Question, Reading, Scalar, Seconds, Traffic
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds.adapter import (
     Conversation,
@@ -57,7 +57,9 @@ PEERS: Final = (
     f"the node's page in the dashboard shows what its metrics on port {METRICS_PORT} report"
 )
 
-CLOSED: Final = "the HAProxy of the official setup does so to an address with more than 64 connections: see its limits_9000.map"
+ONLY_GRPC: Final = (
+    "this looks like an IOTA node with `enable-jsonrpc-api: false`; try its gRPC port, usually 50051"
+)
 
 _NEWEST: Final = Call(method="iota_getCheckpoints", params=(None, 1, True))
 _CHAIN: Final = Call(method="iota_getChainIdentifier")
@@ -84,7 +86,6 @@ class Rebased(KindAdapter):
         guarded=True,
         label="IOTA Rebased",
         peers=PEERS,
-        closed=CLOSED,
     )
 
     _options: Mapping[str, OptionValidator] = {
@@ -105,6 +106,11 @@ class Rebased(KindAdapter):
         options = node.options
         newest = replace(_NEWEST, method=str(options.get(_KNOWN_METHOD, _NEWEST.method)))
         (response,) = yield (single(newest),)
+        if response.status == 404 and not node.is_provider:
+            # A node without JSON-RPC still serves its health check on that port.
+            (health,) = yield (Question(method="GET", path="/health", optional=True),)
+            if (health.status, health.body.strip().lower()) == (200, b"up"):
+                raise Malformed(ONLY_GRPC)
         reply = parse_single(newest, response)
         document = None
         if (reply.error or "").startswith("error -32601 "):

@@ -6,10 +6,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from nodegate.common.model import Answer
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
 from nodegate.nodes.kinds.probe_errors import classify
+
+_NOT_FOUND_CODES = ("error -32600 ", "error -32003 ")
+"""The codes with which a node rejects a valid call for a checkpoint or a transaction that it lacks."""
 
 
 class Outcome(NamedTuple):
@@ -25,9 +29,15 @@ def ask(call: Call) -> Conversation[Outcome]:
     reply = parse_single(call, response)
     if reply.error is None and isinstance(reply.result, dict):
         return Outcome(reply.result, None)
-    return Outcome(
-        None, classify("rebased", response.status, response.body).error_class if response.body else None
-    )
+    return Outcome(None, error_of(call, response))
+
+
+def error_of(call: Call, response: Answer) -> ErrorClass | None:
+    """Classify the error in the response to one of the gateway's own calls. These are valid, so the code shows that data
+    is missing even if the error table does not know the wording."""
+    found = classify("rebased", response.status, response.body).error_class if response.body else None
+    has_code = (parse_single(call, response).error or "").startswith(_NOT_FOUND_CODES)
+    return ErrorClass.NOT_FOUND if has_code and found in {None, ErrorClass.CLIENT} else found
 
 
 def system_state() -> Conversation[Any]:

@@ -14,7 +14,7 @@ from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
-from nodegate.nodes.kinds.probe_errors import classify
+from nodegate.nodes.kinds.rebased.calls import error_of
 
 MAX_PAGE: Final = 50
 """The most items that a node returns in one page, or accepts in one call."""
@@ -163,7 +163,6 @@ def ages(*digests: str) -> Conversation[list[Age]]:
 
 
 def _age(asked: Call, response: Answer) -> Age:
-    if (result := _result(asked, response)) is not None or not response.body:
+    if (result := _result(asked, response)) is not None:
         return Age(optional_quantity(dig(result, "checkpoint")))
-    error = classify("rebased", response.status, response.body).error_class
-    return Age(is_gone=error in {ErrorClass.NOT_FOUND, ErrorClass.PRUNED})
+    return Age(is_gone=error_of(asked, response) in {ErrorClass.NOT_FOUND, ErrorClass.PRUNED})

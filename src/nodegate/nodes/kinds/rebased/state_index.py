@@ -1,9 +1,9 @@
 """Tests whether an IOTA Rebased node's indexes of owners, coins and dynamic fields are complete.
 
-A node fills all three as it executes transactions, so after a restore from a snapshot they lack every object that has
-not changed since. The test looks up such an object: a staking pool's exchange rate for epoch 1. That dynamic field is
-written when epoch 0 ends, so it is in every snapshot, and it never changes. The rate for epoch 0 would not do, because
-new indexes start with the genesis objects.
+Before 1.36, a node fills all three only as it executes transactions, so after a restore from a snapshot they lack every
+object that has not changed since. The test looks up such an object: a staking pool's exchange rate for epoch 1. That
+dynamic field is written when epoch 0 ends, so it is in every snapshot, and it never changes. The rate for epoch 0 would
+not do, because new indexes start with the genesis objects.
 """
 
 from __future__ import annotations

@@ -12,8 +12,11 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Instant, Node, Reading, Seconds, Status
+from nodegate.common.model.node_errors import ErrorClass
 from nodegate.core.health.rules import assess
+from nodegate.nodes.kinds.jsonrpc import Call
 from nodegate.nodes.kinds.rebased import Rebased
+from nodegate.nodes.kinds.rebased.calls import error_of
 
 rebased = Rebased()
 BORN = 1_780_000_000
@@ -65,6 +68,22 @@ def test_the_newest_checkpoint_is_requested_first_and_the_rest_only_if_the_node_
     assert asked(a_node(version=True), newest()) == [*rest, ("rpc.discover", [])]
     assert asked(a_node(), newest(), result("6364aad5")) == []
     assert asked(a_node(), an_answer({"error": {"code": -32050, "message": "try again"}})) == []
+
+
+@pytest.mark.parametrize(
+    ("code", "message", "is_lacking"),
+    [
+        (-32600, "a later wording", True),
+        (-32003, "a later wording", True),
+        (-32600, "Monthly capacity limit exceeded", False),
+        (-32603, "a later wording", False),
+    ],
+)
+def test_a_probe_recognises_missing_data_by_the_code(code: int, message: str, is_lacking: bool) -> None:
+    found = error_of(
+        Call(method="iota_getCheckpoint"), an_answer({"error": {"code": code, "message": message}})
+    )
+    assert (found is ErrorClass.NOT_FOUND) is is_lacking
 
 
 def test_all_responses_combine_into_a_reading() -> None:
