@@ -21,7 +21,7 @@ from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.common.errors import Conflict, NotFound
 from nodegate.common.systemfile import write
 from nodegate.core.views.formats import plural
-from nodegate.core.views.state_index import SNAPSHOT_ADVICE
+from nodegate.core.views.state_index import snapshot_advice
 from nodegate.tools.host.provision import document as fleet
 from nodegate.tools.host.provision import run
 from nodegate.tools.host.provision.downloads import pin_checksums
@@ -87,8 +87,8 @@ def provision(
         return note(f"{plural(count, 'checksum')} written to {document}")
 
     runs_node = any("node" in source.fleet.parts(host) for host in source.fleet.hosts)
-    if runs_node and source.fleet.node is not None and source.fleet.node.snapshot is not None:
-        note(" ".join(SNAPSHOT_ADVICE))
+    if runs_node and (advice := snapshot_advice(source.fleet.restored_version)):
+        note(" ".join(advice))
     password = None
     if ask_sudo_password:
         password = typer.prompt("sudo password", hide_input=True, err=True)
@@ -149,7 +149,8 @@ def _write_draft(document: Path, *, keeps_node: bool) -> None:
         write(paths[name], text)
         note(f"{paths[name]} is written")
     if release is not None:
-        note(" ".join(SNAPSHOT_ADVICE))
+        if advice := snapshot_advice(release.version):
+            note(" ".join(advice))
         note(f"download the node and record its checksums: nodegate provision {document} --pin")
     elif keeps_node:
         note(f"check the URL of your node in {paths['nodegate.toml']}")

@@ -138,10 +138,10 @@ async def test_the_owner_of_a_restored_node_learns_what_wallets_would_see(mails:
         checked = await run("check", restored.url)
         assert checked.code == 0
         for text in (joined.err, shown.out, checked.out):
-            assert re.search("too low, or 0.*sync from genesis", " ".join(text.split()))
+            assert re.search("too low, or 0.*Upgrade to iota-node 1.36", " ".join(text.split()))
         assert "state index" not in (await run("check", rebuilt.url)).out
         assert json.loads((await run("check", rebuilt.url, "--json")).out)["has_state_index"] is True
-        assert "enable-index-processing" in (await run("check", unindexed.url)).out
+        assert "enable-jsonrpc-api" in (await run("check", unindexed.url)).out
 
 
 async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(

@@ -156,14 +156,30 @@ def test_each_change_and_an_ssh_port_move_are_printed_once_during_provisioning(
     assert "SSH is going to move" not in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("node", ["", "archive = true", 'snapshot = "mainnet"'])
-def test_only_a_run_with_a_snapshot_warns_of_wrong_balances(
-    node: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(
+    ("node", "version", "warns"),
+    [
+        ("", "1.35.2", False),
+        ("archive = true", "1.35.2", False),
+        ('snapshot = "mainnet"', "1.35.2", True),
+        ('snapshot = "mainnet"', "1.9.0", True),
+        ('snapshot = "mainnet"', "1.36.0", False),
+        ('snapshot = "mainnet"', "1.38.2-rc", False),
+    ],
+)
+def test_only_a_snapshot_for_an_old_version_warns_of_wrong_balances(
+    node: str,
+    version: str,
+    warns: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.setattr("nodegate.tools.host.provision.run.provision", lambda *_: [])
-    table = node and f'[node]\nkind = "rebased"\n{node}\n'
+    download = f'url = "https://example.org/iota-v{version}.tgz"\nsha256 = ""\nextract = ["iota-node"]\n'
+    table = node and f'[node]\nkind = "rebased"\n{node}\n[[downloads]]\n{download}'
     assert run(["provision", write(tmp_path, DOCUMENT.format(1, 2) + table)]) == 0
-    assert ("a balance that is too low, or 0" in capsys.readouterr().err) is ("snapshot" in node)
+    assert ("a balance that is too low, or 0" in capsys.readouterr().err) is warns
 
 
 def test_the_default_answers_give_the_guides_files_for_iota_rebased(
@@ -178,7 +194,7 @@ def test_the_default_answers_give_the_guides_files_for_iota_rebased(
     assert run(["provision", "--init"]) == 0
     messages = capsys.readouterr().err
     assert "'latest' is not a version" in messages
-    assert "a balance that is too low, or 0" in messages
+    assert "balance" not in messages
     guide = Page.read("tools/provision.md")
     assert guide.section("Download the node").commands()[0] in messages
     written = [(tmp_path / name).read_text() for name in ("fleet.toml", "nodegate.toml")]

@@ -26,7 +26,7 @@ from nodegate.common.settings import ProbeSettings, Settings, load_settings
 from nodegate.common.systemfile import rewrite
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.views.formats import plural
-from nodegate.core.views.state_index import SNAPSHOT_ADVICE
+from nodegate.core.views.state_index import snapshot_advice
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.state import SERVICE_STATE
 from nodegate.nodes.probe.detect import detect
@@ -183,7 +183,8 @@ def _harden() -> None:
             DOWNLOADS.mkdir(exist_ok=True)
             link.symlink_to(DOWNLOADS)
         pin_checksums(source, FLEET, note)
-        note(" ".join(SNAPSHOT_ADVICE))
+        if advice := snapshot_advice(source.fleet.restored_version):
+            note(" ".join(advice))
         source = read_fleet(FLEET)
     with show_progress(check=False) as show:
         (report,) = run.provision(source, run.Options(), show, note)

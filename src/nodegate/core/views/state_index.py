@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from nodegate.common.model import INDEXES_FEATURE
+from nodegate.core.health.formats import parse_version
 
 _INCOMPLETE: Final = (
     "Such a node omits the coins, objects, stakes and dynamic fields that have not changed since its snapshot, "
@@ -13,18 +14,22 @@ _INCOMPLETE: Final = (
     "index; if the pool has none, clients get the wrong results."
 )
 _REMEDY: Final = (
-    "To get a complete index, sync from genesis into an empty database (pruning may stay on), or restore a RocksDB "
-    "snapshot that has complete indexes: `iota-tool download-db-snapshot`, without --skip-indexes."
+    "Upgrade to iota-node 1.36 or newer, which builds the index from the node's objects. To have such a node build it "
+    "again, stop it and delete the folder `rpc_indexes` in its database."
 )
 
-SNAPSHOT_ADVICE: Final = (
-    "node.snapshot restores a formal snapshot, after which iota-node (at least up to 1.26) has an incomplete state index.",
-    _INCOMPLETE,
-    _REMEDY,
-    "Without node.snapshot, a new node syncs from genesis. `nodegate check URL` tests a running one.",
-)
-"""The warning for an operator who provisions IOTA Rebased nodes from a snapshot, which leaves their state index
-incomplete."""
+
+def snapshot_advice(version: str | None) -> tuple[str, ...]:
+    """Return the warning for an operator who restores this version of iota-node from a snapshot; none unless the version
+    is known to leave the state index incomplete."""
+    parsed = parse_version(version or "")
+    if parsed is None or parsed[0] >= (1, 36):
+        return ()
+    return (
+        f"iota-node {version} has an incomplete state index after it has restored a snapshot.",
+        _INCOMPLETE,
+        "Upgrade to iota-node 1.36 or newer.",
+    )
 
 
 def state_index_advice(has_state_index: bool | None, features: Collection[str] | None) -> tuple[str, ...]:
@@ -35,11 +40,10 @@ def state_index_advice(has_state_index: bool | None, features: Collection[str] |
     if features is not None and INDEXES_FEATURE not in features:
         return (
             "The node has no indexes, so calls for balances, coins and stakes fail unless another node serves them.",
-            "It needs `enable-index-processing: true` in fullnode.yaml, but that alone indexes only later changes.",
-            _REMEDY,
+            "Upgrade to iota-node 1.36 or newer, which has them unless fullnode.yaml has `enable-jsonrpc-api: false`.",
         )
     return (
-        "The node's state index is incomplete, as after a restore from a formal snapshot.",
+        "The node's state index is incomplete, as after a version before 1.36 has restored a snapshot.",
         _INCOMPLETE,
         _REMEDY,
     )

@@ -36,7 +36,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "pool-untrusted": Remedy("Bring one of your own nodes back; until then the volunteers check each other.", _POOL),
     "pool-preference": Remedy("Check that node's load and log. It regains the preference once it serves such calls.", _POOL),
     "pool-history": Remedy("Bring those nodes back. To end the refusals without them, drain or remove them.", _POOL),
-    "pool-indexes": Remedy("Add a node that has synced from genesis, an indexer or a provider.", _POOL),
+    "pool-indexes": Remedy("Upgrade a node to iota-node 1.36 or newer, or add an indexer or a provider.", _POOL),
     "pool-split": Remedy("Compare with a block explorer and drain the wrong node, or add a node to break the tie.", _POOL),
     "pool-doubt": Remedy("Compare the nodes' versions and settings, and repair or drain those whose data you do not want.", _POOL),
     "pool-out": Remedy("Bring its nodes back, or add some.", _POOL),

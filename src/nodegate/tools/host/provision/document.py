@@ -368,6 +368,13 @@ class Fleet(Section):
         names = self.consul.servers if self.consul else ()
         return tuple(host for host in self.hosts if host.name in names)
 
+    @property
+    def restored_version(self) -> str | None:
+        """The version in the URL of the IOTA node's download; None unless the node restores a snapshot."""
+        urls = " ".join(urlsplit(each.url).path for each in self.downloads if "iota-node" in each.names)
+        found = re.search(r"\bv([0-9]+\.[0-9]+\.[0-9]+)", urls)
+        return found[1] if found and self.node and self.node.snapshot else None
+
 
 IRI_PORT = 14265
 SOURCES: Mapping[str, str] = {

@@ -26,8 +26,9 @@ tool=$1 network=$2 database=$3 genesis=$4
 shift 4
 if [ ! -e "$database/live" ]; then
     # In a folder of its own, so that the node never opens an interrupted or unverified restore.
+    # The tool continues an interrupted restore from the other files there, and writes `live` last.
     work=$database/nodegate-restore
-    rm -rf -- "$work"
+    rm -rf -- "$work/live"
     mkdir -p -- "$work"
     echo "restoring the latest $network snapshot; the node starts afterwards"
     "$tool" download-formal-snapshot --latest --genesis "$genesis" --network "$network" --path "$work" \\

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import platform
 import shlex
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from nodegate.tools.host.provision.elf import needed_glibc
 from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.node import environment_line, quoted, rebased_config, start_line
 from nodegate.tools.host.provision.reading import read_fleet
-from nodegate.tools.host.provision.rebased import without_pruning
+from nodegate.tools.host.provision.rebased import START_SCRIPT, without_pruning
 from nodegate.tools.host.provision.variables import host_variables
 from support.hosts.hostprogram import unfilled_jar
 
@@ -176,6 +177,20 @@ def test_an_archive_node_keeps_its_other_pruning_settings_but_not_that_of_the_in
     assert [without_pruning(text) for text in ("", "[", "- a", "authority-store-pruning-config: 1")] == [
         None
     ] * 4
+
+
+def test_an_interrupted_restore_keeps_its_files_and_starts_no_node(tmp_path: Path) -> None:
+    tool = tmp_path / "iota-tool"
+    tool.write_text(
+        '#!/bin/sh -e\nwhile [ "$1" != --path ]; do shift; done\n'
+        'if mkdir "$2/staging"; then echo first > "$2/staging/store"; exit 1; fi\nmv "$2/staging" "$2/live"\n'
+    )
+    tool.chmod(0o755)
+    command = ["sh", "-c", START_SCRIPT, "start", tool, "mainnet", tmp_path / "db", "genesis", "echo", "node"]
+    outputs = [subprocess.run(command, capture_output=True, text=True, check=False).stdout for _ in range(2)]
+    assert [each.endswith("\nnode\n") for each in outputs] == [False, True]
+    assert [each.name for each in (tmp_path / "db").iterdir()] == ["live"]
+    assert (tmp_path / "db/live/store").read_text() == "first\n"
 
 
 def test_a_program_needs_the_newest_version_of_the_c_library_that_it_names(tmp_path: Path) -> None:
