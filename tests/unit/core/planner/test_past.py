@@ -253,14 +253,21 @@ def test_receipts_start_at_the_longest_index_only_if_the_other_nodes_report_thei
     assert wanted.maps[HOLDINGS] == {f"main{key}": "heavy" for key in keys}
 
 
-def with_fallbacks(readings: dict[str, Reading], provider: Provider | None = None) -> Routing:
+def test_receipts_start_elsewhere_while_the_longest_index_is_down_even_if_it_is_kept_in_service() -> None:
+    short = Reading(transactions=Reach.since(9000, HEAD), first_indexed=9000)
+    wanted = with_fallbacks({"a": Reading(transactions=Reach(kept=HEAD)), "b": short}, down="a")
+    assert wanted.maps[HOLDINGS][f"main{FALLBACK_FIRST}"] == "heavy"
+
+
+def with_fallbacks(readings: dict[str, Reading], provider: Provider | None = None, down: str = "") -> Routing:
     """The routing of a pool whose lane for receipts has only the node `a`."""
     nodes = [Node(id=name, url="http://192.0.2.1", kind="evm", provider=provider) for name in readings]
     seen = {
         name: Observation(node_id=name, at=Instant(0.0), duration=Seconds(0.0), outcome=reading)
         for name, reading in readings.items()
     }
-    health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD)})
+    dead = {name: NodeHealth(node_id=name, status=Status.DOWN, since=Instant(0.0)) for name in down}
+    health = FleetHealth(nodes=dead, pools={"main": PoolView(pool="main", height=HEAD)})
     return with_receipts_fallbacks(
         Routing(config_hash="s", maps={HOLDINGS: {}}),
         {"pool_main:receipts": frozenset("a")},
