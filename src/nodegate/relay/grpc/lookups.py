@@ -19,7 +19,7 @@ from nodegate.nodes.kinds.rebased_grpc.requests import (
     subjects_of,
     wanted_by,
 )
-from nodegate.nodes.kinds.rebased_grpc.results import Gap, lacks, merged
+from nodegate.nodes.kinds.rebased_grpc.results import MISSING, Gap, lacks, merged
 from nodegate.relay.grpc.resumption import height_of
 from nodegate.relay.grpc.upstream import Pairs, Upstream
 from nodegate.relay.grpc.whereabouts import Whereabouts
@@ -46,11 +46,8 @@ _INTERNAL = b"13"
 _SUCCESS = frozenset({None, b"0"})
 """The gRPC statuses of a call that has not failed: 0 (OK), or None if the node has begun to send messages."""
 
-_MISSING_STATUSES = frozenset({b"5", b"9", _INTERNAL})
-"""The gRPC statuses for data that a node lacks: NOT_FOUND, FAILED_PRECONDITION, and INTERNAL if a checkpoint's objects
-are gone."""
-
-_LOOKED_UP = _SUCCESS | _MISSING_STATUSES
+_MISSING_STATUSES = frozenset({_INTERNAL, *(b"%d" % code for code in MISSING)})
+"""The gRPC statuses for data that a node lacks. They include INTERNAL, for a checkpoint whose objects are gone."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -100,7 +97,7 @@ class Lookup:
         """Remember which transactions this gRPC call has submitted, and which node has returned its items. Later calls
         that do not find these items use this record."""
         subjects = self._subjects(first, MAX_NOTED_ITEMS)
-        absent = self._missing(first, subjects, Gap.ABSENT)
+        absent = self._missing(first, subjects, Gap.FAILED)
         returned = [each for each in subjects if first.status is None and each not in absent]
         self.whereabouts.note_shown(self.pool, first.node, returned)
         if self.path == EXECUTE:
@@ -126,10 +123,11 @@ class Lookup:
         if not may_be_old and self.path.endswith("/GetObjects"):
             return first, True
         second = await self.repeat([(HISTORY_RETRY.encode(), b"1")])
-        has_decided = second.kept_from is None if self._count_missing(second) else second.status in _SUCCESS
+        has_searched = self._has_searched(second, first)
+        has_decided = has_searched and (second.kept_from is None or not self._count_missing(second))
         best = self._better(first, second)
         if may_be_old and not has_decided and self._count_missing(best):
-            best, has_decided = await self._ask_remaining(first, second, best)
+            best, has_decided = await self._ask_remaining(first, [second.node] if has_searched else [], best)
         # If the client gets the response of a node with more history, ask that node for its head, so that monotonic
         # reads learn which height the client has seen. They do not track calls in the lane for old data.
         if best is second and not self.is_stream and (height_of(second) or 0) > (height_of(first) or 0):
@@ -138,18 +136,25 @@ class Lookup:
         return best, has_decided or not may_be_old
 
     async def _ask_remaining(
-        self, first: Upstream, second: Upstream, best: Upstream
+        self, first: Upstream, others: list[str], best: Upstream
     ) -> tuple[Upstream, bool]:
-        """Repeat the call at a node that keeps more than the two that were asked: the node with the most checkpoints
-        need not have the most objects. Return the most complete response, and whether no other node keeps more."""
-        asked = [each.node for each in (first, second) if each.status in _LOOKED_UP]
+        """Repeat the call at a node that keeps more than that of `first` and the `others`: the node with the most
+        checkpoints need not have the most objects. Return the most complete response, and whether no node keeps more."""
+        asked = [first.node, *others]
         remaining = self.whereabouts.keeping_more(self.pool, asked)
         if server := self.whereabouts.first_responsive(self.pool, remaining or ()):
             third = await self.whereabouts.ask(self.pool, server, self.repeat(self._steering(first, server)))
-            if third is not None and third.status in _LOOKED_UP:
+            if third is not None and self._has_searched(third, first):
                 best = self._better(best, third)
                 remaining = self.whereabouts.keeping_more(self.pool, [*asked, third.node])
         return best, remaining == []
+
+    def _has_searched(self, repeat: Upstream, first: Upstream) -> bool:
+        """Whether the response to a repeat shows what its node has. INTERNAL may also be a fault of that node, so it
+        confirms only the same status."""
+        if repeat.status == _INTERNAL:
+            return first.status == _INTERNAL
+        return repeat.status in _SUCCESS | _MISSING_STATUSES and Gap.FAILED not in self._items(repeat)
 
     async def _wait(
         self, first: Upstream, best: Upstream, subjects: list[bytes], *, is_conclusive: bool
@@ -159,7 +164,7 @@ class Lookup:
         otherwise be refused as possibly pruned."""
         deadline = asyncio.get_running_loop().time() + sum(WAIT_PAUSES)
         for pause in WAIT_PAUSES if self.path.endswith("/GetTransactions") else ():
-            absent = self._missing(best, subjects, Gap.ABSENT)
+            absent = self._missing(best, subjects, Gap.FAILED)
             is_in_doubt = not (is_conclusive or absent or best.status) and self._may_be_pruned(best, subjects)
             is_due = is_in_doubt or self.whereabouts.is_any_coming(self.pool, absent)
             if not is_due or asyncio.get_running_loop().time() > deadline:

@@ -272,6 +272,17 @@ async def test_missing_data_is_retried_on_a_node_with_more_history(
     assert [HISTORY_RETRY in head for head in haproxy.asked] == [False, True]
 
 
+@pytest.mark.parametrize(
+    "fault", [status(13), answer(field(1, field(2, number(1, 14))))], ids=["call", "item"]
+)
+async def test_a_fault_of_the_archive_does_not_confirm_that_an_item_is_unknown(
+    haproxy: Haproxy, fault: bytes
+) -> None:
+    haproxy.answers = [pruned(answer(LACKS)), fault]
+    async with haproxy.call(WEB) as response:
+        assert response.headers["grpc-status"] == "14"
+
+
 async def test_a_message_that_comes_in_pieces_is_looked_at_as_a_whole(haproxy: Haproxy) -> None:
     whole = framed(LACKS + HAS)
     pieces = b"".join(b"%x\r\n%b\r\n" % (len(each), each) for each in (whole[:7], whole[7:]))

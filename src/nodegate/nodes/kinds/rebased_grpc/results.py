@@ -8,6 +8,9 @@ from nodegate.common.errors import Malformed
 from nodegate.nodes.kinds.protobuf import child, children, field, fields, without
 from nodegate.nodes.kinds.rebased_grpc.requests import Wanted
 
+MISSING = frozenset({5, 9})
+"""The gRPC status codes for data that a node lacks: NOT_FOUND, and FAILED_PRECONDITION if a transaction's objects are gone."""
+
 _RESULTS = 1
 _ERROR = 2
 _CHECKPOINT = 5
@@ -22,7 +25,9 @@ class Gap(IntEnum):
     """A requested field is missing, but nothing suggests that the item is pruned."""
     UNDATED = 2
     """A requested field is missing, and the item names no checkpoint. It is either partly pruned, or very new."""
-    ABSENT = 3
+    FAILED = 3
+    """The node has failed to read the item, and may have it."""
+    ABSENT = 4
 
 
 def lacks(message: bytes, wanted: Wanted) -> list[Gap]:
@@ -47,9 +52,10 @@ def merged(first: bytes, second: bytes, wanted: Wanted) -> bytes | None:
 def _gap(item: bytes, wanted: Wanted) -> Gap:
     found = fields(item)
     if wanted.has_statuses:
-        # An item's error concerns the node's data, because a bad request fails the whole call. A node returns an empty
-        # item for an unknown transaction if the call asks only for its checkpoint and time.
-        if _ERROR in found or found == {1: b""}:
+        if _ERROR in found:
+            return Gap.ABSENT if fields(child(item, _ERROR)).get(1) in MISSING else Gap.FAILED
+        # A node returns an empty item for an unknown transaction if the call asks only for its checkpoint and time.
+        if found == {1: b""}:
             return Gap.ABSENT
         found = fields(child(item, 1))
     if wanted.required - found.keys():

@@ -38,7 +38,8 @@ def error(code: int) -> bytes:
         (mask("*"), found(SIGNED + DATE), Gap.PARTIAL),
         (mask("transaction a_later_field"), found(field(1, b"")), Gap.NONE),
         (mask("checkpoint timestamp"), found(b""), Gap.ABSENT),
-        *((b"", error(code), Gap.ABSENT) for code in (5, 9, 13, 14)),
+        *((b"", error(code), Gap.ABSENT) for code in (5, 9)),
+        *((b"", error(code), Gap.FAILED) for code in (13, 14)),
     ],
 )
 def test_a_transaction_is_incomplete_without_a_requested_field(
@@ -77,5 +78,5 @@ def test_a_merge_takes_the_more_complete_form_of_each_item() -> None:
     undated, dated = found(SIGNED), found(SIGNED + DATE)
     pruned = undated + undated + error(9) + error(5)
     archive = dated + error(5) + dated + error(14)
-    assert merged(pruned, archive, wanted) == dated + undated + dated + error(5)
+    assert merged(pruned, archive, wanted) == dated + undated + dated + error(14)
     assert merged(pruned, dated, wanted) is None
