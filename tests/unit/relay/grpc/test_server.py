@@ -240,7 +240,7 @@ async def test_an_invalid_call_is_refused_and_not_forwarded(haproxy: Haproxy) ->
 
 
 LACKS = field(1, field(2, number(1, 5)))
-HAS = field(1, field(1, b"x"))
+HAS = field(1, field(1, field(2, b"x")))
 
 
 def pruned(response: bytes) -> bytes:
