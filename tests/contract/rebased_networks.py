@@ -1,4 +1,4 @@
-"""The networks against which `test_rebased_node.py` runs: a real one, and for each release a simulated and a recorded one.
+"""The networks against which `test_rebased_node.py` runs: a real one, its recording, and a simulated one.
 
 Each has the same four nodes and the same past. To record again, run that file's real network with `NODEGATE_TEST_RECORD=1`."""
 
@@ -6,43 +6,42 @@ from __future__ import annotations
 
 import json
 import os
-import time
-import urllib.error
-import urllib.request
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.faults import fault
+from nodegate.tools.lab.faults import Fault, fault
 from nodegate.tools.lab.http1 import Request
+from nodegate.tools.lab.rebased.grpc import RebasedGrpcNode
 from nodegate.tools.lab.rebased.ledger import Ledger
-from nodegate.tools.lab.rebased.node import RebasedNode
-from nodegate.tools.lab.rebased.releases import DEFAULT_RELEASE, RELEASES
+from nodegate.tools.lab.rebased.node import VERSION
 from support import until_sync
-from support.nodes.iota_network import KEEP_ALL, PUBLISHED_PRUNING, IotaNetwork
+from support.nodes import iota_grpc, iota_pool
+from support.nodes.iota_network import KEEP_ALL, PUBLISHED_PRUNING, SECRETS, IotaNetwork
+from support.nodes.iota_pool import PATIENCE, RECIPIENT
 from support.nodes.iota_wallet import IOTA, Wallet
 
-_RECORDED = Path(__file__).parent / "recorded"
-RECORDINGS = {release: _RECORDED / f"rebased-{release}.json" for release in RELEASES}
-RECORDING = RECORDINGS[DEFAULT_RELEASE]
 
-ARCHIVE, PRUNED, RESTORED, UNINDEXED = NODES = ("archive", "pruned", "restored", "unindexed")
-"""The indexes of `RESTORED` begin after the old transactions."""
+def _recording_of(version: str) -> Path:
+    return Path(__file__).parent / "recorded" / f"rebased-{'.'.join(version.split('.')[:2])}.json"
 
-RECIPIENT = "0x" + "5e" * 32
+
+RECORDING = _recording_of(VERSION)
+
+ARCHIVE, CACHED, PRUNED, REBUILT = NODES = ("archive", "cached", "pruned", "rebuilt")
+"""All but the first are pruned. `CACHED` has not restarted since, and `REBUILT` has restarted without its indexes."""
+
 JSON = "application/json"
 CHANGES = {"showBalanceChanges": True, "showObjectChanges": True}
 
 Post = Callable[[str, str, str], tuple[int, str]]
 """From a node's name, a content type and a body to the status and the body of its response."""
 
-
-class NotRecorded(Exception):
-    """The recording lacks a request. That of 1.21 lacks eight, which the tests mark by suppressing this."""
+Grpc = Callable[[str, iota_grpc.Request], iota_grpc.Response]
 
 
 @dataclass
@@ -50,8 +49,8 @@ class Network:
     """`facts` name what has happened. The `old` transactions are pruned, and of the `middle` one only the inputs."""
 
     post: Post
+    grpc: Grpc
     facts: dict[str, Any] = field(default_factory=dict)
-    release: str = DEFAULT_RELEASE
 
     def send(self, node: str, body: object) -> Any:
         status, text = self.post(node, JSON, json.dumps(body))
@@ -74,11 +73,9 @@ class Network:
 class _Past:
     """Makes a network's transactions. `settle` returns once the condition holds, after as many checkpoints as that takes."""
 
-    def __init__(
-        self, network: Network, secret: bytes, settle: Callable[[Callable[[], object]], object]
-    ) -> None:
+    def __init__(self, network: Network, settle: Callable[[Callable[[], object]], object]) -> None:
         self._network = network
-        self._wallet = Wallet(secret)
+        self._wallet = Wallet(SECRETS[0])
         self._settle = settle
         self._validator = network.result(ARCHIVE, "iotax_getLatestIotaSystemState")["activeValidators"][0]
 
@@ -87,7 +84,12 @@ class _Past:
 
     def begin(self) -> None:
         coin = self._coin()
+        specification = self._network.result(ARCHIVE, "rpc.discover")
         self._network.facts |= {
+            "version": specification["info"]["version"],
+            "parameters": {
+                method["name"]: [each["name"] for each in method["params"]] for method in specification["methods"]
+            },
             "sender": self._wallet.address,
             "old_version": [coin["coinObjectId"], int(coin["version"])],
             "spends_old_version": self._wallet.pay(coin, RECIPIENT, 6),
@@ -96,7 +98,7 @@ class _Past:
         }
 
     def end(self, payments: list[str]) -> None:
-        """The nodes prune no further."""
+        """Of all nodes, only `CACHED` prunes further."""
         network = self._network
         found = (network.call(PRUNED, "iota_getTransactionBlock", each, CHANGES) for each in payments)
         middle = next(each["result"]["digest"] for each in found if "errors" in each.get("result", {}))
@@ -104,7 +106,9 @@ class _Past:
         executed = self._wallet.pay(spent, RECIPIENT, 5)
         new_payment = self._run(executed)
         new_stake = self._run(self._wallet.stake(self._coin(), self._validator["iotaAddress"]))
+        self._settle(lambda: all(self._has(node, new_stake) for node in NODES))
         coin = self._coin()
+        payer = Wallet(SECRETS[1])
         head = int(network.result(PRUNED, "iota_getLatestCheckpointSequenceNumber"))
 
         def has(number: int) -> bool:
@@ -121,6 +125,7 @@ class _Past:
             "spends_again": self._wallet.pay(spent, RECIPIENT, 6),
             "spends_too_early": self._wallet.pay(coin | {"version": int(coin["version"]) + 99}, RECIPIENT, 6),
             "unsent": self._wallet.pay(coin, RECIPIENT, 7),
+            "payments": [payer.pay(each, "0x5f", 5) for each in network.result(ARCHIVE, "iotax_getCoins", payer.address)["data"]],
             "first_kept": bisect_left(range(head), True, lo=1, key=has),
             "first_of_epoch": bisect_left(range(head), epoch(head), key=epoch),
         }
@@ -129,22 +134,20 @@ class _Past:
         coins = self._network.result(ARCHIVE, "iotax_getCoins", self._wallet.address)["data"]
         return next(each for each in coins if int(each["balance"]) > 2 * IOTA)
 
+    def _has(self, node: str, digest: str) -> bool:
+        return "checkpoint" in self._network.call(node, "iota_getTransactionBlock", digest).get("result", {})
+
     def _run(self, transaction: tuple[str, list[str]]) -> str:
-        network = self._network
-        digest = network.result(ARCHIVE, "iota_executeTransactionBlock", *transaction)["digest"]
-
-        def is_everywhere() -> bool:
-            responses = (network.call(node, "iota_getTransactionBlock", digest) for node in NODES)
-            return all("checkpoint" in each.get("result", {}) for each in responses)
-
-        self._settle(is_everywhere)
+        digest = self._network.result(ARCHIVE, "iota_executeTransactionBlock", *transaction)["digest"]
+        self._settle(lambda: self._has(ARCHIVE, digest) and self._has(CACHED, digest))
         return digest
 
 
-def simulated(release: str = DEFAULT_RELEASE) -> Network:
+def simulated(others: Mapping[str, Fault] = {}) -> Network:
+    """`others` are further nodes, each with its fault."""
     now = Instant(1_800_000_000.0)
     ledger = Ledger(seed="contract", now=now)
-    nodes = {name: RebasedNode(ledger, name=name, delay=Seconds(0), release=release) for name in NODES}
+    nodes = {name: RebasedGrpcNode(ledger, name=name, delay=Seconds(0)) for name in (*NODES, *others)}
 
     def post(name: str, content_type: str, body: str) -> tuple[int, str]:
         headers = {"content-type": content_type}
@@ -152,97 +155,97 @@ def simulated(release: str = DEFAULT_RELEASE) -> Network:
         _, reply = nodes[name].dispatch(request, now)
         return reply.status, nodes[name].encode(reply, Seconds(0)).decode()
 
+    def grpc(name: str, request: iota_grpc.Request) -> iota_grpc.Response:
+        _, call = nodes[name].begin(*request, now)
+        messages = []
+        try:
+            messages += next(call)
+            for waited in range(60):
+                messages += call.send(Instant(now + waited))
+        except StopIteration as end:
+            metadata = {} if end.value.is_bare else dict(nodes[name].metadata(now))
+            return iota_grpc.Response(end.value.code, end.value.message, metadata, messages)
+        raise AssertionError("the call does not end")
+
     def settle(_: object = None, checkpoints: int = 10) -> None:
         nonlocal now
         for _ in range(checkpoints):
             now = Instant(now + 1)
             ledger.extend(now)
 
-    network = Network(post, release=release)
-    past = _Past(network, bytes(32), settle)
+    network = Network(post, grpc)
+    past = _Past(network, settle)
     past.begin()
     payments = [past.pay() for _ in range(12)]
-    nodes[PRUNED].set_fault(fault("pruned", milestones=100), now)
-    nodes[RESTORED].set_fault(fault("restored-bare", milestones=1), now)
-    nodes[UNINDEXED].set_fault(fault("no-indexes"), now)
+    for name, keeps in ((CACHED, "pruned-cached"), (PRUNED, "pruned"), (REBUILT, "restored")):
+        nodes[name].set_fault(fault(keeps, milestones=120), now)
+    for name, each in others.items():
+        nodes[name].set_fault(each, now)
     past.end(payments[-7:])  # it goes on pruning meanwhile
     return network
 
 
-def recorded(release: str = DEFAULT_RELEASE) -> Network:
-    recording = json.loads(RECORDINGS[release].read_text())
-    responses = {tuple(each["request"]): tuple(each["response"]) for each in recording["exchanges"]}
+def recorded() -> Network:
+    """A request that the recording lacks raises KeyError."""
+    recording = json.loads(RECORDING.read_text())
+    responses = {tuple(each["request"]): each["response"] for each in recording["exchanges"] + recording["grpc"]}
 
-    def post(*request: str) -> Any:
-        if request not in responses:
-            raise NotRecorded(request)
-        return responses[request]
+    def grpc(node: str, request: iota_grpc.Request) -> iota_grpc.Response:
+        *status, messages = responses[node, request[0], request[1].hex()]
+        return iota_grpc.Response(*status, list(map(bytes.fromhex, messages)))
 
-    return Network(post, recording["facts"], release)
+    return Network(lambda *request: tuple(responses[request]), grpc, recording["facts"])
 
 
 @contextmanager
 def real(folder: Path) -> Iterator[Network]:
-    """It takes about three minutes."""
+    """It takes five minutes or more."""
     with IotaNetwork(folder) as programs:
-        urls = {
-            name: programs.add(
-                name, PUBLISHED_PRUNING if name == PRUNED else KEEP_ALL, has_indexes=name != UNINDEXED
-            )
-            for name in NODES
-        }
-        network = Network(lambda name, content_type, body: _post(urls[name], content_type, body))
-
-        def all_serve() -> bool:
-            """A node that has just started responds with an error until it has a checkpoint."""
-            with suppress(OSError):
-                heads = (network.call(name, "iota_getLatestCheckpointSequenceNumber") for name in NODES)
-                return all(int(head.get("result", 0)) > 5 for head in heads)
-            return False
-
-        until_sync(all_serve, within=120, every=1)
-        past = _Past(
-            network, programs.secrets[0], lambda condition: until_sync(condition, within=60, every=0.2)
+        nodes = {ARCHIVE: programs.add(ARCHIVE, KEEP_ALL), CACHED: programs.add(CACHED, PUBLISHED_PRUNING)}
+        network = Network(
+            lambda name, *request: iota_pool.post(nodes[name].json_rpc.url, *request),
+            lambda name, request: iota_grpc.call(nodes[name].grpc.url, request),
         )
+        iota_pool.until_level(*nodes.values())
+        past = _Past(network, lambda condition: until_sync(condition, within=PATIENCE, every=0.5))
         past.begin()
         payments = []
-        deadline = time.monotonic() + 400
-        old_stake = (PRUNED, "iota_getTransactionBlock", network.facts["old_stake"])
-        # Until it restarts, the node may return a pruned transaction from its cache, without the checkpoint.
-        while "checkpoint" in network.call(*old_stake).get("result", {}):
-            assert time.monotonic() < deadline, "the node has not pruned"
+
+        def pay_until_pruned() -> bool:
             payments.append(past.pay())
-        programs.restart(PRUNED, KEEP_ALL)
-        programs.restart(RESTORED, KEEP_ALL, keeps_indexes=False)
-        until_sync(all_serve, within=120, every=1)
+            found = network.call(CACHED, "iota_getTransactionBlock", network.facts["old_stake"])
+            return "checkpoint" not in found.get("result", {})
+
+        until_sync(pay_until_pruned, within=900, what="the node has pruned", every=3)
+        past.pay()  # meanwhile the node finishes pruning
+        nodes[PRUNED] = programs.add_copy(PRUNED, CACHED)
+        nodes[REBUILT] = programs.add_copy(REBUILT, CACHED, keeps_indexes=False)
+        iota_pool.until_level(*nodes.values())
         past.end(payments)
-        with _recording(network):
+        with recording(network):
             yield network
 
 
 @contextmanager
-def _recording(network: Network) -> Iterator[None]:
+def recording(network: Network) -> Iterator[None]:
     """A request keeps its first response, so that the recording gives the same ones."""
-    exchanges: dict[tuple[str, str, str], tuple[int, str]] = {}
-    post = network.post
+    version = network.facts["version"]
+    exchanges: dict[tuple[str, ...], tuple[int, str]] = {}
+    calls: dict[tuple[str, ...], iota_grpc.Response] = {}
+    post, grpc = network.post, network.grpc
+
+    def call_once(node: str, request: iota_grpc.Request) -> iota_grpc.Response:
+        key = (node, request[0], request[1].hex())
+        return calls.get(key) or calls.setdefault(key, grpc(node, request))
+
+    def lines(responses: dict[tuple[str, ...], Any]) -> str:
+        entries = ({"request": each, "response": responses[each]} for each in sorted(responses))
+        return "[\n" + ",\n".join(json.dumps(each, default=bytes.hex) for each in entries) + "\n]"
+
     network.post = lambda *request: exchanges.get(request) or exchanges.setdefault(request, post(*request))
-    version = json.loads(post(ARCHIVE, JSON, '{"jsonrpc":"2.0","id":1,"method":"rpc.discover"}')[1])[
-        "result"
-    ]["info"]
-    network.release = ".".join(version["version"].split(".")[:2])
+    network.grpc = call_once
     yield
     if os.environ.get("NODEGATE_TEST_RECORD"):
-        head = json.dumps({"source": f"iota-node {version['version']}", "facts": network.facts})
-        lines = (json.dumps({"request": each, "response": exchanges[each]}) for each in sorted(exchanges))
-        file = _RECORDED / f"rebased-{network.release}.json"
-        file.write_text(head[:-1] + ', "exchanges": [\n' + ",\n".join(lines) + "\n]}\n")
-
-
-def _post(url: str, content_type: str, body: str) -> tuple[int, str]:
-    request = urllib.request.Request(url, body.encode(), {"Content-Type": content_type})
-    try:
-        with urllib.request.urlopen(request, timeout=60) as response:
-            return response.status, response.read().decode()
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
+        head = json.dumps({"source": f"iota-node {version}", "facts": network.facts})
+        text = f'{head[:-1]}, "exchanges": {lines(exchanges)}, "grpc": {lines(calls)}}}\n'
+        _recording_of(version).write_text(text)

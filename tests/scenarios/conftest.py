@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from support.links import Internet, internet
+from support.nodes.iota_pool import Pool, real_pool
 from support.shared import Facts, run_folder, shared
 
 NewCertificate = Callable[[str], bytes]
@@ -42,6 +43,13 @@ def calm_cloud(cloud: Facts, request: pytest.FixtureRequest) -> Iterator[None]:
     with (Path(cloud["folder"]) / ".calm").open("a") as file:
         fcntl.flock(file, fcntl.LOCK_EX if alone else fcntl.LOCK_SH)
         yield
+
+
+@pytest.fixture(scope="module")
+def iota_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
+    """A real archive node and a real pruned node of IOTA. Its tests need the mark `needs_iota_node`, and a long timeout."""
+    with real_pool(tmp_path_factory.mktemp("iota")) as pool:
+        yield pool
 
 
 @pytest.fixture

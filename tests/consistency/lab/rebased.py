@@ -26,13 +26,14 @@ from nodegate.tools.lab.rebased.calls import Params, State
 from nodegate.tools.lab.rebased.ledger import GAS_PRICE, Coin, Executed, Ledger, execute, validate_inputs
 from nodegate.tools.lab.rebased.node import METHODS
 from nodegate.tools.lab.rebased.transaction import decode, from_base58, length_prefixed
+from nodegate.tools.lab.rebased.writes import REFUSED
 from nodegate.tools.lab.server import NodeServer
 
 CLOCK_OWNER = "0x" + "c1" * 32
 GAS_BUDGET = 10_000_000
 """In nanos."""
 NOT_FOUND = (
-    "Verified checkpoint not found", "Could not find the referenced transaction", "unable to derive",
+    "Verified checkpoint not found", "Could not find the referenced transaction",
     "not found`", "Missing data due to pruning",
 )  # fmt: skip
 """The last two are an indexer's."""
@@ -97,7 +98,7 @@ class RebasedWorkload(LabWorkload):
             if state.height < self._funding.get(params[0], 0):
                 raise rpc_rejection(
                     UNFUNDED,
-                    state.release.execution_refused.format(reason="Could not find the referenced object"),
+                    f"{REFUSED}\n- Could not find the referenced object",
                 )
             return method.run(state, params)
 
@@ -216,7 +217,7 @@ class RebasedWorkload(LabWorkload):
         self.expect(response, response.document["sequenceNumber"], str(number))
 
     async def _checkpoint_page(self, client: Client) -> None:
-        """Often one at the pruned nodes' oldest checkpoint, where they return other checkpoints' transactions."""
+        """Often one at the pruned nodes' oldest checkpoint, where they leave out the older ones."""
         boundary = self.height - KEPT_CHECKPOINTS - client.random.randint(0, 4)
         first = max(
             client.random.choice((boundary, self.old_height(client))),

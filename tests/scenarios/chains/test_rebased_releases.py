@@ -1,10 +1,9 @@
-"""The gateway understands how each release of `iota-node` says that it lacks something, also in a mixed pool."""
+"""The gateway understands how the current release of `iota-node` says that it lacks something."""
 
 from __future__ import annotations
 
 import pytest
 
-from nodegate.tools.lab.rebased.releases import RELEASES
 from support.gateway import Gateway
 from support.nodes.rebased_pool import (
     by_name,
@@ -19,12 +18,10 @@ from support.nodes.rebased_pool import (
 pytestmark = pytest.mark.scenario
 
 
-@pytest.mark.parametrize("release", RELEASES)
-async def test_a_pruned_nodes_client_gets_what_the_archive_node_has(release: str) -> None:
+async def test_a_pruned_nodes_client_gets_what_the_archive_node_has() -> None:
     async with still_lab() as lab:
         nodes, calls = await unequal_pool(lab)
         archive, pruned = pool = nodes[:2]
-        pruned.simulated.release = RELEASES[release]
         past = next(each for each in calls if each["method"] == "iota_tryGetPastObject")
         before = rpc("iota_tryGetObjectBeforeVersion", *past["params"])
         assert directly(pruned, before) != directly(archive, before)

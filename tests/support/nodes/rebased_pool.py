@@ -62,15 +62,17 @@ def coin_at(node: NodeServer) -> Any:
     )
 
 
+def _execute(node: NodeServer, transaction: tuple[str, list[str]]) -> str:
+    call = rpc("iota_executeTransactionBlock", *transaction, None, "WaitForLocalExecution")
+    return directly(node, call)["result"]["digest"]
+
+
 def pay(node: NodeServer) -> str:
-    return directly(node, rpc("iota_executeTransactionBlock", *WALLET.pay(coin_at(node), RECIPIENT, 5)))[
-        "result"
-    ]["digest"]
+    return _execute(node, WALLET.pay(coin_at(node), RECIPIENT, 5))
 
 
 def stake(node: NodeServer) -> str:
-    transaction = WALLET.stake(coin_at(node), VALIDATOR, 5)
-    return directly(node, rpc("iota_executeTransactionBlock", *transaction))["result"]["digest"]
+    return _execute(node, WALLET.stake(coin_at(node), VALIDATOR, 5))
 
 
 def extend(node: NodeServer, checkpoints: int = 1) -> None:

@@ -52,4 +52,4 @@ def pay(node: RebasedNode, now: Instant, wallet: Wallet, recipient: str = RECIPI
     state = node.state(now)
     coins = METHODS["iotax_getCoins"].run(state, [wallet.address])["data"]
     coin = max(coins, key=lambda each: int(each["balance"]))
-    METHODS["iota_executeTransactionBlock"].run(state, list(wallet.pay(coin, recipient, 5)))
+    METHODS["iota_executeTransactionBlock"].run(state, [*wallet.pay(coin, recipient, 5), None, "WaitForLocalExecution"])

@@ -115,7 +115,6 @@ def nodes(
     seed: Annotated[str, Option(help="Random seed for hashes and delays.")] = "nodegate",
     interval: Annotated[float, Option(help="Block time, or time between milestones.")] = 2.0,
     release: Annotated[str, Option(help="The IRI release to imitate: 1.8.6 or 1.4.1.7.")] = "1.8.6",
-    rebased_release: Annotated[str, Option(help="The iota-node release to imitate: 1.21 or 0.9.")] = "1.21",
     pow_: Annotated[bool, Option("--pow", help="Allow attachToTangle for all clients.")] = False,
     trust_loopback: Annotated[
         bool, Option("--trust-loopback", help="Allow local clients all commands, as real nodes do.")
@@ -158,7 +157,6 @@ def nodes(
         seed=seed,
         interval=Seconds(interval),
         release=release,
-        rebased_release=rebased_release,
         pow=pow_,
         trust_loopback=trust_loopback,
         neighbors=neighbors,

@@ -55,7 +55,7 @@ class FaultName(StrEnum):
     )
     RESTORED_BARE = (
         "restored-bare",
-        "is restored without those indexes, as iota-node 1.21 is, so balances are too low (IOTA Rebased)",
+        "is restored without those indexes, as before iota-node 1.36, so balances are too low (IOTA Rebased)",
         "milestones",
     )
     PRUNED_CACHED = (
@@ -63,7 +63,7 @@ class FaultName(StrEnum):
         "is pruned, but still returns old transactions, without their checkpoints (IOTA Rebased)",
         "milestones",
     )
-    NO_INDEXES = "no-indexes", "has no indexes, and so no balances and no queries (IOTA Rebased)"
+    NO_INDEXES = "no-indexes", "has no indexes, so no balances or queries (IOTA Rebased before 1.36)"
     UNPLUGGED = "unplugged", "has lost its plug-ins (HORNET)"
     FORK = "fork", "replaces its last two blocks and continues on its own chain, at the others' height"
     NO_LOGS = "no-logs", "has lost its index: returns no logs and no receipts (EVM)"

@@ -29,7 +29,6 @@ from nodegate.tools.lab.iri.node import RELEASES, IriNode, IriProfile
 from nodegate.tools.lab.iri.tangle import Tangle
 from nodegate.tools.lab.loopback import LOOPBACK
 from nodegate.tools.lab.rebased import indexer
-from nodegate.tools.lab.rebased import releases as rebased_releases
 from nodegate.tools.lab.rebased.grpc import RebasedGrpcNode
 from nodegate.tools.lab.rebased.grpc_connection import GrpcConnection
 from nodegate.tools.lab.rebased.ledger import Ledger
@@ -79,8 +78,6 @@ class LabOptions:
     work: Seconds = iri.POW_SECONDS
     workers: int = WORKERS
     plugins: Mapping[str, str] = field(default_factory=dict)
-    rebased_release: str = rebased_releases.DEFAULT_RELEASE
-    """The release of `iota-node` whose JSON-RPC the IOTA Rebased nodes imitate."""
 
 
 Network = TypeVar("Network", bound=Chain)
@@ -96,12 +93,8 @@ class Lab:
     def __init__(self, options: LabOptions | None = None) -> None:
         """Raises Refused for an invalid release or interval."""
         self.options = options or LabOptions()
-        for release, known in (
-            (self.options.release, RELEASES),
-            (self.options.rebased_release, rebased_releases.RELEASES),
-        ):
-            if release not in known:
-                raise Refused(f"unknown release {release!r}: choose one of {', '.join(known)}")
+        if self.options.release not in RELEASES:
+            raise Refused(f"unknown release {self.options.release!r}: choose one of {', '.join(RELEASES)}")
         if self.options.interval < 0.05:
             raise Refused("the interval between milestones must be at least 0.05 s: making one costs 4 ms")
         self._networks: dict[type, Chain] = {}
@@ -292,7 +285,7 @@ class Lab:
             )
         if kind in {"rebased", "rebased-grpc"}:
             factory = RebasedGrpcNode if kind == "rebased-grpc" else RebasedNode
-            return factory(self._network(Ledger), name=name, delay=delay, release=options.rebased_release)
+            return factory(self._network(Ledger), name=name, delay=delay)
         profile = IriProfile(
             id=name,
             release=RELEASES[options.release],

@@ -9,8 +9,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from nodegate.common.base58 import base58
 from nodegate.tools.lab.outcomes import Rejected, Reply, rpc_rejection
-from nodegate.tools.lab.rebased.ledger import Executed, Ledger
-from nodegate.tools.lab.rebased.releases import Release
+from nodegate.tools.lab.rebased.ledger import Executed, Ledger, Sent
 from nodegate.tools.lab.rebased.transaction import Document, from_base58
 
 MAX_PAGE: Final = 50
@@ -18,8 +17,9 @@ MAX_PAGE: Final = 50
 INVALID_REQUEST: Final = -32600
 INVALID_PARAMS: Final = -32602
 INTERNAL_ERROR: Final = -32603
-CALL_FAILED: Final = -32000
 
+INPUT_ERROR: Final = "Error checking transaction input objects: "
+NO_CHECKPOINT: Final = "Verified checkpoint not found for"
 NO_INDEX_STORE: Final = "Index store not available on this Fullnode."
 NO_INDEXING: Final = 'Use of disabled feature: "extended object indexing is not enabled on this server"'
 
@@ -32,15 +32,15 @@ Params = list[Any]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class State:
-    """The data that the simulated node `name` has of the shared ledger at one moment.
+    """The data that the simulated node `name` has of the shared ledger at the time `now`.
 
     The node has the genesis checkpoint and the checkpoints from `lowest` to `height`. It has transactions' input
     objects from checkpoint `first_object` on, and index entries from checkpoint `first_indexed` on (None: no indexes).
     """
 
     ledger: Ledger
-    release: Release
     name: str
+    now: float
     network: str
     height: int
     next_checkpoint: int
@@ -58,9 +58,9 @@ class State:
     def has(self, checkpoint: int) -> bool:
         return checkpoint == 0 or self.lowest <= checkpoint <= self.height
 
-    def knows(self, executed: Executed) -> bool:
-        """True if this node executed the transaction itself, or has reached the checkpoint that includes it."""
-        return executed.node == self.name or executed.checkpoint <= self.height
+    def knows(self, done: Executed | Sent) -> bool:
+        """True if this node has executed the transaction itself, or has reached the checkpoint that includes it."""
+        return done.checkpoint <= self.height or (done.node == self.name and done.local_at <= self.now)
 
     def indexed_since(self, message: str = NO_INDEX_STORE) -> int:
         """The first indexed checkpoint. Raises Rejected with `message` if the node has no indexes."""

@@ -12,6 +12,7 @@ from nodegate.tools.lab.rebased import documents
 from nodegate.tools.lab.rebased.calls import (
     INVALID_PARAMS,
     INVALID_REQUEST,
+    NO_CHECKPOINT,
     Method,
     Params,
     State,
@@ -24,19 +25,15 @@ from nodegate.tools.lab.rebased.calls import (
 )
 from nodegate.tools.lab.rebased.fields import EXCHANGE_RATES
 from nodegate.tools.lab.rebased.ledger import GAS_PRICE
-from nodegate.tools.lab.rebased.transaction import Document, digest_of
+from nodegate.tools.lab.rebased.transaction import Document
 
 MAX_CHECKPOINTS: Final = 100
 VALIDATOR: Final = "0x" + "7a" * 32
 APY: Final = 0.1
 _NO_SIGNATURE: Final = "A" * 64  # lab checkpoints are not signed
-_NOT_FOUND: Final = "Verified checkpoint not found for"
 
 
-def summary(state: State, number: int, contents: int) -> Document:
-    """Build the JSON of checkpoint `number`, but list the transactions of checkpoint number `contents` in it.
-
-    The two numbers differ only to imitate a pruned node that mixes up its checkpoints."""
+def summary(state: State, number: int) -> Document:
     ledger = state.ledger
     end_of_epoch = {"nextEpochCommittee": [], "nextEpochProtocolVersion": "1", "epochCommitments": []}
     return {
@@ -48,7 +45,7 @@ def summary(state: State, number: int, contents: int) -> Document:
         "epochRollingGasCostSummary": documents.gas(),
         "timestampMs": state.timestamp(number),
         **({} if (number + 1) % state.ledger.epoch_length else {"endOfEpochData": end_of_epoch}),
-        "transactions": [ledger.system_digest(contents), *ledger.included(contents)],
+        "transactions": [ledger.system_digest(number), *ledger.included(number)],
         "checkpointCommitments": [],
         "validatorSignature": _NO_SIGNATURE,
     }
@@ -59,14 +56,9 @@ def _get_checkpoint(state: State, params: Params) -> Document:
     if not isinstance(wanted, str):
         raise invalid("data did not match any variant of untagged enum CheckpointId")
     number = int(wanted) if is_number(wanted) else _number_of(state, as_digest(wanted))
-    if number > state.height:
-        raise rpc_rejection(INVALID_REQUEST, f"{_NOT_FOUND} sequence number: {number}")
     if not state.has(number):
-        contents = digest_of("CheckpointContents", state.digest_of(number).encode())
-        raise rpc_rejection(
-            INVALID_REQUEST, state.release.pruned_checkpoint.format(number=number, contents=contents)
-        )
-    return summary(state, number, number)
+        raise rpc_rejection(INVALID_REQUEST, f"{NO_CHECKPOINT} sequence number: {number}")
+    return summary(state, number)
 
 
 def _number_of(state: State, digest: str) -> int:
@@ -74,7 +66,7 @@ def _number_of(state: State, digest: str) -> int:
     for number in chain((0,), recent):
         if state.digest_of(number) == digest:
             return number
-    raise rpc_rejection(INVALID_REQUEST, f"{_NOT_FOUND} digest: CheckpointDigest({digest})")
+    raise rpc_rejection(INVALID_REQUEST, f"{NO_CHECKPOINT} digest: CheckpointDigest({digest})")
 
 
 def page_limit(params: Params) -> int:
@@ -88,9 +80,7 @@ def page_limit(params: Params) -> int:
 
 
 def _get_checkpoints(state: State, params: Params) -> Document:
-    """iota_getCheckpoints: a page of checkpoints.
-
-    Like a real pruned node, it skips missing transaction lists, so a checkpoint may get those of another checkpoint."""
+    """iota_getCheckpoints: a page of checkpoints. Pruned ones are left out, which can make it look like the last page."""
     cursor = optional(params, 0, str)
     limit = page_limit(params)
     if required(params, 2, bool):
@@ -99,18 +89,19 @@ def _get_checkpoints(state: State, params: Params) -> Document:
     else:
         start = 0 if cursor is None else min(as_number(cursor) + 1, state.height)
         numbers = range(start, state.height + 1)[: limit + 1]
-    pairs = list(zip(numbers, filter(state.has, numbers), strict=False))
-    has_next = len(pairs) > limit
+    kept = list(filter(state.has, numbers))
+    has_next = len(kept) > limit
     return {
-        "data": [summary(state, number, contents) for number, contents in pairs[:limit]],
-        "nextCursor": str(numbers[limit - 1]) if has_next else None,
+        "data": [summary(state, number) for number in kept[:limit]],
+        "nextCursor": str(kept[limit - 1]) if has_next else None,
         "hasNextPage": has_next,
     }
 
 
 def _total_transactions(state: State, _: Params) -> str:
-    """iota_getTotalTransactionBlocks, which counts only the transactions in the node's index."""
-    first = state.indexed_since()
+    """iota_getTotalTransactionBlocks. A node that was restored without indexes counts only from its snapshot on."""
+    state.indexed_since()
+    first = state.first_owned
     return str(state.ledger.total(state.height) - (state.ledger.total(first - 1) if first else 0))
 
 
@@ -134,7 +125,7 @@ def _system_state(state: State, _: Params) -> Document:
 
 
 def _validators_apy(state: State, _: Params) -> Document:
-    """iotax_getValidatorsApy. A node restored from a snapshot reports 0, as its index lacks old exchange rates."""
+    """iotax_getValidatorsApy. A node restored without indexes reports 0, as it lacks old exchange rates."""
     state.indexed_since()
     apy = 0.0 if state.first_owned else APY
     return {"apys": [{"address": VALIDATOR, "apy": apy}], "epoch": str(state.ledger.epoch_of(state.height))}

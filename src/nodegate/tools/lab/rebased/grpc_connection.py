@@ -104,15 +104,24 @@ class GrpcConnection(BaseConnection):
         if node.simulated.has_fault(FaultName.ERROR, FaultName.GARBAGE, FaultName.HALF):
             await self._send_faulty(stream, node.fault)
             return
-        head = [(":status", "200"), _CONTENT_TYPE, *simulated.metadata(node.now()).items()]
+        head = [(":status", "200"), _CONTENT_TYPE]
+        metadata = simulated.metadata(node.now())
         if not complete or len(message) > MAX_MESSAGE_BYTES:
             self._end(stream, Status(INVALID_ARGUMENT, "one whole message was expected"), head)
             return
-        # Queue the headers without flushing them, so that an early error arrives together with them. A gateway can fail
-        # a call over to another node only before the response has started.
-        self._http2.send_headers(stream, head)
         try:
             messages = next(call)
+        except StopIteration as end:
+            if not end.value.is_bare:
+                # They arrive together with the error. A gateway can fail a call over only before its response starts.
+                self._http2.send_headers(stream, [*head, *metadata.items()])
+            self._end(stream, end.value, head if end.value.is_bare else None)
+            return
+        except Malformed as error:
+            self._end(stream, Status(INVALID_ARGUMENT, str(error)), head)
+            return
+        self._http2.send_headers(stream, [*head, *metadata.items()])
+        try:
             while True:
                 for each in messages:
                     await self._send(stream, b"\0" + len(each).to_bytes(GRPC_PREFIX_BYTES - 1) + each)
@@ -123,8 +132,6 @@ class GrpcConnection(BaseConnection):
                 messages = call.send(node.now())
         except StopIteration as end:
             self._end(stream, end.value)
-        except Malformed as error:
-            self._end(stream, Status(INVALID_ARGUMENT, str(error)))
 
     async def _send_faulty(self, stream: int, fault: Fault | None) -> None:
         broken = fault is not None and fault.name is FaultName.ERROR

@@ -1,6 +1,6 @@
 """The methods of a simulated IOTA Rebased node that read transactions and events, and query its indexes. Pure.
 
-Pruning does not remove index entries, so a query can find transactions that the node can no longer return."""
+Index entries are pruned with their checkpoints, and no page of a query says so."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 from nodegate.tools.lab.outcomes import Rejected, rpc_rejection
 from nodegate.tools.lab.rebased import documents
 from nodegate.tools.lab.rebased.calls import (
-    CALL_FAILED,
-    INTERNAL_ERROR,
+    INPUT_ERROR,
     INVALID_PARAMS,
+    NO_CHECKPOINT,
     NO_INDEXING,
     Method,
     Params,
@@ -28,12 +28,14 @@ from nodegate.tools.lab.rebased.calls import (
     page_size,
     required,
 )
-from nodegate.tools.lab.rebased.ledger import Executed
-from nodegate.tools.lab.rebased.releases import INPUT_ERROR
-from nodegate.tools.lab.rebased.transaction import SYSTEM_PACKAGE, Document, digest_of
+from nodegate.tools.lab.rebased.ledger import UNKNOWN_OBJECT, Executed
+from nodegate.tools.lab.rebased.objects import kept_versions
+from nodegate.tools.lab.rebased.transaction import SYSTEM_PACKAGE, Document, ObjectRef
 
+_TRANSACTION_NOT_FOUND: Final = -32003
+_UNKNOWN: Final = "Could not find the referenced transaction [{}]"
 _CHANGES: Final = {"showBalanceChanges": "balance", "showObjectChanges": "object"}
-"""The response options that need a transaction's input objects, each with its name in error messages."""
+"""The response options that need a transaction's objects, each with its name in error messages."""
 
 
 class _Entry(NamedTuple):
@@ -57,26 +59,43 @@ def _has_transaction(state: State, digest: str) -> bool:
     return checkpoint is not None and (checkpoint == 0 or checkpoint >= state.lowest or state.caches_pruned)
 
 
-def _unknown(digest: str) -> Rejected:
-    return rpc_rejection(
-        INVALID_PARAMS, f"Could not find the referenced transaction [TransactionDigest({digest})]."
-    )
+def _is_dated(state: State, digest: str) -> bool:
+    """True if the node has the transaction's checkpoint."""
+    checkpoint = checkpoint_of(state, digest)
+    return checkpoint is not None and state.has(checkpoint)
 
 
-def _unsupported(state: State, what: str) -> Rejected:
-    return rpc_rejection(INVALID_PARAMS, INPUT_ERROR + state.release.query_unsupported.format(what=what))
+def _unknown(digest: str, code: int = INVALID_PARAMS) -> Rejected:
+    return rpc_rejection(code, _UNKNOWN.format(digest))
+
+
+def _unsupported(what: str) -> Rejected:
+    return rpc_rejection(INVALID_PARAMS, f"{INPUT_ERROR}Feature is not supported: {what}")
 
 
 # ---- By digest
 
 
-def _transaction(state: State, digest: str, options: Mapping[str, Any], failure: str) -> Document:
-    """Build the JSON-RPC response for a transaction that the node has.
+def _pruned_objects(state: State, digest: str, checkpoint: int) -> dict[str, ObjectRef]:
+    """For each option of `_CHANGES` that the node cannot show, the first object that it lacks.
 
-    Balance or object changes cannot be shown once the inputs are pruned. The response then has an error instead, made
-    from the format string `failure`."""
+    Balance changes need the inputs, which the transaction itself has replaced. Object changes need the outputs."""
+    if not 0 < checkpoint < state.first_object:
+        return {}
+    if executed := state.ledger.executed.get(digest):
+        inputs = [coin.ref for coin in executed.outcome.before.values()]
+        outputs = [coin.ref for coin in executed.outcome.after.values() if coin not in kept_versions(state, coin.id)]
+    else:
+        inputs, outputs = ([ObjectRef(id=documents.CLOCK, version=checkpoint + each, digest="")] for each in (0, 1))
+    return {option: refs[0] for option, refs in zip(_CHANGES, (inputs, outputs), strict=True) if refs}
+
+
+def _transaction(state: State, digest: str, options: Mapping[str, Any]) -> Document:
+    """Build the JSON-RPC response for a transaction. Its `errors` say what is missing, which may be all of it."""
+    if not _has_transaction(state, digest):
+        return {"digest": digest, "errors": [_UNKNOWN.format(digest)]}
     checkpoint = checkpoint_of(state, digest) or 0
-    lost = [name for name in _CHANGES if options.get(name) is True and 0 < checkpoint < state.first_object]
+    lost = {name: ref for name, ref in _pruned_objects(state, digest, checkpoint).items() if options.get(name) is True}
     shown = {name: value for name, value in options.items() if name not in lost}
     if executed := state.ledger.executed.get(digest):
         document = documents.transaction_document(executed, shown, state.ledger.epoch_of(checkpoint))
@@ -87,32 +106,24 @@ def _transaction(state: State, digest: str, options: Mapping[str, Any], failure:
     if state.has(checkpoint):
         document |= {"timestampMs": state.timestamp(checkpoint), "checkpoint": str(checkpoint)}
     if lost:
-        document["errors"] = [failure.format(_CHANGES[name]) for name in lost]
+        document["errors"] = [
+            f"cannot retrieve {_CHANGES[name]} changes: {UNKNOWN_OBJECT.format(ref=ref)}" for name, ref in lost.items()
+        ]
     return document
 
 
 def _get_transaction(state: State, params: Params) -> Document:
     digest = as_digest(required(params, 0, str))
     if not _has_transaction(state, digest):
-        raise _unknown(digest)
-    failure = "Cannot retrieve {} changes: Could not find the referenced object"
-    return _transaction(state, digest, options_at(params, 1), failure)
+        raise _unknown(digest, _TRANSACTION_NOT_FOUND)
+    return _transaction(state, digest, options_at(params, 1))
 
 
-def _transactions(state: State, digests: list[str], options: Mapping[str, Any]) -> list[Document]:
-    """Build the JSON-RPC response for each of `digests`. An unknown transaction's response has only its digest."""
+def _get_transactions(state: State, params: Params) -> list[Document]:
+    digests = list(map(as_digest, items_at(params, 0)))
     if len(set(digests)) < len(digests):
         raise rpc_rejection(INVALID_PARAMS, "Input contains duplicates")
-    for option, name in _CHANGES.items():
-        if options.get(option) is True and not all(_has_transaction(state, each) for each in digests):
-            raise rpc_rejection(INVALID_PARAMS, f"unable to derive {name} changes because effect is empty")
-    no_events: Document = {"events": []} if options.get("showEvents") is True else {}
-    return [
-        _transaction(state, digest, options, "Failed to fetch {} changes Client(UserInput(ObjectNotFound))")
-        if _has_transaction(state, digest)
-        else {"digest": digest, **no_events}
-        for digest in digests
-    ]
+    return [_transaction(state, digest, options_at(params, 1)) for digest in digests]
 
 
 def _events(state: State, executed: Executed) -> list[Document]:
@@ -123,12 +134,8 @@ def _events(state: State, executed: Executed) -> list[Document]:
 
 def _get_events(state: State, params: Params) -> list[Document]:
     digest = as_digest(required(params, 0, str))
-    if not _has_transaction(state, digest):
-        if state.release.refuses_unknown_events:
-            raise _unknown(digest)
-        return []
     executed = state.ledger.executed.get(digest)
-    return _events(state, executed) if executed else []
+    return _events(state, executed) if executed and _has_transaction(state, digest) else []
 
 
 # ---- Queries
@@ -164,7 +171,7 @@ def _only_field(query: Any) -> tuple[str, Any]:
     return next(iter(query.items()))
 
 
-def _transaction_filter(state: State, name: str, value: Any) -> Callable[[Executed], bool]:
+def _transaction_filter(name: str, value: Any) -> Callable[[Executed], bool]:
     values: Mapping[str, Callable[[Executed], Any]] = {
         "FromAddress": lambda executed: (executed.transaction.sender,),
         "ToAddress": lambda executed: [coin.owner for coin in executed.outcome.after.values()],
@@ -172,7 +179,7 @@ def _transaction_filter(state: State, name: str, value: Any) -> Callable[[Execut
         "ChangedObject": lambda executed: executed.outcome.after,
     }
     if name not in values:
-        raise _unsupported(state, f"Some({name[:40]})")
+        raise _unsupported(f"Some({name[:40]})")
     address = as_address(value)
     return lambda executed: address in values[name](executed)
 
@@ -185,12 +192,10 @@ def _indexed(state: State, query: Any, cursor: str | None, *, is_descending: boo
     after = None if cursor is None else _entry(state, cursor, first)
     if name == "Checkpoint":
         if not state.has(number := as_number(value)):
-            raise rpc_rejection(
-                INVALID_PARAMS, INPUT_ERROR + state.release.query_unknown_checkpoint.format(number=number)
-            )
+            raise rpc_rejection(INVALID_PARAMS, f"{INPUT_ERROR}{NO_CHECKPOINT} sequence number: {number}")
         entries = iter(_entries_of(state, number)[::step])
     elif name:
-        entries = iter(_matching(state, first, _transaction_filter(state, name, value))[::step])
+        entries = iter(_matching(state, first, _transaction_filter(name, value))[::step])
     else:
         start, end = (state.height, first - 1) if is_descending else (first, state.height + 1)
         numbers = range(after.checkpoint if after else start, end, step)
@@ -206,68 +211,65 @@ def _query_transactions(state: State, params: Params) -> Document:
     entries = _indexed(state, query.get("filter"), cursor, is_descending=bool(optional(params, 3, bool)))
     digests = [each.digest for each in islice(entries, limit + 1)]
     shown = digests[:limit]
-    data: list[Document] = [{"digest": each} for each in shown]
-    try:
-        data = _transactions(state, shown, options) if True in options.values() else data
-    except Rejected as rejected:
-        text = f'ErrorObject {{ code: InvalidParams, message: "{rejected.reply.document["message"]}", data: None }}'
-        raise rpc_rejection(CALL_FAILED, text) from None
+    data = [_transaction(state, each, options) if True in options.values() else {"digest": each} for each in shown]
     return {"data": data, "nextCursor": shown[-1] if shown else cursor, "hasNextPage": len(digests) > limit}
 
 
-def _event_filter(state: State, query: Any) -> Callable[[Executed], bool]:
-    name, value = _only_field(query)
+def _event_filter(name: str, value: Any) -> Callable[[Executed], bool]:
     if name == "All" and value == []:
         return lambda _: True
     if name == "Sender":
-        return _transaction_filter(state, "FromAddress", value)
-    if name == "Transaction":
-        digest = _entry(state, as_digest(value), state.indexed_since(NO_INDEXING)).digest
-        return lambda executed: executed.transaction.digest == digest
+        return _transaction_filter("FromAddress", value)
     if name == "MoveEventType":
         return lambda _: (
             value in (documents.STAKING_EVENT, documents.STAKING_EVENT.replace("0x3", SYSTEM_PACKAGE))
         )
-    raise _unsupported(state, "This query type is not supported by the full node.")
+    raise _unsupported("This query type is not supported by the full node.")
+
+
+def _with_events(state: State, query: Document, cursor: Document | None) -> tuple[list[_Entry], _Entry | None]:
+    """The transactions whose events match `query`, and the cursor's. The events of one transaction need no index."""
+    name, value = _only_field(query)
+    after = None if cursor is None else as_digest(cursor.get("txDigest"))
+    if name == "Transaction":
+        if not _has_transaction(state, digest := as_digest(value)):
+            raise _unknown(digest)
+        if after not in (None, digest):
+            raise _unsupported("the cursor must name an event of the transaction the filter names")
+        entry = _Entry(checkpoint_of(state, digest) or 0, 0, digest)
+        return [entry], entry if after else None
+    first = state.indexed_since(NO_INDEXING)
+    return _matching(state, first, _event_filter(name, value)), _entry(state, after, first) if after else None
 
 
 def _query_events(state: State, params: Params) -> Document:
-    first = state.indexed_since(NO_INDEXING)
-    matches = _event_filter(state, required(params, 0, dict))
     cursor = optional(params, 1, dict)
     limit = page_size(params, 2)
+    entries, cursors_entry = _with_events(state, required(params, 0, dict), cursor)
     found = [
         (entry, index, event)
-        for entry in _matching(state, first, lambda each: matches(each) and bool(_events(state, each)))
-        for index, event in enumerate(_events(state, state.ledger.executed[entry.digest]))
+        for entry in entries
+        if (executed := state.ledger.executed.get(entry.digest))
+        for index, event in enumerate(_events(state, executed))
     ]
     is_descending = bool(optional(params, 3, bool))
-    if cursor is not None:
-        after = (_entry(state, as_digest(cursor.get("txDigest")), first), as_number(cursor.get("eventSeq")))
+    if cursor and cursors_entry:
+        after = (cursors_entry, as_number(cursor.get("eventSeq")))
         found = [each for each in found if (each[:2] < after if is_descending else each[:2] > after)]
-    page = (found[::-1] if is_descending else found)[: limit + 1]
-    for entry, _, _ in page:
-        if not state.has(entry.checkpoint):
-            events = digest_of("TransactionEvents", entry.digest.encode())
-            raise rpc_rejection(
-                INTERNAL_ERROR, state.release.pruned_events.format(transaction=entry.digest, events=events)
-            )
-    data = [event | {"timestampMs": state.timestamp(entry.checkpoint)} for entry, _, event in page[:limit]]
-    return {"data": data, "nextCursor": data[-1]["id"] if data else cursor, "hasNextPage": len(page) > limit}
+    data = [
+        event | ({"timestampMs": state.timestamp(entry.checkpoint)} if state.has(entry.checkpoint) else {})
+        for entry, _, event in (found[::-1] if is_descending else found)[:limit]
+    ]
+    return {"data": data, "nextCursor": data[-1]["id"] if data else cursor, "hasNextPage": len(found) > limit}
 
 
 METHODS: Final[Mapping[str, Method]] = {
     "iota_getEvents": Method(_get_events, "transaction_digest"),
     "iota_getTransactionBlock": Method(_get_transaction, "digest options"),
     "iota_isTransactionIndexedOnNode": Method(
-        lambda state, params: _has_transaction(state, as_digest(required(params, 0, str))), "digest"
+        lambda state, params: _is_dated(state, as_digest(required(params, 0, str))), "digest"
     ),
-    "iota_multiGetTransactionBlocks": Method(
-        lambda state, params: _transactions(
-            state, list(map(as_digest, items_at(params, 0))), options_at(params, 1)
-        ),
-        "digests options",
-    ),
+    "iota_multiGetTransactionBlocks": Method(_get_transactions, "digests options"),
     "iotax_queryEvents": Method(_query_events, "query cursor limit descending_order"),
     "iotax_queryTransactionBlocks": Method(_query_transactions, "query cursor limit descending_order"),
 }

@@ -1,6 +1,6 @@
 """A simulated IOTA indexer: the JSON-RPC of `iota-indexer`, where it differs from a full node's. Pure.
 
-It follows that program's source and RPC tests of March 2026, without a fallback store. It prunes a checkpoint together with its
+It follows that program's source in release 1.38.2, without a fallback store. It prunes a checkpoint together with its
 transactions and their index entries, keeps each transaction's changes, and always has the whole current state."""
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.outcomes import Rejected, rpc_rejection
+from nodegate.tools.lab.outcomes import Rejected, Reply, rpc_rejection
 from nodegate.tools.lab.rebased import checkpoints, history
 from nodegate.tools.lab.rebased.calls import (
     INTERNAL_ERROR,
@@ -41,17 +41,30 @@ def _error(text: str) -> Rejected:
     return rpc_rejection(INTERNAL_ERROR, text)
 
 
-def _not_found(what: str) -> Rejected:
+def _pruned(state: State, text: str) -> Rejected:
+    error = {"code": INTERNAL_ERROR, "message": f"Missing data due to pruning: `{text}`", "data": _oldest(state)}
+    return Rejected(Reply(document=error))
+
+
+def _not_found(state: State, what: str, if_pruned: str = "") -> Rejected:
+    """Build the error for unknown data. Once it has pruned, an indexer cannot tell that from pruned data."""
+    if state.lowest and if_pruned:
+        return _pruned(state, if_pruned)
     return _error(f"Invalid argument with error: `{what} not found`")
 
 
-def _pruned(text: str) -> Rejected:
-    """Build the error for pruned data, which the indexer also returns for data that does not exist yet."""
-    return _error(f"Missing data due to pruning: `{text}`")
+def _oldest(state: State) -> Document:
+    return {"oldestAvailableCheckpoint": str(state.lowest)}
 
 
 def _as_node(name: str, state: State, params: Params) -> Any:
     return NODE_METHODS[name].run(state, params)
+
+
+def _as_page(name: str, state: State, params: Params) -> Document:
+    """A full node's page, with the indexer's oldest checkpoint. An empty page has no cursor."""
+    page: Document = _as_node(name, state, params)
+    return page | ({} if page["data"] else {"nextCursor": None}) | _oldest(state)
 
 
 def _has_transaction(state: State, digest: str) -> bool:
@@ -62,33 +75,33 @@ def _has_transaction(state: State, digest: str) -> bool:
 
 def _get_checkpoint(state: State, params: Params) -> Any:
     wanted = required(params, 0, str)
-    name = (
-        f"SequenceNumber({wanted})" if is_number(wanted) else f"Digest(CheckpointDigest({as_digest(wanted)}))"
-    )
+    name = f"SequenceNumber({wanted})" if is_number(wanted) else f"Digest({as_digest(wanted)})"
     try:
         found = _as_node("iota_getCheckpoint", state, params)
     except Rejected:
         found = None
     if found is None or int(found["sequenceNumber"]) < state.lowest:
-        raise _not_found(f"Checkpoint {name}")
+        is_new = is_number(wanted) and int(wanted) > state.height
+        pruned = "" if is_new else f"checkpoint {name} has been pruned and fallback storage is not available"
+        raise _not_found(state, f"Checkpoint {name}", pruned)
     return found
 
 
 def _get_checkpoints(state: State, params: Params) -> Document:
-    """iota_getCheckpoints. A page that reaches pruned checkpoints is an error, and so is one beyond the newest."""
+    """iota_getCheckpoints. A page that reaches pruned checkpoints is an error."""
     cursor = None if optional(params, 0, str) is None else as_number(params[0])
     limit = checkpoints.page_limit(params)
     if required(params, 2, bool):
         start = state.height if cursor is None else min(cursor - 1, state.height)
         numbers = range(start, state.lowest - 1, -1)[: limit + 1]
-        is_cut = 0 < len(numbers) <= limit and numbers[-1] != 0
+        is_cut = len(numbers) <= limit and state.lowest > 0 and cursor != 0
     else:
         start = 0 if cursor is None else cursor + 1
         numbers = range(start, state.height + 1)[: limit + 1]
-        is_cut = not state.lowest <= start <= state.height
+        is_cut = start < state.lowest
     if is_cut:
-        raise _pruned("requested checkpoint range not available")
-    return _page([checkpoints.summary(state, each, each) for each in numbers], limit, "sequenceNumber")
+        raise _pruned(state, "requested checkpoint range not available")
+    return _page([checkpoints.summary(state, each) for each in numbers], limit, "sequenceNumber") | _oldest(state)
 
 
 def _page(items: list[Document], limit: int, key: str) -> Document:
@@ -99,7 +112,7 @@ def _page(items: list[Document], limit: int, key: str) -> Document:
 def _get_transaction(state: State, params: Params) -> Any:
     digest = as_digest(required(params, 0, str))
     if not _has_transaction(state, digest):
-        raise _not_found(f"Transaction {digest}")
+        raise _not_found(state, f"Transaction {digest}", f"Transaction {digest} not found")
     return _as_node("iota_getTransactionBlock", state, params)
 
 
@@ -111,43 +124,45 @@ def _get_transactions(state: State, params: Params) -> Any:
 
 
 def _get_events(state: State, params: Params) -> Any:
-    if not _has_transaction(state, as_digest(required(params, 0, str))):
-        raise _pruned("requested events not available")
+    if not _has_transaction(state, digest := as_digest(required(params, 0, str))):
+        raise _not_found(state, f"Transaction {digest}", "requested events not available")
     return _as_node("iota_getEvents", state, params)
 
 
 def _check_cursor(state: State, digest: object) -> None:
     checkpoint = history.checkpoint_of(state, as_digest(digest))
     if checkpoint is None or not state.lowest <= checkpoint <= state.height:
-        raise _error(
-            f"Indexer failed to read PostgresDB with error: `transaction with digest {digest} not found`"
-        )
+        raise _not_found(state, f"transaction with digest {digest}", f"cursor digest {digest} not found, potentially pruned")
 
 
 def _query_transactions(state: State, params: Params) -> Any:
     wanted = required(params, 0, dict).get("filter")
     if isinstance(wanted, dict) and "Checkpoint" in wanted:
         number = as_number(wanted["Checkpoint"])
-        if not state.lowest <= number <= state.height:
-            raise _pruned(f"requesting data from checkpoint {number}, which is not available")
+        if number < state.lowest:
+            raise _pruned(state, f"checkpoint {number} has been pruned (min available: {state.lowest})")
+        if number > state.height:
+            return _page([], 1, "digest") | _oldest(state)
     if (cursor := optional(params, 1, str)) is not None:
         _check_cursor(state, cursor)
-    return _as_node("iotax_queryTransactionBlocks", state, params)
+    return _as_page("iotax_queryTransactionBlocks", state, params)
 
 
 def _query_events(state: State, params: Params) -> Any:
     digest = required(params, 0, dict).get("Transaction")
     if digest is not None and not _has_transaction(state, as_digest(digest)):
-        raise _pruned(f"data for tx {digest} potentially pruned")
+        raise _pruned(state, f"data for tx {digest} potentially pruned")
     if (cursor := optional(params, 1, dict)) is not None:
         _check_cursor(state, cursor.get("txDigest"))
-    return _as_node("iotax_queryEvents", state, params)
+    return _as_page("iotax_queryEvents", state, params)
 
 
 def _execute(state: State, params: Params) -> Any:
-    """iota_executeTransactionBlock. A real indexer forwards it to a full node over gRPC, and quotes any error."""
+    """iota_executeTransactionBlock. A real indexer forwards it to a full node over gRPC, and quotes any error.
+
+    It responds once it has indexed the transaction, whatever the request's type."""
     try:
-        return _as_node("iota_executeTransactionBlock", state, params)
+        return _as_node("iota_executeTransactionBlock", state, [*[*params, None, None, None][:3], "WaitForLocalExecution"])
     except Rejected as rejected:
         raise _error(f"grpc error: `server error (code 3): {rejected.reply.document['message']}`") from None
 

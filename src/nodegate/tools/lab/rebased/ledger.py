@@ -1,7 +1,7 @@
 """The ledger shared by a lab's IOTA Rebased nodes: checkpoints, coins and transaction execution. Pure.
 
-As on the real network, the executing node knows a transaction immediately, and the others learn of it with its
-checkpoint.
+As on the real network, nodes learn of a transaction with its checkpoint. The node that has submitted it knows it a
+moment after the response, or at once if the client has waited for that.
 """
 
 from __future__ import annotations
@@ -11,13 +11,12 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from nodegate.common.base58 import base58
 from nodegate.common.errors import Refused
 from nodegate.common.model import Instant
 from nodegate.tools.lab.chain import Chain
-from nodegate.tools.lab.rebased.releases import DEFAULT_RELEASE, RELEASES, UNKNOWN_OBJECT, Release
 from nodegate.tools.lab.rebased.transaction import (
     Document,
     Input,
@@ -35,6 +34,13 @@ RETAINED_ADDRESSES: Final = 20_000
 CHECKPOINTS_PER_EPOCH: Final = 500
 GAS_PRICE: Final = 1_000
 """The network's minimum price, in nanos per computation unit."""
+LOCAL_DELAY: Final = 0.5
+"""Seconds from a transaction's response until its node has executed it too. A real node took 0.3 to 1 s."""
+UNKNOWN_OBJECT: Final = "Could not find the referenced object {ref.id} at version Some(Version({ref.version}))"
+SPENT_OBJECT: Final = (
+    "Object ID {ref.id} Version {ref.version} Digest {ref.digest} is not available for consumption, "
+    "current version: {current}"
+)
 _NUMBER_BYTES: Final = 6
 _STAKE_ARGUMENTS: Final = 3
 _COMPUTATION_UNITS: Final = 1_000
@@ -80,7 +86,7 @@ class Effects:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Executed:
-    """A transaction with its effects. `node` executed it, and `checkpoint` is the one that it is in."""
+    """A transaction with its effects. `checkpoint` includes it. `node` has submitted it, and knows it from `local_at` on."""
 
     transaction: Transaction
     raw: bytes
@@ -88,6 +94,15 @@ class Executed:
     outcome: Effects
     node: str
     checkpoint: int
+    local_at: float = 0.0
+
+
+class Sent(NamedTuple):
+    """A transaction that came over gRPC, and has no effects. Its fields mean the same as those of `Executed`."""
+
+    checkpoint: int
+    node: str
+    local_at: float
 
 
 Seen = Callable[[Executed], bool]
@@ -107,8 +122,7 @@ class Ledger(Chain):
         self.epoch_seconds = CHECKPOINTS_PER_EPOCH * step
         """The minimum duration of an epoch, in seconds."""
         self.executed: dict[str, Executed] = {}
-        self.sent: dict[bytes, tuple[int, str]] = {}
-        """The checkpoint and the executing node of each transaction that came over gRPC, by digest."""
+        self.sent: dict[bytes, Sent] = {}  # by digest
         self._order: list[Executed] = []  # the values of `executed`, oldest first
         self._pruned_count = 0
         self._versions: dict[str, list[Coin]] = {}  # each coin's versions by coin id, oldest first
@@ -206,13 +220,7 @@ class Ledger(Chain):
 _MOCK_GAS_COIN: Final = Coin(id="0x" + "0" * 64, version=1, balance=10**18, owner=None, transaction="1" * 32)
 
 
-def validate_inputs(
-    transaction: Transaction,
-    ledger: Ledger,
-    find: Find | None = None,
-    *,
-    release: Release = RELEASES[DEFAULT_RELEASE],
-) -> dict[str, Coin]:
+def validate_inputs(transaction: Transaction, ledger: Ledger, find: Find | None = None) -> dict[str, Coin]:
     """Validate a transaction and return its input coins by id. Raises Refused with the real node's message.
 
     The inputs must be the newest versions, unless a dry run passes `find` to look up older ones."""
@@ -220,7 +228,7 @@ def validate_inputs(
         raise Refused(f"Gas price {transaction.price} under reference gas price (RGP) {GAS_PRICE}")
     owners = {ref: transaction.sender for ref in transaction.inputs if isinstance(ref, ObjectRef)}
     owners |= dict.fromkeys(transaction.payment, transaction.payer)
-    coins = {ref.id: find(ref) if find else _newest(ref, ledger, release) for ref in owners}
+    coins = {ref.id: find(ref) if find else _newest(ref, ledger) for ref in owners}
     for ref, owner in owners.items():
         if coins[ref.id].owner != owner:
             raise Refused(
@@ -232,12 +240,12 @@ def validate_inputs(
     return coins
 
 
-def _newest(ref: ObjectRef, ledger: Ledger, release: Release) -> Coin:
+def _newest(ref: ObjectRef, ledger: Ledger) -> Coin:
     coin = ledger.coin(ref.id)
     if coin is None or coin.owner is None or coin.version < ref.version:
         raise Refused(UNKNOWN_OBJECT.format(ref=ref))
     if coin.ref != ref:
-        raise Refused(release.execution_spent_object.format(ref=ref, current=coin.version))
+        raise Refused(SPENT_OBJECT.format(ref=ref, current=coin.version))
     return coin
 
 

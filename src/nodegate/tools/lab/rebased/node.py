@@ -18,11 +18,11 @@ from nodegate.tools.lab.outcomes import Rejected, Reply, non_post_reply, rpc_err
 from nodegate.tools.lab.rebased import checkpoints, fields, history, objects, writes
 from nodegate.tools.lab.rebased.calls import INVALID_REQUEST, Method, Params, State
 from nodegate.tools.lab.rebased.ledger import Ledger
-from nodegate.tools.lab.rebased.releases import DEFAULT_RELEASE, RELEASES
 from nodegate.tools.lab.rebased.transaction import Document
 
 PATHS: Final = ("/", "/json-rpc", "/public")
-VERSION: Final = RELEASES[DEFAULT_RELEASE].version
+VERSION: Final = "1.38.2"
+"""The release of `iota-node` that the lab imitates."""
 
 _PLAIN_TEXT: Final = {"Content-Type": "text/plain; charset=utf-8"}
 
@@ -32,8 +32,7 @@ class RebasedNode(ChainNode):
 
     kind = "rebased"
 
-    def __init__(self, ledger: Ledger, *, name: str, delay: Seconds, release: str = DEFAULT_RELEASE) -> None:
-        self.release = RELEASES[release]
+    def __init__(self, ledger: Ledger, *, name: str, delay: Seconds) -> None:
         self.ledger = ledger
         super().__init__(ledger, name=name, delay=delay)
 
@@ -62,14 +61,14 @@ class RebasedNode(ChainNode):
         first_object = (lowest + height + 1) // 2 if is_pruned and lowest else lowest
         return State(
             ledger=self.ledger,
-            release=self.release,
             name=self.name,
+            now=now,
             network=self.network,
             height=height,
             next_checkpoint=self.chain.height(now) + 1,
             lowest=lowest,
             first_object=max(first_object, self.first_state(now)),
-            first_indexed=None if self.has_fault(FaultName.NO_INDEXES) else self._snapshot(),
+            first_indexed=None if self.has_fault(FaultName.NO_INDEXES) else lowest,
             first_owned=self._snapshot() if self.has_fault(FaultName.RESTORED_BARE) else 0,
             caches_pruned=self.has_fault(FaultName.PRUNED_CACHED),
             digest_of=lambda number: base58(bytes.fromhex(self.hash_of(number, now)[2:])),
@@ -105,7 +104,7 @@ class RebasedNode(ChainNode):
         name = call.get("method")
         if call.get("jsonrpc") != "2.0" or not isinstance(name, str):
             return "unreadable", rpc_error_response(call["id"], INVALID_REQUEST, "Invalid request")
-        if (method := self.methods.get(name)) is None or name in self.release.missing_methods:
+        if (method := self.methods.get(name)) is None:
             return "unknown", rpc_error_response(call["id"], -32601, "Method not found")
         try:
             result = method.run(self.state(now), method.positional(call.get("params")))
@@ -129,14 +128,13 @@ class RebasedNode(ChainNode):
         return Reply(status=200, document=b"up", headers=_PLAIN_TEXT)
 
 
-def _discover(state: State, _params: Params) -> Document:
+def _discover(_state: State, _params: Params) -> Document:
     return {
         "openrpc": "1.2.6",
-        "info": {"title": "JSON-RPC of a simulated IOTA Rebased node", "version": state.release.version},
+        "info": {"title": "JSON-RPC of a simulated IOTA Rebased node", "version": VERSION},
         "methods": [
             {"name": name, "params": [{"name": each} for each in method.names.split()]}
             for name, method in METHODS.items()
-            if name not in state.release.missing_methods
         ],
     }
 

@@ -12,6 +12,7 @@ from nodegate.tools.lab.rebased.calls import (
     Params,
     State,
     as_address,
+    as_digest,
     as_number,
     invalid,
     items_at,
@@ -130,6 +131,13 @@ def _get_stakes(state: State, params: Params) -> list[Document]:
     ]
 
 
+def _get_smart_accounts(state: State, params: Params) -> Document:
+    """iotax_getSmartAccounts. A lab has no such accounts, so every key's page is empty."""
+    as_digest(required(params, 0, str))
+    state.indexed_since()
+    return {"data": [], "nextCursor": None, "hasNextPage": False}
+
+
 def _object(state: State, name: Any, options: Mapping[str, Any]) -> Document:
     id_ = as_address(name)
     coin = state.ledger.coin(id_, state.knows)
@@ -204,5 +212,6 @@ METHODS: Final[Mapping[str, Method]] = {
     ),
     "iotax_getCoins": Method(_get_coins, "owner coin_type cursor limit"),
     "iotax_getOwnedObjects": Method(_get_owned_objects, "address query cursor limit"),
+    "iotax_getSmartAccounts": Method(_get_smart_accounts, "key_id cursor limit"),
     "iotax_getStakes": Method(_get_stakes, "owner"),
 }

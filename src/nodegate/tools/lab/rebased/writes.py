@@ -15,6 +15,7 @@ from nodegate.common.errors import Malformed, Refused
 from nodegate.tools.lab.outcomes import rpc_rejection
 from nodegate.tools.lab.rebased import documents
 from nodegate.tools.lab.rebased.calls import (
+    INPUT_ERROR,
     INVALID_PARAMS,
     Method,
     Params,
@@ -24,11 +25,11 @@ from nodegate.tools.lab.rebased.calls import (
     options_at,
     required,
 )
-from nodegate.tools.lab.rebased.ledger import Coin, Executed, execute, validate_inputs
+from nodegate.tools.lab.rebased.ledger import LOCAL_DELAY, SPENT_OBJECT, UNKNOWN_OBJECT, Coin, Executed, execute, validate_inputs
 from nodegate.tools.lab.rebased.objects import kept_versions
-from nodegate.tools.lab.rebased.releases import INPUT_ERROR
 from nodegate.tools.lab.rebased.transaction import Document, ObjectRef, Transaction, decode
 
+REFUSED: Final = "Transaction execution failed due to issues with transaction inputs, please review the errors and try again:"
 _TRANSACTION_REFUSED: Final = -32002
 _ED25519_BYTES: Final = 97
 """The length of a serialised Ed25519 signature: the scheme flag (0), the signature and the public key."""
@@ -43,7 +44,7 @@ def _execute(state: State, params: Params) -> Document:
     for signature in signatures:
         _verify(_bytes(signature), raw, transaction)
     options = options_at(params, 2)
-    wait = optional(params, 3, str)
+    waits = optional(params, 3, str) == "WaitForLocalExecution"
     executed = state.ledger.executed.get(transaction.digest)
     # If the transaction was sent before, omit its balance and object changes, as a real node does.
     if executed is not None:
@@ -52,10 +53,10 @@ def _execute(state: State, params: Params) -> Document:
         try:
             if not transaction.payment:
                 raise Refused("No gas payment")
-            outcome = execute(transaction, validate_inputs(transaction, state.ledger, release=state.release))
+            outcome = execute(transaction, validate_inputs(transaction, state.ledger))
         except Refused as error:
             raise rpc_rejection(
-                _TRANSACTION_REFUSED, state.release.execution_refused.format(reason=error)
+                _TRANSACTION_REFUSED, f"{REFUSED}\n- {error}"
             ) from error
         executed = Executed(
             transaction=transaction,
@@ -64,10 +65,11 @@ def _execute(state: State, params: Params) -> Document:
             outcome=outcome,
             node=state.name,
             checkpoint=state.next_checkpoint,
+            local_at=0.0 if waits else state.now + LOCAL_DELAY,
         )
         state.ledger.add(executed)
     document = documents.transaction_document(executed, options, state.ledger.epoch_of(executed.checkpoint))
-    return document | {"confirmedLocalExecution": wait == "WaitForLocalExecution"}
+    return document | {"confirmedLocalExecution": waits}
 
 
 def _verify(signature: bytes, raw: bytes, transaction: Transaction) -> None:
@@ -108,8 +110,8 @@ def _version(state: State, ref: ObjectRef) -> Coin:
         if coin.ref == ref:
             return coin
     if versions and ref.version < versions[-1].version:
-        raise Refused(state.release.dry_run_spent_object.format(ref=ref, current=versions[-1].version))
-    raise Refused(state.release.dry_run_unknown_object.format(ref=ref))
+        raise Refused(SPENT_OBJECT.format(ref=ref, current=versions[-1].version))
+    raise Refused(UNKNOWN_OBJECT.format(ref=ref))
 
 
 def _hash(data: bytes) -> bytes:

@@ -111,7 +111,7 @@ async def test_the_adapter_reads_what_a_simulated_node_says(lab: Lab) -> None:
         message = await client.unary_unary(question.path)(question.body[5:])
     body = b"\0" + len(message).to_bytes(4) + message
     reading = adapter.read(declared, (Answer(status=200, body=body, duration=Seconds(0.0)),))
-    assert (reading.app, reading.version) == ("iota-node", "1.35.2")
+    assert (reading.app, reading.version) == ("iota-node", "1.38.2")
 
 
 async def test_nodes_with_grpc_may_share_a_port_too(lab: Lab) -> None:

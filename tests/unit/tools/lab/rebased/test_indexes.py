@@ -1,4 +1,6 @@
-"""What simulated IOTA Rebased nodes with incomplete data return, where the contract's recordings have no example."""
+"""What simulated IOTA Rebased nodes with incomplete data return, where the contract's recording has no example.
+
+Only a node that was set up before release 1.36 has incomplete indexes of the current state, or none."""
 
 from __future__ import annotations
 
@@ -6,13 +8,16 @@ from typing import Any
 
 import pytest
 
-from contract.rebased_networks import ARCHIVE, PRUNED, RECIPIENT, RESTORED, Network, simulated
+from contract.rebased_networks import ARCHIVE, PRUNED, RECIPIENT, Network, simulated
+from nodegate.tools.lab.faults import fault
 from nodegate.tools.lab.rebased.fields import EXCHANGE_RATES
+
+RESTORED, UNINDEXED = "restored", "unindexed"
 
 
 @pytest.fixture(scope="module")
 def net() -> Network:
-    return simulated()
+    return simulated({RESTORED: fault("restored-bare", milestones=1), UNINDEXED: fault("no-indexes")})
 
 
 def test_a_restored_node_lists_only_what_has_changed_since_its_snapshot(net: Network) -> None:
@@ -46,6 +51,15 @@ def test_a_restored_node_has_the_dynamic_fields_of_genesis_but_no_other_old_ones
     assert epochs(first) == (["0", "1"], True)
     assert epochs(net.result(ARCHIVE, *fields, first["nextCursor"], 2)) == (["2", "3"], True)
     assert epochs(net.result(RESTORED, *fields)) == (["0"], False)
+
+
+def test_a_node_without_indexes_serves_only_lookups(net: Network) -> None:
+    for method in ("Balance", "AllBalances", "Coins", "OwnedObjects", "Stakes"):
+        assert net.error(UNINDEXED, f"iotax_get{method}", RECIPIENT) == (-32602, "Index store not available on this Fullnode.")
+    for call in (("iotax_queryTransactionBlocks", {}), ("iotax_queryEvents", {"Sender": RECIPIENT})):
+        code, message = net.error(UNINDEXED, *call)
+        assert (code, message[:23]) == (-32602, "Use of disabled feature")
+    assert "checkpoint" in net.result(UNINDEXED, "iota_getTransactionBlock", net.facts["new_stake"])
 
 
 def test_the_object_before_a_version_is_the_newest_that_is_kept_up_to_it(net: Network) -> None:

@@ -83,7 +83,7 @@ def transfer(node: RebasedNode, *, budget: int = 10_000_000, now: Instant = NOW)
 
 
 def execute(node: RebasedNode, transaction: str, now: Instant = NOW) -> Any:
-    return call(node, "iota_executeTransactionBlock", transaction, ["AAAA"], ALL, now=now)
+    return call(node, "iota_executeTransactionBlock", transaction, ["AAAA"], ALL, "WaitForLocalExecution", now=now)
 
 
 def differences(answer: Any, example: Any, path: str = "") -> list[str]:
@@ -122,7 +122,7 @@ def test_responses_have_the_form_of_the_specifications_examples(ledger: Ledger) 
         assert differences(call(node, name, *params.get(name, [])), example) == [], name
 
 
-def test_a_payment_is_known_to_its_node_at_once_and_to_others_with_the_checkpoint(ledger: Ledger) -> None:
+def test_an_awaited_payment_is_known_to_its_node_at_once_and_to_others_with_the_checkpoint(ledger: Ledger) -> None:
     one = a_node(ledger, "one")
     other = a_node(ledger, "other")
     done = execute(one, transaction := transfer(one))
@@ -137,11 +137,18 @@ def test_a_payment_is_known_to_its_node_at_once_and_to_others_with_the_checkpoin
 
     before = GENESIS_COINS * GENESIS_BALANCE
     assert (balance(one, NOW), balance(other, NOW)) == (before + GENESIS_BALANCE, before)
-    assert call(other, "iota_getTransactionBlock", done["digest"])["code"] == -32602
+    assert call(other, "iota_getTransactionBlock", done["digest"])["code"] == -32003
     ledger.extend(LATER)
     assert balance(other, LATER) == before + GENESIS_BALANCE
     found = call(other, "iota_getTransactionBlock", done["digest"], now=LATER)
     assert done["digest"] in call(other, "iota_getCheckpoint", found["checkpoint"], now=LATER)["transactions"]
+
+
+def test_another_payment_is_known_to_its_node_after_a_moment(ledger: Ledger) -> None:
+    node = a_node(ledger)
+    digest = call(node, "iota_executeTransactionBlock", transfer(node), ["AAAA"])["digest"]
+    assert call(node, "iota_getTransactionBlock", digest, now=Instant(NOW + 0.3))["code"] == -32003
+    assert call(node, "iota_getTransactionBlock", digest, now=Instant(NOW + 1)) == {"digest": digest}
 
 
 def test_a_coin_is_spent_once(ledger: Ledger) -> None:
@@ -152,7 +159,7 @@ def test_a_coin_is_spent_once(ledger: Ledger) -> None:
     assert execute(node, first)["effects"] == effects
     refused = execute(node, second)
     assert refused["code"] == -32002
-    assert "is not available for consumption, current version: 0x2" in refused["message"]
+    assert "is not available for consumption, current version: 2" in refused["message"]
 
 
 def test_a_transaction_that_fails_costs_its_budget_and_changes_nothing_else(ledger: Ledger) -> None:
@@ -290,7 +297,7 @@ def test_a_transaction_has_its_checkpoint_once_there_is_one_and_goes_with_it(led
     node = a_node(ledger)
     digest = execute(node, transfer(node))["digest"]
     assert call(node, "iota_getTransactionBlock", digest).keys() == {"digest"}
-    assert call(node, "iota_isTransactionIndexedOnNode", digest) is True
+    assert call(node, "iota_isTransactionIndexedOnNode", digest) is False
     ledger.extend(LATER)
     found = call(node, "iota_getTransactionBlock", digest, now=LATER)
     assert (found["checkpoint"], found["timestampMs"]) == (str(node.height(LATER)), str(int(LATER) * 1000))
