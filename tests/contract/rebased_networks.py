@@ -88,7 +88,8 @@ class _Past:
         self._network.facts |= {
             "version": specification["info"]["version"],
             "parameters": {
-                method["name"]: [each["name"] for each in method["params"]] for method in specification["methods"]
+                method["name"]: [each["name"] for each in method["params"]]
+                for method in specification["methods"]
             },
             "sender": self._wallet.address,
             "old_version": [coin["coinObjectId"], int(coin["version"])],
@@ -125,7 +126,10 @@ class _Past:
             "spends_again": self._wallet.pay(spent, RECIPIENT, 6),
             "spends_too_early": self._wallet.pay(coin | {"version": int(coin["version"]) + 99}, RECIPIENT, 6),
             "unsent": self._wallet.pay(coin, RECIPIENT, 7),
-            "payments": [payer.pay(each, "0x5f", 5) for each in network.result(ARCHIVE, "iotax_getCoins", payer.address)["data"]],
+            "payments": [
+                payer.pay(each, "0x5f", 5)
+                for each in network.result(ARCHIVE, "iotax_getCoins", payer.address)["data"]
+            ],
             "first_kept": bisect_left(range(head), True, lo=1, key=has),
             "first_of_epoch": bisect_left(range(head), epoch(head), key=epoch),
         }
@@ -188,7 +192,9 @@ def simulated(others: Mapping[str, Fault] = {}) -> Network:
 def recorded() -> Network:
     """A request that the recording lacks raises KeyError."""
     recording = json.loads(RECORDING.read_text())
-    responses = {tuple(each["request"]): each["response"] for each in recording["exchanges"] + recording["grpc"]}
+    responses = {
+        tuple(each["request"]): each["response"] for each in recording["exchanges"] + recording["grpc"]
+    }
 
     def grpc(node: str, request: iota_grpc.Request) -> iota_grpc.Response:
         *status, messages = responses[node, request[0], request[1].hex()]

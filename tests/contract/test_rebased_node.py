@@ -73,7 +73,10 @@ def numbers(page: Any) -> list[int]:
 
 def test_the_node_is_of_the_labs_release_and_names_parameters_alike(net: Network) -> None:
     assert net.facts["version"] == VERSION
-    for name in METHODS.keys() - {"rpc.discover", "iota_tryGetObjectBeforeVersion"}:  # no node lists these two
+    for name in METHODS.keys() - {
+        "rpc.discover",
+        "iota_tryGetObjectBeforeVersion",
+    }:  # no node lists these two
         names = METHODS[name].names.split()
         assert net.facts["parameters"][name][: len(names)] == names, name
 
@@ -191,14 +194,18 @@ def test_a_pruned_transaction_looks_like_an_unknown_one(net: Network, node: str,
     assert net.result(node, "iota_getEvents", digest) == []
     assert net.result(node, "iota_isTransactionIndexedOnNode", digest) is False
     for options in (None, EFFECTS, {"showEvents": True}, CHANGES):
-        missing, found = net.result(node, "iota_multiGetTransactionBlocks", [digest, net.facts["new_stake"]], options)
+        missing, found = net.result(
+            node, "iota_multiGetTransactionBlocks", [digest, net.facts["new_stake"]], options
+        )
         assert missing == {"digest": digest, "errors": [not_found(digest)[1]]}
         assert ("checkpoint" in found, "errors" in found) == (True, False)
 
 
 def test_until_it_restarts_a_node_has_pruned_transactions_without_checkpoint_or_time(net: Network) -> None:
     digest = net.facts["old_stake"]
-    whole, undated = (net.result(node, "iota_getTransactionBlock", digest, EFFECTS) for node in (ARCHIVE, CACHED))
+    whole, undated = (
+        net.result(node, "iota_getTransactionBlock", digest, EFFECTS) for node in (ARCHIVE, CACHED)
+    )
     assert list(whole) == ["digest", "effects", "timestampMs", "checkpoint"]
     assert undated == {"digest": digest, "effects": whole["effects"]}
     assert net.result(CACHED, "iota_multiGetTransactionBlocks", [digest], EFFECTS) == [undated]
@@ -222,7 +229,9 @@ def test_a_transaction_whose_inputs_are_pruned_has_errors_in_place_of_its_change
     assert alone == listed
     assert alone in net.result(PRUNED, "iotax_queryTransactionBlocks", query)["data"]
     assert (alone["checkpoint"], "balanceChanges" in alone) == (whole["checkpoint"], False)
-    assert alone["errors"][0].startswith("cannot retrieve balance changes: Could not find the referenced object 0x")
+    assert alone["errors"][0].startswith(
+        "cannot retrieve balance changes: Could not find the referenced object 0x"
+    )
     assert alone["errors"][0].endswith("))")
     assert len(alone["errors"]) == (1 if "objectChanges" in alone else 2)  # those need only the outputs
 
@@ -308,7 +317,10 @@ def test_a_query_leaves_out_pruned_transactions_without_a_sign(net: Network, nod
     assert len(digests(oldest)) == 2
     assert not {facts["old_payment"], facts["old_stake"]} & set(digests(oldest))
     events = net.result(node, "iotax_queryEvents", {"Sender": facts["sender"]}, None, 50, True)
-    assert ([each["id"]["txDigest"] for each in events["data"]], events["hasNextPage"]) == ([facts["new_stake"]], False)
+    assert ([each["id"]["txDigest"] for each in events["data"]], events["hasNextPage"]) == (
+        [facts["new_stake"]],
+        False,
+    )
     error = history(net, node, None, facts["old_stake"], 1, False)["error"]
     assert (error["code"], error["message"]) == not_found(facts["old_stake"])
     by_checkpoint = net.error(node, "iotax_queryTransactionBlocks", {"filter": {"Checkpoint": "1"}})
@@ -325,7 +337,11 @@ def test_the_first_entry_of_the_indexes_shows_where_they_begin(net: Network) -> 
 
 
 def test_rebuilt_indexes_have_the_whole_current_state(net: Network) -> None:
-    for call in (("iotax_getBalance", RECIPIENT), ("iotax_getCoins", net.facts["sender"]), ("iotax_getOwnedObjects", net.facts["sender"])):
+    for call in (
+        ("iotax_getBalance", RECIPIENT),
+        ("iotax_getCoins", net.facts["sender"]),
+        ("iotax_getOwnedObjects", net.facts["sender"]),
+    ):
         assert net.result(REBUILT, *call) == net.result(ARCHIVE, *call)
     newest = net.result(ARCHIVE, "iota_getTransactionBlock", net.facts["new_stake"])["checkpoint"]
     total = int(net.result(ARCHIVE, "iota_getCheckpoint", newest)["networkTotalTransactions"])
@@ -347,7 +363,9 @@ def test_a_payment_is_unknown_to_its_own_node_at_first_unless_the_client_waits(n
     assert net.error(ARCHIVE, "iota_getTransactionBlock", sent["digest"]) == not_found(sent["digest"], -32003)
     assert (sent["effects"]["status"], sent["confirmedLocalExecution"]) == ({"status": "success"}, False)
     sent = net.result(ARCHIVE, "iota_executeTransactionBlock", *patient, EFFECTS, "WaitForLocalExecution")
-    assert net.result(ARCHIVE, "iota_getTransactionBlock", sent["digest"], EFFECTS)["effects"] == sent["effects"]
+    assert (
+        net.result(ARCHIVE, "iota_getTransactionBlock", sent["digest"], EFFECTS)["effects"] == sent["effects"]
+    )
     assert sent["confirmedLocalExecution"] is True
 
 
@@ -465,7 +483,9 @@ def test_until_it_restarts_a_node_has_pruned_transactions_without_checkpoint_ove
 
 
 def test_a_grpc_payment_is_unknown_to_its_own_node_at_first_unless_the_client_waits(net: Network) -> None:
-    for payment, waits, code in zip(net.facts["payments"][2:4], (False, True), (grpc.NOT_FOUND, grpc.OK), strict=True):
+    for payment, waits, code in zip(
+        net.facts["payments"][2:4], (False, True), (grpc.NOT_FOUND, grpc.OK), strict=True
+    ):
         sent = net.grpc(ARCHIVE, grpc.execute(*payment, waits=waits))
         assert (sent.code, sent.codes) == (grpc.OK, [grpc.OK])
         digest = base58(wrapped(sent.results[0], 1, 1, 1))

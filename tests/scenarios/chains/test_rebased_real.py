@@ -126,7 +126,9 @@ async def test_a_grpc_stream_and_a_payment_outlive_their_node(iota_pool: Pool) -
         client = await client_of(gateway, "pruned")
         first = head(iota_pool.pruned)
         last = first + 20
-        request = grpc.stream_checkpoints(first, last, "checkpoint.sequence_number", "transactions.transaction.digest")
+        request = grpc.stream_checkpoints(
+            first, last, "checkpoint.sequence_number", "transactions.transaction.digest"
+        )
         stream = asyncio.create_task(call(gateway, client, request))
         await until(lambda: head(iota_pool.pruned) >= first + 5, within=PATIENCE, every=0.5)
         assert not stream.done()
@@ -138,5 +140,7 @@ async def test_a_grpc_stream_and_a_payment_outlive_their_node(iota_pool: Pool) -
             iota_pool.network.start("pruned")
             await asyncio.to_thread(until_level, iota_pool.archive, iota_pool.pruned)
     assert (response.code, response.metadata["x-nodegate-node"]) == (grpc.OK, "pruned")
-    assert response.parts == [(part, each) for each in range(first, last + 1) for part in (grpc.HEADER, grpc.END_MARKER)]
+    assert response.parts == [
+        (part, each) for each in range(first, last + 1) for part in (grpc.HEADER, grpc.END_MARKER)
+    ]
     assert result(iota_pool.pruned.json_rpc.url, "iota_getTransactionBlock", digest)["digest"] == digest

@@ -69,7 +69,9 @@ def get_object(object_id: str, version: int) -> Request:
 
 def execute(transaction: str, signatures: Sequence[str], *, waits: bool = False) -> Request:
     """The first two arguments are those of `iota_executeTransactionBlock`."""
-    signed = b"".join(field(1, field(1, field(1, length_prefixed(base64.b64decode(each))))) for each in signatures)
+    signed = b"".join(
+        field(1, field(1, field(1, length_prefixed(base64.b64decode(each))))) for each in signatures
+    )
     item = field(1, field(2, field(1, base64.b64decode(transaction)))) + field(2, signed)
     return EXECUTE, field(1, item) + (number(3, 30_000) if waits else b"")
 

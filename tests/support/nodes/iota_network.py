@@ -103,7 +103,9 @@ class IotaNetwork:
             "grpc-api-config": {"address": grpc},
         }
         self._start_node(name, config, pruning)
-        return FullNode(Api(name, "rebased", f"http://{json_rpc}"), Api(name, "rebased-grpc", f"http://{grpc}"))
+        return FullNode(
+            Api(name, "rebased", f"http://{json_rpc}"), Api(name, "rebased-grpc", f"http://{grpc}")
+        )
 
     def add_copy(self, name: str, source: str, *, keeps_indexes: bool = True) -> FullNode:
         """Start a full node with the data of another, as if that had restarted. It prunes no further.
@@ -138,7 +140,9 @@ class IotaNetwork:
         wanted = {
             "parameters": {"epoch_duration_ms": 1000 * self._epoch_seconds},
             "validator_config_info": [_validator() for _ in range(_VALIDATORS)],
-            "accounts": [{"address": Wallet(each).address, "gas_amounts": [10**6 * IOTA] * 5} for each in SECRETS],
+            "accounts": [
+                {"address": Wallet(each).address, "gas_amounts": [10**6 * IOTA] * 5} for each in SECRETS
+            ],
         }
         file = self.folder / "genesis.yaml"
         file.write_text(yaml.safe_dump(wanted))

@@ -51,7 +51,9 @@ def head(node: FullNode) -> int:
 def until_level(*nodes: FullNode) -> None:
     """Wait until all nodes serve, and have reached the checkpoint at which the best one is now."""
     goal = max(5, *map(head, nodes))
-    until_sync(lambda: min(map(head, nodes)) >= goal, within=2 * PATIENCE, what="the nodes are level", every=1)
+    until_sync(
+        lambda: min(map(head, nodes)) >= goal, within=2 * PATIENCE, what="the nodes are level", every=1
+    )
 
 
 @dataclass
@@ -97,8 +99,12 @@ class Pool:
         """True once the pruned node lacks the checkpoint of the first stake."""
         if len(self.transactions) < 2:
             return False
-        number = result(self.archive.json_rpc.url, "iota_getTransactionBlock", self.transactions[1])["checkpoint"]
-        return head(self.pruned) > int(number) and "error" in call(self.pruned.json_rpc.url, "iota_getCheckpoint", number)
+        number = result(self.archive.json_rpc.url, "iota_getTransactionBlock", self.transactions[1])[
+            "checkpoint"
+        ]
+        return head(self.pruned) > int(number) and "error" in call(
+            self.pruned.json_rpc.url, "iota_getCheckpoint", number
+        )
 
 
 @contextmanager
@@ -107,5 +113,7 @@ def real_pool(folder: Path) -> Iterator[Pool]:
     with IotaNetwork(folder) as network:
         pool = Pool(network, network.add("archive", KEEP_ALL), network.add("pruned", PUBLISHED_PRUNING))
         until_level(pool.archive, pool.pruned)
-        until_sync(lambda: pool.transact() or pool.has_pruned(), within=900, what="the node has pruned", every=3)
+        until_sync(
+            lambda: pool.transact() or pool.has_pruned(), within=900, what="the node has pruned", every=3
+        )
         yield pool

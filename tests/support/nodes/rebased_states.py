@@ -52,4 +52,6 @@ def pay(node: RebasedNode, now: Instant, wallet: Wallet, recipient: str = RECIPI
     state = node.state(now)
     coins = METHODS["iotax_getCoins"].run(state, [wallet.address])["data"]
     coin = max(coins, key=lambda each: int(each["balance"]))
-    METHODS["iota_executeTransactionBlock"].run(state, [*wallet.pay(coin, recipient, 5), None, "WaitForLocalExecution"])
+    METHODS["iota_executeTransactionBlock"].run(
+        state, [*wallet.pay(coin, recipient, 5), None, "WaitForLocalExecution"]
+    )

@@ -31,7 +31,9 @@ _UNBOUNDED: Final = 2**64
 _DIGEST_BYTES: Final = 32
 _CATCH_UP_CHECKPOINTS: Final = 50
 """Checkpoints sent per poll while a stream catches up."""
-_OBJECT_FIELDS: Final = frozenset({b"*", b"input_objects", b"output_objects", b"balance_changes", b"object_changes"})
+_OBJECT_FIELDS: Final = frozenset(
+    {b"*", b"input_objects", b"output_objects", b"balance_changes", b"object_changes"}
+)
 """The fields of a transaction for which a node needs its objects."""
 
 
@@ -176,10 +178,15 @@ def _transaction(state: State, digest: bytes, mask: set[bytes]) -> bytes:
     if checkpoint is None or (checkpoint < state.lowest and not state.caches_pruned):
         return _error(NOT_FOUND, f"Transaction {base58(digest)} not found")
     if checkpoint < state.first_object and mask & _OBJECT_FIELDS:
-        return _error(FAILED_PRECONDITION, "object required by the requested fields is unavailable (possibly pruned)")
+        return _error(
+            FAILED_PRECONDITION, "object required by the requested fields is unavailable (possibly pruned)"
+        )
     parts = {b"transaction": _executed(digest)}
     if state.has(checkpoint):
-        parts |= {b"checkpoint": number(5, checkpoint), b"timestamp": field(6, number(1, state.time_of(checkpoint)))}
+        parts |= {
+            b"checkpoint": number(5, checkpoint),
+            b"timestamp": field(6, number(1, state.time_of(checkpoint))),
+        }
     return field(1, b"".join(part for name, part in parts.items() if mask & {b"*", name}))
 
 

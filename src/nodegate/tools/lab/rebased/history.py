@@ -84,9 +84,13 @@ def _pruned_objects(state: State, digest: str, checkpoint: int) -> dict[str, Obj
         return {}
     if executed := state.ledger.executed.get(digest):
         inputs = [coin.ref for coin in executed.outcome.before.values()]
-        outputs = [coin.ref for coin in executed.outcome.after.values() if coin not in kept_versions(state, coin.id)]
+        outputs = [
+            coin.ref for coin in executed.outcome.after.values() if coin not in kept_versions(state, coin.id)
+        ]
     else:
-        inputs, outputs = ([ObjectRef(id=documents.CLOCK, version=checkpoint + each, digest="")] for each in (0, 1))
+        inputs, outputs = (
+            [ObjectRef(id=documents.CLOCK, version=checkpoint + each, digest="")] for each in (0, 1)
+        )
     return {option: refs[0] for option, refs in zip(_CHANGES, (inputs, outputs), strict=True) if refs}
 
 
@@ -95,7 +99,11 @@ def _transaction(state: State, digest: str, options: Mapping[str, Any]) -> Docum
     if not _has_transaction(state, digest):
         return {"digest": digest, "errors": [_UNKNOWN.format(digest)]}
     checkpoint = checkpoint_of(state, digest) or 0
-    lost = {name: ref for name, ref in _pruned_objects(state, digest, checkpoint).items() if options.get(name) is True}
+    lost = {
+        name: ref
+        for name, ref in _pruned_objects(state, digest, checkpoint).items()
+        if options.get(name) is True
+    }
     shown = {name: value for name, value in options.items() if name not in lost}
     if executed := state.ledger.executed.get(digest):
         document = documents.transaction_document(executed, shown, state.ledger.epoch_of(checkpoint))
@@ -107,7 +115,8 @@ def _transaction(state: State, digest: str, options: Mapping[str, Any]) -> Docum
         document |= {"timestampMs": state.timestamp(checkpoint), "checkpoint": str(checkpoint)}
     if lost:
         document["errors"] = [
-            f"cannot retrieve {_CHANGES[name]} changes: {UNKNOWN_OBJECT.format(ref=ref)}" for name, ref in lost.items()
+            f"cannot retrieve {_CHANGES[name]} changes: {UNKNOWN_OBJECT.format(ref=ref)}"
+            for name, ref in lost.items()
         ]
     return document
 
@@ -211,7 +220,9 @@ def _query_transactions(state: State, params: Params) -> Document:
     entries = _indexed(state, query.get("filter"), cursor, is_descending=bool(optional(params, 3, bool)))
     digests = [each.digest for each in islice(entries, limit + 1)]
     shown = digests[:limit]
-    data = [_transaction(state, each, options) if True in options.values() else {"digest": each} for each in shown]
+    data = [
+        _transaction(state, each, options) if True in options.values() else {"digest": each} for each in shown
+    ]
     return {"data": data, "nextCursor": shown[-1] if shown else cursor, "hasNextPage": len(digests) > limit}
 
 
@@ -227,7 +238,9 @@ def _event_filter(name: str, value: Any) -> Callable[[Executed], bool]:
     raise _unsupported("This query type is not supported by the full node.")
 
 
-def _with_events(state: State, query: Document, cursor: Document | None) -> tuple[list[_Entry], _Entry | None]:
+def _with_events(
+    state: State, query: Document, cursor: Document | None
+) -> tuple[list[_Entry], _Entry | None]:
     """The transactions whose events match `query`, and the cursor's. The events of one transaction need no index."""
     name, value = _only_field(query)
     after = None if cursor is None else as_digest(cursor.get("txDigest"))

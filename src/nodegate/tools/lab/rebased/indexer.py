@@ -42,7 +42,11 @@ def _error(text: str) -> Rejected:
 
 
 def _pruned(state: State, text: str) -> Rejected:
-    error = {"code": INTERNAL_ERROR, "message": f"Missing data due to pruning: `{text}`", "data": _oldest(state)}
+    error = {
+        "code": INTERNAL_ERROR,
+        "message": f"Missing data due to pruning: `{text}`",
+        "data": _oldest(state),
+    }
     return Rejected(Reply(document=error))
 
 
@@ -101,7 +105,9 @@ def _get_checkpoints(state: State, params: Params) -> Document:
         is_cut = start < state.lowest
     if is_cut:
         raise _pruned(state, "requested checkpoint range not available")
-    return _page([checkpoints.summary(state, each) for each in numbers], limit, "sequenceNumber") | _oldest(state)
+    return _page([checkpoints.summary(state, each) for each in numbers], limit, "sequenceNumber") | _oldest(
+        state
+    )
 
 
 def _page(items: list[Document], limit: int, key: str) -> Document:
@@ -132,7 +138,11 @@ def _get_events(state: State, params: Params) -> Any:
 def _check_cursor(state: State, digest: object) -> None:
     checkpoint = history.checkpoint_of(state, as_digest(digest))
     if checkpoint is None or not state.lowest <= checkpoint <= state.height:
-        raise _not_found(state, f"transaction with digest {digest}", f"cursor digest {digest} not found, potentially pruned")
+        raise _not_found(
+            state,
+            f"transaction with digest {digest}",
+            f"cursor digest {digest} not found, potentially pruned",
+        )
 
 
 def _query_transactions(state: State, params: Params) -> Any:
@@ -162,7 +172,9 @@ def _execute(state: State, params: Params) -> Any:
 
     It responds once it has indexed the transaction, whatever the request's type."""
     try:
-        return _as_node("iota_executeTransactionBlock", state, [*[*params, None, None, None][:3], "WaitForLocalExecution"])
+        return _as_node(
+            "iota_executeTransactionBlock", state, [*[*params, None, None, None][:3], "WaitForLocalExecution"]
+        )
     except Rejected as rejected:
         raise _error(f"grpc error: `server error (code 3): {rejected.reply.document['message']}`") from None
 

@@ -36,7 +36,9 @@ GAS_PRICE: Final = 1_000
 """The network's minimum price, in nanos per computation unit."""
 LOCAL_DELAY: Final = 0.5
 """Seconds from a transaction's response until its node has executed it too. A real node took 0.3 to 1 s."""
-UNKNOWN_OBJECT: Final = "Could not find the referenced object {ref.id} at version Some(Version({ref.version}))"
+UNKNOWN_OBJECT: Final = (
+    "Could not find the referenced object {ref.id} at version Some(Version({ref.version}))"
+)
 SPENT_OBJECT: Final = (
     "Object ID {ref.id} Version {ref.version} Digest {ref.digest} is not available for consumption, "
     "current version: {current}"

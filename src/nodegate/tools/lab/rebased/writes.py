@@ -25,7 +25,15 @@ from nodegate.tools.lab.rebased.calls import (
     options_at,
     required,
 )
-from nodegate.tools.lab.rebased.ledger import LOCAL_DELAY, SPENT_OBJECT, UNKNOWN_OBJECT, Coin, Executed, execute, validate_inputs
+from nodegate.tools.lab.rebased.ledger import (
+    LOCAL_DELAY,
+    SPENT_OBJECT,
+    UNKNOWN_OBJECT,
+    Coin,
+    Executed,
+    execute,
+    validate_inputs,
+)
 from nodegate.tools.lab.rebased.objects import kept_versions
 from nodegate.tools.lab.rebased.transaction import Document, ObjectRef, Transaction, decode
 
@@ -55,9 +63,7 @@ def _execute(state: State, params: Params) -> Document:
                 raise Refused("No gas payment")
             outcome = execute(transaction, validate_inputs(transaction, state.ledger))
         except Refused as error:
-            raise rpc_rejection(
-                _TRANSACTION_REFUSED, f"{REFUSED}\n- {error}"
-            ) from error
+            raise rpc_rejection(_TRANSACTION_REFUSED, f"{REFUSED}\n- {error}") from error
         executed = Executed(
             transaction=transaction,
             raw=raw,

@@ -55,7 +55,10 @@ def test_a_restored_node_has_the_dynamic_fields_of_genesis_but_no_other_old_ones
 
 def test_a_node_without_indexes_serves_only_lookups(net: Network) -> None:
     for method in ("Balance", "AllBalances", "Coins", "OwnedObjects", "Stakes"):
-        assert net.error(UNINDEXED, f"iotax_get{method}", RECIPIENT) == (-32602, "Index store not available on this Fullnode.")
+        assert net.error(UNINDEXED, f"iotax_get{method}", RECIPIENT) == (
+            -32602,
+            "Index store not available on this Fullnode.",
+        )
     for call in (("iotax_queryTransactionBlocks", {}), ("iotax_queryEvents", {"Sender": RECIPIENT})):
         code, message = net.error(UNINDEXED, *call)
         assert (code, message[:23]) == (-32602, "Use of disabled feature")

@@ -144,7 +144,7 @@ def test_a_transaction_that_no_node_would_sign_is_refused(ledger: Ledger) -> Non
         ({"budget": GENESIS_BALANCE + 1}, "is lower than the needed amount"),
         ({"payment": (theirs.ref,)}, f"is owned by account address {RECIPIENT}, but signer is {SENDER}"),
         ({"inputs": (replace(theirs.ref, id="0x" + "0" * 64),)}, "Could not find the referenced object"),
-        ({"inputs": (replace(theirs.ref, version=0),)}, "current version: 0x1"),
+        ({"inputs": (replace(theirs.ref, version=0),)}, "current version: 1"),
         ({"inputs": (replace(theirs.ref, version=9),)}, "Could not find the referenced object"),
     ):
         with pytest.raises(Refused, match=words):

@@ -83,7 +83,9 @@ def transfer(node: RebasedNode, *, budget: int = 10_000_000, now: Instant = NOW)
 
 
 def execute(node: RebasedNode, transaction: str, now: Instant = NOW) -> Any:
-    return call(node, "iota_executeTransactionBlock", transaction, ["AAAA"], ALL, "WaitForLocalExecution", now=now)
+    return call(
+        node, "iota_executeTransactionBlock", transaction, ["AAAA"], ALL, "WaitForLocalExecution", now=now
+    )
 
 
 def differences(answer: Any, example: Any, path: str = "") -> list[str]:
@@ -122,7 +124,9 @@ def test_responses_have_the_form_of_the_specifications_examples(ledger: Ledger) 
         assert differences(call(node, name, *params.get(name, [])), example) == [], name
 
 
-def test_an_awaited_payment_is_known_to_its_node_at_once_and_to_others_with_the_checkpoint(ledger: Ledger) -> None:
+def test_an_awaited_payment_is_known_to_its_node_at_once_and_to_others_with_the_checkpoint(
+    ledger: Ledger,
+) -> None:
     one = a_node(ledger, "one")
     other = a_node(ledger, "other")
     done = execute(one, transaction := transfer(one))
