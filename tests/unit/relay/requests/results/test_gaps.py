@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from contract.rebased_networks import ARCHIVE, RECORDINGS, UNINDEXED
+from contract.rebased_networks import ARCHIVE, RECORDING
 from nodegate.common.model import Heights, Retention
 from nodegate.common.model.call_stats import CallOutcome, RetryReason
 from nodegate.common.model.holdings import Claim, Holdings
@@ -45,12 +45,11 @@ def gaps(
     )
 
 
-@pytest.mark.parametrize("release", RECORDINGS)
-def test_no_recorded_result_counts_that_differs_from_the_archive_nodes(release: str) -> None:
+def test_no_recorded_result_counts_that_differs_from_the_archive_nodes() -> None:
     results: dict[str, dict[str, Any]] = defaultdict(dict)
-    for exchange in json.loads(RECORDINGS[release].read_text())["exchanges"]:
+    for exchange in json.loads(RECORDING.read_text())["exchanges"]:
         node, _, request = exchange["request"]
-        if '"result"' in exchange["response"][1] and node != UNINDEXED:
+        if '"result"' in exchange["response"][1]:
             results[request][node] = json.loads(exchange["response"][1])["result"]
     differing = [
         (json.loads(request), result)
