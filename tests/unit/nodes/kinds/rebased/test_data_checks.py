@@ -306,7 +306,7 @@ async def test_an_object_that_has_just_left_its_owner_is_no_gap() -> None:
 
 async def test_indexes_that_begin_at_the_genesis_cost_no_call() -> None:
     pool = Pool()
-    pool.fault("b", "pruned", milestones=20)
+    pool.fault("b", "pruned-state", milestones=20)
     pool.fault("c", "no-indexes")
     assert (await pool.tested_indexes(), pool.calls) == ({}, 0)
 

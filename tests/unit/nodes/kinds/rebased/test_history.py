@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contract.rebased_networks import RECORDINGS
+from contract.rebased_networks import RECORDING
 from nodegate.common.model import Answer, Instant, Node, Observation, Reading, Seconds
 from nodegate.common.model.holdings import HISTORY, nodes_that_have
 from nodegate.common.model.node_errors import ErrorClass
@@ -106,7 +106,7 @@ def test_each_change_of_the_pruning_is_found_exactly(windows: list[int | None]) 
             reading = probed.settled()
             state = probed.node.state(probed.now)
             assert (reading.first_block, reading.first_object) == (state.lowest, state.first_object)
-            assert reading.first_indexed == 0
+            assert reading.first_indexed == state.lowest
 
 
 def test_a_node_that_prunes_as_the_chain_grows_is_followed_within_one_probe() -> None:
@@ -150,10 +150,10 @@ def test_the_first_probe_finds_whether_the_state_index_is_complete(
 
 
 @pytest.mark.parametrize(
-    ("name", "calls"), [("pruned", (1, 0)), ("restored-bare", (2, 3)), ("restored", (2, 3))]
+    ("name", "calls"), [(None, (1, 0)), ("pruned", (2, 3)), ("restored-bare", (2, 3)), ("restored", (2, 3))]
 )
 def test_the_system_state_is_requested_once_for_the_epoch_and_at_most_once_for_the_index(
-    name: str, calls: tuple[int, int]
+    name: str | None, calls: tuple[int, int]
 ) -> None:
     probed = with_fault(name)
     for _ in range(3):
@@ -241,28 +241,22 @@ def test_another_error_says_nothing_about_the_history(code: int) -> None:
     assert probed.probe().first_block == 0
 
 
-@pytest.mark.parametrize("release", RECORDINGS)
-def test_each_error_of_a_real_node_has_its_class(release: str) -> None:
+def test_each_error_of_a_real_node_has_its_class() -> None:
     starts = {
         ErrorClass.NOT_FOUND: (
             "Verified checkpoint not found",
             "Could not find the referenced",
-            "unable to derive",
-            'ErrorObject { code: InvalidParams, message: "unable to derive',
             "Error checking transaction input objects: Object",
             "Error checking transaction input objects: Verified",
             "Error checking transaction input objects: Could not find",
         ),
         ErrorClass.UNSUPPORTED: (
-            "Index store",
-            "Use of disabled feature",
             "Method not found",
-            "Error checking transaction input objects: Unsupported",
             "Error checking transaction input objects: Feature is not supported",
         ),
         ErrorClass.PLAN: ("Batched requests",),  # no batch reaches a node
     }
-    bodies = [each["response"][1] for each in json.loads(RECORDINGS[release].read_text())["exchanges"]]
+    bodies = [each["response"][1] for each in json.loads(RECORDING.read_text())["exchanges"]]
     errors = [body for body in bodies if body.startswith("{") and "error" in json.loads(body)]
     assert len(errors) > 30
     for body in errors:
