@@ -289,6 +289,16 @@ def test_a_query_continues_behind_its_cursor_in_both_directions(net: Network) ->
     assert end == {"data": [], "nextCursor": facts["new_stake"], "hasNextPage": False}
 
 
+def test_coins_come_largest_first_with_a_cursor_that_is_no_object_id(net: Network) -> None:
+    coins = ("iotax_getCoins", net.facts["sender"], None)
+    whole = net.result(ARCHIVE, *coins)["data"]
+    assert whole == sorted(whole, key=lambda each: (-int(each["balance"]), each["coinObjectId"]))
+    first = net.result(ARCHIVE, *coins, None, 2)
+    assert first["data"] + net.result(PRUNED, *coins, first["nextCursor"])["data"] == whole
+    as_an_indexers = net.error(ARCHIVE, *coins, first["data"][-1]["coinObjectId"])
+    assert begins(as_an_indexers, -32602, "this cursor was not issued by this node")
+
+
 def test_events_are_paged_by_their_ids(net: Network) -> None:
     query = (ARCHIVE, "iotax_queryEvents", {"Sender": net.facts["sender"]})
     first = net.result(*query, None, 1, False)

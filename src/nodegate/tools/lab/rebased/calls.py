@@ -52,6 +52,8 @@ class State:
     """The first checkpoint whose objects appear in the node's indexes of owners, coins and dynamic fields."""
     caches_pruned: bool
     """True if pruned transactions are still served from the node's cache, without their checkpoint numbers."""
+    pages_by_id: bool = False
+    """True for an indexer, which lists an owner's objects by id. A full node lists the largest coins first."""
     digest_of: Callable[[int], str]
     time_of: Callable[[int], int]
 

@@ -236,5 +236,10 @@ class RebasedIndexer(RebasedNode):
     def state(self, now: Instant) -> State:
         state = super().state(now)
         return replace(
-            state, first_object=state.lowest, first_indexed=state.lowest, first_owned=0, caches_pruned=False
+            state,
+            first_object=state.lowest,
+            first_indexed=state.lowest,
+            first_owned=0,
+            caches_pruned=False,
+            pages_by_id=True,
         )

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Callable, Mapping
 from itertools import pairwise
 from typing import Any, Final
 
+from nodegate.tools.lab.outcomes import rpc_rejection
 from nodegate.tools.lab.rebased import documents
 from nodegate.tools.lab.rebased.calls import (
+    INVALID_PARAMS,
     Method,
     Params,
     State,
@@ -24,6 +27,7 @@ from nodegate.tools.lab.rebased.calls import (
 from nodegate.tools.lab.rebased.ledger import Coin
 from nodegate.tools.lab.rebased.transaction import Document
 
+_FOREIGN_CURSOR: Final = "this cursor was not issued by this node and cannot be resumed here; request the page again without a cursor"
 _METADATA: Final = {
     "decimals": 9,
     "name": "IOTA",
@@ -72,27 +76,45 @@ def _coins(state: State, params: Params, kind: str | None = None) -> list[Coin]:
     return coins if _is_iota(kind) else []
 
 
-def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], Any]) -> Document:
-    """Build a page of `coins`. The cursor is the parameter at index `first`, and the limit follows it.
+def _position(state: State, coin: Coin) -> bytes:
+    """An object's key in the index of owners. A full node's has the type and the inverted balance before the id."""
+    start = b"\1" if coin.validator else b"\0" + (2**64 - 1 - coin.balance).to_bytes(8)
+    return (b"" if state.pages_by_id else start) + bytes.fromhex(coin.id[2:])
 
-    Any id is a valid cursor, because the coins are sorted by id."""
-    cursor = optional(params, first, str)
-    after = "" if cursor is None else as_address(cursor)
-    rest = sorted((coin for coin in coins if coin.id > after), key=lambda coin: coin.id)
-    shown = rest[: page_size(params, first + 1)]
+
+def _after(state: State, cursor: str) -> bytes:
+    """The key that a cursor names. A full node refuses an indexer's cursor, but an indexer reads the id in a node's."""
+    if cursor.startswith("0x"):
+        id_ = as_address(cursor)
+        if not state.pages_by_id:
+            raise rpc_rejection(INVALID_PARAMS, _FOREIGN_CURSOR)
+        return bytes.fromhex(id_[2:])
+    try:
+        return base64.b64decode(cursor, validate=True)[-32 if state.pages_by_id else 0 :]
+    except ValueError as error:
+        raise invalid("invalid cursor") from error
+
+
+def _page(state: State, coins: list[Coin], params: Params, show: Callable[[Coin], Any]) -> Document:
+    """Build a page of `coins`. `params` begin with the cursor and the limit."""
+    cursor = optional(params, 0, str)
+    after = _after(state, cursor or "")
+    rest = sorted((key, coin) for coin in coins if (key := _position(state, coin)) > after)
+    if shown := rest[: page_size(params, 1)]:
+        cursor = shown[-1][1].id if state.pages_by_id else base64.b64encode(shown[-1][0]).decode()
     return {
-        "data": [show(coin) for coin in shown],
-        "nextCursor": shown[-1].id if shown else cursor,
+        "data": [show(coin) for _, coin in shown],
+        "nextCursor": cursor,
         "hasNextPage": len(shown) < len(rest),
     }
 
 
 def _get_coins(state: State, params: Params) -> Document:
-    return _page(_coins(state, params, optional(params, 1, str)), params, 2, documents.coin_document)
+    return _page(state, _coins(state, params, optional(params, 1, str)), params[2:], documents.coin_document)
 
 
 def _get_all_coins(state: State, params: Params) -> Document:
-    return _page(_coins(state, params), params, 1, documents.coin_document)
+    return _page(state, _coins(state, params), params[1:], documents.coin_document)
 
 
 def _get_balance(state: State, params: Params) -> Document:
@@ -109,7 +131,9 @@ def _get_all_balances(state: State, params: Params) -> list[Document]:
 
 def _get_owned_objects(state: State, params: Params) -> Document:
     options = options_at([options_at(params, 1).get("options")], 0)
-    return _page(_owned(state, params), params, 2, lambda coin: documents.object_document(coin, options))
+    return _page(
+        state, _owned(state, params), params[2:], lambda coin: documents.object_document(coin, options)
+    )
 
 
 def _get_stakes(state: State, params: Params) -> list[Document]:
