@@ -142,7 +142,11 @@ class _Past:
         return "checkpoint" in self._network.call(node, "iota_getTransactionBlock", digest).get("result", {})
 
     def _run(self, transaction: tuple[str, list[str]]) -> str:
-        digest = self._network.result(ARCHIVE, "iota_executeTransactionBlock", *transaction)["digest"]
+        call = (ARCHIVE, "iota_executeTransactionBlock", *transaction)
+        # Validators that are behind, or end an epoch, ask for a retry.
+        digest = until_sync(lambda: self._network.call(*call).get("result"), within=PATIENCE, every=1)[
+            "digest"
+        ]
         self._settle(lambda: self._has(ARCHIVE, digest) and self._has(CACHED, digest))
         return digest
 

@@ -348,7 +348,7 @@ def test_the_first_entry_of_the_indexes_shows_where_they_begin(net: Network) -> 
 
 def test_rebuilt_indexes_have_the_whole_current_state(net: Network) -> None:
     for call in (
-        ("iotax_getBalance", RECIPIENT),
+        ("iotax_getBalance", net.facts["sender"]),
         ("iotax_getCoins", net.facts["sender"]),
         ("iotax_getOwnedObjects", net.facts["sender"]),
     ):
