@@ -145,7 +145,7 @@ def test_a_checkpoint_is_found_by_its_number_or_its_digest(net: Network) -> None
     assert list(checkpoint)[:4] == ["epoch", "sequenceNumber", "digest", "networkTotalTransactions"]
     missing = "Verified checkpoint not found for"
     assert net.error(ARCHIVE, "iota_getCheckpoint", FAR) == (-32600, f"{missing} sequence number: {FAR}")
-    unknown = (-32600, f"{missing} digest: CheckpointDigest({UNKNOWN})")
+    unknown = (-32600, f"{missing} digest: {UNKNOWN}")
     assert net.error(ARCHIVE, "iota_getCheckpoint", UNKNOWN) == unknown
 
 
@@ -162,14 +162,15 @@ def test_a_cursor_beyond_the_head_gives_the_newest_checkpoint_again(net: Network
     assert numbers(page)[0] > net.facts["first_kept"]
 
 
-def test_pruning_leaves_only_the_first_checkpoint(net: Network) -> None:
-    assert net.result(PRUNED, "iota_getCheckpoint", "0") == net.result(ARCHIVE, "iota_getCheckpoint", "0")
+def test_pruning_removes_even_the_genesis_checkpoint(net: Network) -> None:
+    assert net.result(ARCHIVE, "iota_getCheckpoint", "0")["sequenceNumber"] == "0"
+    assert net.error(PRUNED, "iota_getCheckpoint", "0")[0] == -32600
     assert net.error(PRUNED, "iota_getCheckpoint", "1") == (-32600, NO_FIRST_CHECKPOINT)
 
 
 def test_a_page_over_pruned_checkpoints_is_a_short_last_page_without_an_error(net: Network) -> None:
     first = net.facts["first_kept"]
-    cases = [(None, False, [0]), ("1", False, []), (str(first + 1), True, [first])]
+    cases = [(None, False, []), ("1", False, []), (str(first + 1), True, [first])]
     for cursor, is_descending, kept in cases:
         page = net.result(PRUNED, "iota_getCheckpoints", cursor, 2, is_descending)
         assert (numbers(page), page["hasNextPage"]) == (kept, False)
@@ -379,27 +380,25 @@ def test_a_payment_is_unknown_to_its_own_node_at_first_unless_the_client_waits(n
     assert sent["confirmedLocalExecution"] is True
 
 
-def test_the_same_transaction_again_has_the_same_effects_but_no_changes(net: Network) -> None:
+def test_the_same_transaction_again_has_the_same_effects_and_changes(net: Network) -> None:
     again = net.result(PRUNED, "iota_executeTransactionBlock", *net.facts["executed"], EFFECTS | CHANGES)
-    assert list(again) == ["digest", "effects", "confirmedLocalExecution"]
+    assert list(again) == ["digest", "effects", "objectChanges", "balanceChanges", "confirmedLocalExecution"]
     assert (
         again["effects"]
         == net.result(ARCHIVE, "iota_getTransactionBlock", net.facts["new_payment"], EFFECTS)["effects"]
     )
 
 
-def test_a_spent_coin_fails_a_transaction_but_not_a_dry_run(net: Network) -> None:
+def test_a_spent_coin_fails_a_transaction(net: Network) -> None:
     transaction, signatures = net.facts["spends_again"]
     code, message = net.error(ARCHIVE, "iota_executeTransactionBlock", transaction, signatures)
     assert (code, "is not available for consumption" in message) == (-32002, True)
-    assert net.result(ARCHIVE, "iota_dryRunTransactionBlock", transaction)["effects"]["status"] == {
-        "status": "success"
-    }
 
 
-def test_a_dry_run_with_a_pruned_version_fails(net: Network) -> None:
+def test_a_dry_run_with_an_old_version_fails_even_where_that_is_kept(net: Network) -> None:
     call = ("iota_dryRunTransactionBlock", net.facts["spends_old_version"][0])
-    assert "effects" in net.result(ARCHIVE, *call)
+    assert "effects" in net.result(ARCHIVE, call[0], net.facts["unsent"][0])
+    assert begins(net.error(ARCHIVE, *call), -32602, f"{INPUT_ERROR}Object ID")
     assert "is not available for consumption" in net.error(PRUNED, *call)[1]
 
 

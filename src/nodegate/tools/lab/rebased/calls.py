@@ -34,7 +34,7 @@ Params = list[Any]
 class State:
     """The data that the simulated node `name` has of the shared ledger at the time `now`.
 
-    The node has the genesis checkpoint and the checkpoints from `lowest` to `height`. It has transactions' input
+    The node has the checkpoints from `lowest` to `height`. It has transactions' input
     objects from checkpoint `first_object` on, and index entries from checkpoint `first_indexed` on (None: no indexes).
     """
 
@@ -58,7 +58,7 @@ class State:
     time_of: Callable[[int], int]
 
     def has(self, checkpoint: int) -> bool:
-        return checkpoint == 0 or self.lowest <= checkpoint <= self.height
+        return self.lowest <= checkpoint <= self.height
 
     def knows(self, done: Executed | Sent) -> bool:
         """True if this node has executed the transaction itself, or has reached the checkpoint that includes it."""

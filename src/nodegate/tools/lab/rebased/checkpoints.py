@@ -66,7 +66,7 @@ def _number_of(state: State, digest: str) -> int:
     for number in chain((0,), recent):
         if state.digest_of(number) == digest:
             return number
-    raise rpc_rejection(INVALID_REQUEST, f"{NO_CHECKPOINT} digest: CheckpointDigest({digest})")
+    raise rpc_rejection(INVALID_REQUEST, f"{NO_CHECKPOINT} digest: {digest}")
 
 
 def page_limit(params: Params) -> int:

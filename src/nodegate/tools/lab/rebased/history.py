@@ -56,7 +56,7 @@ def checkpoint_of(state: State, digest: str) -> int | None:
 
 def _has_transaction(state: State, digest: str) -> bool:
     checkpoint = checkpoint_of(state, digest)
-    return checkpoint is not None and (checkpoint == 0 or checkpoint >= state.lowest or state.caches_pruned)
+    return checkpoint is not None and (checkpoint >= state.lowest or state.caches_pruned)
 
 
 def _is_dated(state: State, digest: str) -> bool:

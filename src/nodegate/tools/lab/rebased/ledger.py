@@ -225,7 +225,7 @@ _MOCK_GAS_COIN: Final = Coin(id="0x" + "0" * 64, version=1, balance=10**18, owne
 def validate_inputs(transaction: Transaction, ledger: Ledger, find: Find | None = None) -> dict[str, Coin]:
     """Validate a transaction and return its input coins by id. Raises Refused with the real node's message.
 
-    The inputs must be the newest versions, unless a dry run passes `find` to look up older ones."""
+    The inputs must be the newest versions, unless a dry run passes `find` to look up those of one node."""
     if transaction.price < GAS_PRICE:
         raise Refused(f"Gas price {transaction.price} under reference gas price (RGP) {GAS_PRICE}")
     owners = {ref: transaction.sender for ref in transaction.inputs if isinstance(ref, ObjectRef)}

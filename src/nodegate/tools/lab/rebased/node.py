@@ -41,7 +41,7 @@ class RebasedNode(ChainNode):
         return METHODS
 
     def lowest(self, now: Instant) -> int:
-        """The oldest checkpoint that the node still has, apart from the very first one."""
+        """The oldest checkpoint that the node still has."""
         kept = self.fault_blocks(FaultName.PRUNED) or self.fault_blocks(FaultName.PRUNED_CACHED)
         if not kept:
             return self._snapshot()

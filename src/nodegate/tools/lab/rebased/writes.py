@@ -34,7 +34,6 @@ from nodegate.tools.lab.rebased.ledger import (
     execute,
     validate_inputs,
 )
-from nodegate.tools.lab.rebased.objects import kept_versions
 from nodegate.tools.lab.rebased.transaction import Document, ObjectRef, Transaction, decode
 
 REFUSED: Final = "Transaction execution failed due to issues with transaction inputs, please review the errors and try again:"
@@ -54,10 +53,10 @@ def _execute(state: State, params: Params) -> Document:
     options = options_at(params, 2)
     waits = optional(params, 3, str) == "WaitForLocalExecution"
     executed = state.ledger.executed.get(transaction.digest)
-    # If the transaction was sent before, omit its balance and object changes, as a real node does.
-    if executed is not None:
+    # If another node has sent it, the validators may return no objects, from which this one could derive the changes.
+    if executed is not None and not state.knows(executed):
         options = options | {"showBalanceChanges": False, "showObjectChanges": False}
-    else:
+    if executed is None:
         try:
             if not transaction.payment:
                 raise Refused("No gas payment")
@@ -94,7 +93,7 @@ def _verify(signature: bytes, raw: bytes, transaction: Transaction) -> None:
 
 
 def _dry_run(state: State, params: Params) -> Document:
-    """iota_dryRunTransactionBlock. Inputs may be old versions that the node still has, so a spent coin is accepted."""
+    """iota_dryRunTransactionBlock. The inputs must be the newest versions that this node knows."""
     transaction = _decoded(_bytes(required(params, 0, str)))
     try:
         outcome = execute(transaction, validate_inputs(transaction, state.ledger, partial(_version, state)))
@@ -111,12 +110,11 @@ def _dry_run(state: State, params: Params) -> Document:
 
 
 def _version(state: State, ref: ObjectRef) -> Coin:
-    versions = kept_versions(state, ref.id)
-    for coin in versions:
-        if coin.ref == ref:
-            return coin
-    if versions and ref.version < versions[-1].version:
-        raise Refused(SPENT_OBJECT.format(ref=ref, current=versions[-1].version))
+    coin = state.ledger.coin(ref.id, state.knows)
+    if coin is not None and coin.ref == ref:
+        return coin
+    if coin is not None and ref.version < coin.version:
+        raise Refused(SPENT_OBJECT.format(ref=ref, current=coin.version))
     raise Refused(UNKNOWN_OBJECT.format(ref=ref))
 
 

@@ -271,7 +271,7 @@ def test_a_checkpoint_is_found_by_number_and_digest_while_the_node_has_it(ledger
     for wanted in (str(top - 20), found["digest"], str(top + 1)):
         assert call(node, "iota_getCheckpoint", wanted)["code"] == -32600
     assert call(node, "iota_getCheckpoint", str(top - 19))["sequenceNumber"] == str(top - 19)
-    assert "previousDigest" not in call(node, "iota_getCheckpoint", "0")
+    assert "previousDigest" not in call(a_node(ledger), "iota_getCheckpoint", "0")
 
 
 def test_coins_come_in_pages_and_only_those_of_the_kind(ledger: Ledger) -> None:
