@@ -132,6 +132,7 @@ def reads_of_wallet(node: NodeServer) -> list[Read]:
         rpc("iotax_getDynamicFields", EXCHANGE_RATES, None, 3),
         rpc("iotax_getDynamicFieldObject", EXCHANGE_RATES, {"type": "u64", "value": "1"}),
         rpc("iotax_getStakes", WALLET.address),
+        rpc("iotax_getSmartAccounts", UNKNOWN),
         rpc("iotax_getCoinMetadata", "0x2::iota::IOTA"),
     ]
     unprovable = [
