@@ -119,10 +119,14 @@ async def test_no_error_that_a_client_can_cause_is_an_indexers_fault() -> None:
         spent = coin_at(node)
         pay(node)
         head = str(node.simulated.height(lab.now()))
+        beyond = {"filter": {"Checkpoint": "9" * 12}}
+        for call in (
+            rpc("iota_getCheckpoints", head, 10, False),
+            rpc("iotax_queryTransactionBlocks", beyond),
+        ):
+            assert directly(node, call)["result"]["data"] == []
         expected = [
-            (rpc("iota_getCheckpoints", head, 10, False), ErrorClass.PRUNED),
             (rpc("iota_getEvents", UNKNOWN), ErrorClass.NOT_FOUND),
-            (rpc("iotax_queryTransactionBlocks", {"filter": {"Checkpoint": "9" * 12}}), ErrorClass.NOT_FOUND),
             (history(None, UNKNOWN, newest_first=True), ErrorClass.NOT_FOUND),
             (rpc("iota_executeTransactionBlock", *WALLET.pay(spent, RECIPIENT, 6)), ErrorClass.CLIENT),
         ]
