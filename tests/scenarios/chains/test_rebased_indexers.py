@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import pytest
 
@@ -31,6 +32,15 @@ from support.nodes.rebased_pool import (
 )
 
 pytestmark = pytest.mark.scenario
+
+
+def content(response: Any) -> Any:
+    """A response without an indexer's note on its own history, and without the cursor of an empty page."""
+    page = response.get("result")
+    if not isinstance(page, dict) or "data" not in page:
+        return response
+    ignored = {"oldestAvailableCheckpoint", *(() if page["data"] else ("nextCursor",))}
+    return {name: value for name, value in page.items() if name not in ignored}
 
 
 @pytest.mark.parametrize("archive_habit", ["indexer", ""], ids=["indexers", "mixed"])
@@ -71,7 +81,7 @@ async def test_the_client_of_a_pruned_indexer_gets_what_the_archive_has(archive_
                 wrong = [
                     call
                     for call in (*calls, *map(by_name, calls))
-                    if await client.send(call) != directly(archive, call)
+                    if content(await client.send(call)) != content(directly(archive, call))
                 ]
                 assert wrong == []
                 await gateway.until_node(
