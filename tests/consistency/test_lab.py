@@ -17,9 +17,15 @@ from consistency.runner import Options, run_seed
 from consistency.targets import Direct
 
 
+class PatientRebasedWorkload(RebasedWorkload):
+    """Without a gateway, a sender finds its transaction only if it has asked the node to wait for it."""
+
+    request_type = "WaitForLocalExecution"
+
+
 @pytest.mark.parametrize(
     "workload",
-    [RebasedWorkload, HornetWorkload, IriWorkload, BeaconWorkload, BitcoinWorkload, CometbftWorkload],
+    [PatientRebasedWorkload, HornetWorkload, IriWorkload, BeaconWorkload, BitcoinWorkload, CometbftWorkload],
     ids=lambda workload: workload.kind,
 )
 async def test_clients_that_call_one_node_directly_see_no_violation(workload: type[LabWorkload]) -> None:

@@ -100,6 +100,13 @@ def compare(
             )
             with _progress(each.name) as progress:
                 asyncio.run(described.compare(report, wanted.rate, progress))
+        since = {row.id: row.since for row in members}
+        if changed := [
+            row.id for row in options.client().nodes().nodes if since.get(row.id, row.since) != row.since
+        ]:
+            report.notes.append(
+                f"the status of {', '.join(changed)} changed meanwhile, which can cause findings"
+            )
         reports.append(report)
         if not options.as_json:
             print(clean("\n".join(_lines(report))), flush=True)

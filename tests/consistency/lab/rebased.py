@@ -77,6 +77,8 @@ class RebasedWorkload(LabWorkload):
     block_time = 0.25
     max_lateness = 2.0
     pruning = None
+    request_type = "WaitForEffectsCert"
+    """A sender does not ask its node to wait, so the gateway must see to it that the transaction is found."""
 
     def __init__(self, run: Run) -> None:
         super().__init__(run)
@@ -339,7 +341,9 @@ class RebasedWorkload(LabWorkload):
         await self._recent_checkpoint(client)
         self._funding[encoded] = client.height
         try:
-            response = await self._call(client, EXECUTE, encoded, ["AAAA"], {"showEffects": True})
+            response = await self._call(
+                client, EXECUTE, encoded, ["AAAA"], {"showEffects": True}, self.request_type
+            )
         except CallError as error:
             if str(error) == f"error {UNFUNDED}":
                 record_unfunded(client.operations[-1], block_id(client.height), self.run.truth)

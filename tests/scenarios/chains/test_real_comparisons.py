@@ -9,6 +9,8 @@ from support.gateway import Gateway, ids, run
 from support.nodes.bitcoin import Litecoind, needs_litecoind
 from support.nodes.cometbft import Comet, height_of, needs_cometbft, result
 from support.nodes.geth import GethChain, needs_geth
+from support.nodes.iota_indexer import indexer_of, needs_iota_indexer
+from support.nodes.iota_network import needs_iota_node
 
 pytestmark = [pytest.mark.scenario, pytest.mark.system]
 
@@ -31,6 +33,43 @@ async def test_geth_with_its_defaults_a_short_index_and_an_archive():
     assert report["not_compared"] == []
     assert {"eth_getLogs", "eth_getProof", "debug_traceTransaction"} <= set(report["served"])
     assert "debug_getBadBlocks" in report["denied"]
+
+
+@needs_iota_node
+@pytest.mark.timeout(1500)
+@pytest.mark.parametrize(("api", "unserved"), [("json_rpc", ["iota_view"]), ("grpc", [])])
+async def test_an_iota_archive_and_a_pruned_node(iota_pool, api, unserved):
+    nodes = getattr(iota_pool, api)
+    async with Gateway(nodes) as gateway:
+        await gateway.until_history(nodes[0].id)
+        report = await compared(gateway, nodes)
+    assert report["not_compared"] == unserved
+
+
+@pytest.fixture(scope="module")
+def indexed(iota_pool):
+    with indexer_of(iota_pool.archive) as started:
+        yield started
+
+
+@needs_iota_node
+@needs_iota_indexer
+@pytest.mark.timeout(2000)
+async def test_an_iota_indexer_beside_a_pruned_node(iota_pool, indexed):
+    nodes = [indexed.json_rpc, iota_pool.pruned.json_rpc]
+    async with Gateway(nodes) as gateway:
+        await gateway.until_history("indexer")
+        report = await compared(gateway, nodes)
+    assert "iotax_getEpochs" in report["served"]
+
+
+@needs_iota_node
+@needs_iota_indexer
+@pytest.mark.timeout(2000)
+async def test_iotas_graphql_service(indexed):
+    async with Gateway([indexed.graphql]) as gateway:
+        report = await compared(gateway, [indexed.graphql])
+    assert report["calls"] > 30
 
 
 @needs_litecoind
