@@ -125,7 +125,7 @@ def test_an_oversized_chunked_body_is_not_validated_however_it_is_chunked(haprox
 
 
 def test_a_large_head_is_refused_and_cannot_let_a_truncated_body_through(haproxy: InHAProxy) -> None:
-    head = b"POST / HTTP/1.1\r\nhost: x\r\n" + b"".join(b"x-%d: %b\r\n" % (n, b"p" * 900) for n in range(8))
+    head = b"POST / HTTP/1.1\r\nhost: x\r\n" + b"".join(b"x-%d: %b\r\n" % (n, b"p" * 900) for n in range(12))
     body = INFO + b" " * 90_000
     client = InHAProxy.client_of(haproxy)
     _, line = client.raw(head + b"content-length: %d\r\n\r\n" % len(body) + body)

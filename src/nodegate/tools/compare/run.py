@@ -79,6 +79,8 @@ class Run:
     chain: str
     nodes: Mapping[Reference, Caller]
     clients: Mapping[str, Caller]
+    _absent: set[Call] = field(default_factory=set)
+    """The calls for things that do not exist."""
 
     @property
     def reads(self) -> Reads:
@@ -91,6 +93,7 @@ class Run:
         samples = [await self._sample(height, head) for height in heights]
         report.heights = [each["height"] for each in samples]
         calls = calls_of(self.reads, self.policy, [*samples, at_height(head + FAR_AHEAD) | self.reads.absent])
+        self._absent.update(set(calls).difference(calls_of(self.reads, self.policy, samples)))
         report.not_compared = list(self.reads.reads)
         verdicts: dict[Call, list[Finding]] = {}
         for start in range(0, len(calls), BATCH_SIZE):
@@ -208,6 +211,10 @@ class Run:
         return findings
 
     def _judge(self, call: Call, outcome: Outcome, direct: Mapping[Reference, Outcome]) -> Verdict | None:
+        if (
+            call in self._absent and outcome in direct.values()
+        ):  # each node has its own way to say "not found"
+            return None
         differences = differences_of(self.report.kind, self.chain, call.method)
         return judge(outcome, direct, differences, varies=call.method in self.reads.varying)
 
