@@ -18,6 +18,7 @@ EXPECTED = (
     "this checkout lacks the commit",
     # The set-up cannot install it, so these tests are optional. The contract also runs against its recordings.
     "needs iota-node",
+    "needs iota-indexer",
     # The test ran across midnight.
     "the quota has renewed",
 )
