@@ -22,7 +22,7 @@ from nodegate.tools.lab.rebased.node import VERSION
 from support import until_sync
 from support.nodes import iota_grpc, iota_pool
 from support.nodes.iota_network import KEEP_ALL, PUBLISHED_PRUNING, SECRETS, IotaNetwork
-from support.nodes.iota_pool import PATIENCE, RECIPIENT
+from support.nodes.iota_pool import RECIPIENT, STEP_TIMEOUT
 from support.nodes.iota_wallet import IOTA, Wallet
 
 
@@ -144,7 +144,7 @@ class _Past:
     def _run(self, transaction: tuple[str, list[str]]) -> str:
         call = (ARCHIVE, "iota_executeTransactionBlock", *transaction)
         # Validators that are behind, or end an epoch, ask for a retry.
-        digest = until_sync(lambda: self._network.call(*call).get("result"), within=PATIENCE, every=1)[
+        digest = until_sync(lambda: self._network.call(*call).get("result"), within=STEP_TIMEOUT, every=1)[
             "digest"
         ]
         self._settle(lambda: self._has(ARCHIVE, digest) and self._has(CACHED, digest))
@@ -217,7 +217,7 @@ def real(folder: Path) -> Iterator[Network]:
             lambda name, request: iota_grpc.call(nodes[name].grpc.url, request),
         )
         iota_pool.until_level(*nodes.values())
-        past = _Past(network, lambda condition: until_sync(condition, within=PATIENCE, every=0.5))
+        past = _Past(network, lambda condition: until_sync(condition, within=STEP_TIMEOUT, every=0.5))
         past.begin()
         payments = []
 

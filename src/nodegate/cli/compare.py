@@ -100,19 +100,14 @@ def compare(
             )
             with _progress(each.name) as progress:
                 asyncio.run(described.compare(report, wanted.rate, progress))
-        since = {row.id: row.since for row in members}
-        if changed := [
-            row.id for row in options.client().nodes().nodes if since.get(row.id, row.since) != row.since
-        ]:
-            report.notes.append(
-                f"the status of {', '.join(changed)} changed meanwhile, which can cause findings"
-            )
+        since = {row.id: row.since for row in options.client().nodes(pool=each.name).nodes}
+        if changed := ", ".join(row.id for row in members if since.get(row.id) != row.since):
+            report.notes.append(f"the status of {changed} changed meanwhile, which can cause findings")
         reports.append(report)
         if not options.as_json:
             print(clean("\n".join(_lines(report))), flush=True)
-    is_ok = any(each.served for each in reports) and not any(
-        each.findings or each.unknown for each in reports
-    )
+    has_findings = any(each.findings or each.unknown for each in reports)
+    is_ok = any(each.served for each in reports) and not has_findings
     options.printed({"ok": is_ok, "pools": list(map(asdict, reports))})
     if not is_ok:
         raise typer.Exit(1)

@@ -17,7 +17,7 @@ from support import until
 from support.gateway import Gateway, declared, ids
 from support.nodes import iota_grpc as grpc
 from support.nodes.iota_network import SECRETS, Api, needs_iota_node
-from support.nodes.iota_pool import PATIENCE, RECIPIENT, Pool, head, result, until_level
+from support.nodes.iota_pool import RECIPIENT, STEP_TIMEOUT, Pool, head, result, until_level
 from support.nodes.iota_wallet import Wallet
 from support.nodes.rebased_pool import rpc
 
@@ -37,12 +37,12 @@ VOLUNTEER = 'labels = { volunteer = "anna", probation = "passed" }\n'
 async def gateway_of(nodes: list[Api], last: str = "", policy: str | None = None) -> AsyncIterator[Gateway]:
     """`last` has further settings of the last node."""
     async with Gateway(toml=SETTINGS + declared(nodes) + last, policy=policy) as gateway:
-        await gateway.until_serving(*ids(nodes), within=PATIENCE)
+        await gateway.until_serving(*ids(nodes), within=STEP_TIMEOUT)
         yield gateway
 
 
 async def call(gateway: Gateway, client: str, request: grpc.Request) -> grpc.Response:
-    return await asyncio.to_thread(grpc.call, gateway.url, request, client=client, timeout=PATIENCE)
+    return await asyncio.to_thread(grpc.call, gateway.url, request, client=client, timeout=STEP_TIMEOUT)
 
 
 async def client_of(gateway: Gateway, node: str) -> str:
@@ -108,7 +108,7 @@ async def test_audits_confirm_an_honest_volunteers_grpc_payments(iota_pool: Pool
         async def is_confirmed() -> bool:
             return "confirmed" in await audits(gateway)
 
-        await until(is_confirmed, within=PATIENCE, every=1)
+        await until(is_confirmed, within=STEP_TIMEOUT, every=1)
         assert not {"lie", "disputed"} & await audits(gateway)
         assert not (await gateway.nodes())["pruned"]["suspended"]
 
@@ -130,7 +130,7 @@ async def test_a_grpc_stream_and_a_payment_outlive_their_node(iota_pool: Pool) -
             first, last, "checkpoint.sequence_number", "transactions.transaction.digest"
         )
         stream = asyncio.create_task(call(gateway, client, request))
-        await until(lambda: head(iota_pool.pruned) >= first + 5, within=PATIENCE, every=0.5)
+        await until(lambda: head(iota_pool.pruned) >= first + 5, within=STEP_TIMEOUT, every=0.5)
         assert not stream.done()
         iota_pool.network.kill("pruned")
         try:

@@ -24,7 +24,7 @@ async def test_a_healthy_pool_has_no_findings_and_gets_no_write(kind):
             await gateway.until_serving(*ids(nodes))
             said = await gateway.cli(*FAST, "--json")
     (report,) = said.json["pools"]
-    assert (said.code, said.json["ok"], report["findings"], report["unknown"]) == (0, True, [], [])
+    assert (said.code, said.json["ok"], report["findings"], report["unknown"]) == (0, True, [], []), said.out
     assert sorted(report["clients"]) == sorted(ids(nodes))
     assert len(report["served"]) >= 3
     assert report["requests"] >= 2 * report["calls"]
@@ -48,6 +48,17 @@ async def test_a_gateway_without_its_policy_is_worse_for_a_pruned_nodes_clients(
     assert bad.code == 1
     assert {(each["client"], each["best"]) for each in findings} == {(pruned.id, archive.id)}
     assert {"iota_getCheckpoint", "iota_getTransactionBlock"} <= {each["method"] for each in findings}
+
+
+async def test_the_differences_between_an_indexer_and_a_full_node_are_no_findings():
+    async with Lab(SLOW_CHAIN) as lab:
+        nodes = await lab.start(2, "rebased", habits=("", "indexer"))
+        async with Gateway(nodes) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            said = await gateway.cli(*FAST)
+            shown = await gateway.cli("nodes", "show", nodes[0].id)
+    assert said.code == 0, said.out
+    assert "nodegate was compared with iota-node 1.38.2" in shown.out
 
 
 POLICY = """

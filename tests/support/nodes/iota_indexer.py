@@ -17,7 +17,7 @@ import pytest
 
 from support import free_port, until_sync
 from support.nodes.iota_network import Api, FullNode
-from support.nodes.iota_pool import PATIENCE, head, post
+from support.nodes.iota_pool import STEP_TIMEOUT, head, post
 
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
 
@@ -78,7 +78,7 @@ def indexer_of(node: FullNode) -> Iterator[Indexed]:
             stop=signal.SIGQUIT,
             **as_owner,
         )
-        until_sync(lambda: query("select 1"), within=PATIENCE, every=1)
+        until_sync(lambda: query("select 1"), within=STEP_TIMEOUT, every=1)
 
         indexer = ("iota-indexer", "--database-url", database, "--pool-size", 20, "--metrics-address")
         start(
@@ -86,7 +86,7 @@ def indexer_of(node: FullNode) -> Iterator[Indexed]:
         )
         until_sync(
             lambda: query(f"select 1 from checkpoints where sequence_number >= {head(node) - 10} limit 1"),
-            within=5 * PATIENCE,
+            within=5 * STEP_TIMEOUT,
             what="the indexer has caught up",
             every=5,
         )
@@ -121,5 +121,5 @@ def indexer_of(node: FullNode) -> Iterator[Indexed]:
                 return all(post(each.url, "application/json", "{}") for each in indexed)
             return False
 
-        until_sync(are_listening, within=PATIENCE, every=1)
+        until_sync(are_listening, within=STEP_TIMEOUT, every=1)
         yield indexed

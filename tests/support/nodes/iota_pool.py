@@ -16,14 +16,14 @@ from support.nodes.iota_network import KEEP_ALL, PUBLISHED_PRUNING, SECRETS, Api
 from support.nodes.iota_wallet import IOTA, Wallet
 
 RECIPIENT = "0x" + "5e" * 32
-PATIENCE = 180
+STEP_TIMEOUT = 180
 """Seconds for a step of the network, which is slow on a busy machine."""
 
 
 def post(url: str, content_type: str, body: str, headers: dict[str, str] | None = None) -> tuple[int, str]:
     request = urllib.request.Request(url, body.encode(), {"Content-Type": content_type, **(headers or {})})
     try:
-        with urllib.request.urlopen(request, timeout=PATIENCE) as response:
+        with urllib.request.urlopen(request, timeout=STEP_TIMEOUT) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:
@@ -52,7 +52,7 @@ def until_level(*nodes: FullNode) -> None:
     """Wait until all nodes serve, and have reached the checkpoint at which the best one is now."""
     goal = max(5, *map(head, nodes))
     until_sync(
-        lambda: min(map(head, nodes)) >= goal, within=2 * PATIENCE, what="the nodes are level", every=1
+        lambda: min(map(head, nodes)) >= goal, within=2 * STEP_TIMEOUT, what="the nodes are level", every=1
     )
 
 
@@ -91,8 +91,10 @@ class Pool:
             """Validators that are behind, or end an epoch, ask for a retry."""
             return call(url, "iota_executeTransactionBlock", *signed).get("result")
 
-        digest = until_sync(send, within=PATIENCE, every=1)["digest"]
-        until_sync(lambda: result(url, "iota_isTransactionIndexedOnNode", digest), within=PATIENCE, every=0.5)
+        digest = until_sync(send, within=STEP_TIMEOUT, every=1)["digest"]
+        until_sync(
+            lambda: result(url, "iota_isTransactionIndexedOnNode", digest), within=STEP_TIMEOUT, every=0.5
+        )
         self.transactions.append(digest)
 
     def has_pruned(self) -> bool:

@@ -211,9 +211,8 @@ class Run:
         return findings
 
     def _judge(self, call: Call, outcome: Outcome, direct: Mapping[Reference, Outcome]) -> Verdict | None:
-        if (
-            call in self._absent and outcome in direct.values()
-        ):  # each node has its own way to say "not found"
+        # Each node has its own way to say "not found".
+        if call in self._absent and outcome in direct.values():
             return None
         differences = differences_of(self.report.kind, self.chain, call.method)
         return judge(outcome, direct, differences, varies=call.method in self.reads.varying)

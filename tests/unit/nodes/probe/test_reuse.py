@@ -28,8 +28,10 @@ async def test_later_probes_need_fewer_calls_and_still_notice_another_chain(kind
         node = Node(
             id="n", url=f"http://{server.host}:{server.port}", kind=kind, ownership=Ownership.THIRD_PARTY
         )
-        if kind == "cometbft":  # these probes learn nothing, so each would take a sample of its state
-            node = replace(node, options={"first_state": 1})
+        if (
+            kind == "cometbft"
+        ):  # these probes learn nothing, so each would take a sample of its state and index
+            node = replace(node, options={"first_state": 1, "first_indexed": 1})
         subject = subject_of(node, {})
         target = replace(subject.target, headers={"Authorization": f"Basic {login}"})
         settings = ProbeSettings(timeout=TEST_TIMEOUT)
