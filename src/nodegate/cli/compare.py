@@ -73,7 +73,9 @@ def compare(
     if unknown := set(wanted.node or ()) - {row.id for row in rows}:
         raise NotFound(f"there is no node {min(unknown)}; see `nodegate nodes list`")
     named = {row.pool for row in rows if not wanted.node or row.id in wanted.node}
-    chosen = [each for each in status.pools if each.name in named and pool in (None, each.name)]
+    # A URL is for one API, so only without one does a pool's name cover its gRPC too.
+    names = {pool} if wanted.other or wanted.url else {pool, f"{pool}.grpc"}
+    chosen = [each for each in status.pools if each.name in named and (pool is None or each.name in names)]
     if not chosen:
         raise NotFound(f"no such pool has nodes to compare; these have: {', '.join(sorted(named)) or 'none'}")
     if len(chosen) > 1 and (wanted.other or wanted.url):
@@ -106,8 +108,7 @@ def compare(
         reports.append(report)
         if not options.as_json:
             print(clean("\n".join(_lines(report))), flush=True)
-    has_findings = any(each.findings or each.unknown for each in reports)
-    is_ok = any(each.served for each in reports) and not has_findings
+    is_ok = all(each.served and not each.findings and not each.unknown for each in reports)
     options.printed({"ok": is_ok, "pools": list(map(asdict, reports))})
     if not is_ok:
         raise typer.Exit(1)
@@ -131,8 +132,10 @@ def _typed(url: str, option: str) -> Node:
 def _gateway_target(url: str, wanted: CompareOptions, options: JsonOptions) -> Target:
     """Where the pool's clients connect. A gateway on this machine is reached by the loopback, whatever its host name."""
     target = Target.of(_typed(url, "--url") if wanted.url else Node(id="", kind="", url=url))
-    if wanted.key:
-        target = replace(target, headers={**target.headers, KEY_HEADER: wanted.key})
+    if key := (wanted.key or "").strip():
+        if not (key.isascii() and key.isprintable()):
+            raise BadDocument.at("--key", "has characters that no API key has")
+        target = replace(target, headers={**target.headers, KEY_HEADER: key})
     if wanted.url or (target.literal and target.host not in ("0.0.0.0", "::")):  # noqa: S104
         return target
     machine = urlsplit(options.target().url).hostname or ""

@@ -36,7 +36,7 @@ async def test_a_gateway_without_its_policy_is_worse_for_a_pruned_nodes_clients(
     async with still_lab() as lab:
         nodes, _ = await unequal_pool(lab)
         archive, pruned = pool = nodes[:2]
-        async with Gateway(pool) as guarded, Gateway(pool, toml=QUICK + 'policy = "none"\n') as plain:
+        async with Gateway(pool) as guarded, Gateway(pool, toml=QUICK + "policy = false\n") as plain:
             await until_known(guarded, pool)
             await until_known(plain, pool)
             good = await guarded.cli(*FAST, "--json", "--with", pruned.url)
@@ -63,13 +63,13 @@ async def test_the_differences_between_an_indexer_and_a_full_node_are_no_finding
 
 POLICY = """
 kind = "evm"
-unset = ["methods.eth_getCode"]
+unset = ["methods.eth_gasPrice"]
 [body]
 max_batch = 4
 [methods.eth_getBalance]
 deny = true
-[methods.eth_getLogs.args]
-"0.address" = { forbidden = true }
+[methods.eth_getBlockByNumber.args]
+1 = { forbidden = true }
 """
 
 
@@ -83,9 +83,28 @@ async def test_refusals_are_listed_with_their_rules_and_a_provider_is_spared():
     assert said.code == 1, said
     assert "refused by the rule arg-forbidden" in said.out
     assert f"for clients of {own.id} (alone, batch, websocket)" in said.out
-    assert "unknown to the policy: eth_getCode\n" in said.out
+    assert "unknown to the policy: eth_gasPrice\n" in said.out
     assert "denied on purpose: eth_getBalance. The policy denies them." in said.out
     assert "eth_chainId" not in said.out  # a batch that is too long is split
     assert f"spared, because they count calls: {provider.id};" in said.out
-    assert not provider.requests["eth_feeHistory"]
+    assert not provider.requests["eth_getTransactionByBlockNumberAndIndex"]
     assert "main: 0 of " in said.err
+
+
+async def test_a_node_with_wrong_balances_and_a_pool_that_is_down_fail_the_run():
+    async with Lab(SLOW_CHAIN) as lab:
+        right, wrong, dead = await lab.start(3, "evm")
+        await lab.fault(wrong.id, "wrong-state")
+        await lab.fault(dead.id, "refuse")
+        toml = (
+            QUICK + 'checks = "none"\n[pools.second]\nhosts = ["second.test"]\n' + declared([dead], "second")
+        )
+        async with Gateway([right, wrong], toml=toml) as gateway:
+            await gateway.until_serving(right.id, wrong.id)
+            await gateway.until_node(dead.id, lambda row: row["status"] == "down", "is down")
+            first = await gateway.cli(*FAST, "main", "--json", "--key", "\r\n")
+            second = await gateway.cli(*FAST, "second")
+    assert first.code == 1
+    assert {each["method"] for each in first.json["pools"][0]["findings"]} == {"eth_getBalance"}
+    assert second.code == 1
+    assert f"nothing could be compared\n  out of service: {dead.id}." in second.out

@@ -42,6 +42,10 @@ class Reads(Struct, frozen=True, forbid_unknown_fields=True):
     """The newest version of each node software on which `nodegate compare` has found nothing."""
     varying: frozenset[str] = frozenset()
     """The methods whose results describe the node or the moment, so that any result is as good as another."""
+    estimates: frozenset[str] = frozenset()
+    """The methods whose values differ between nodes, but whose results must be as complete."""
+    ignored: frozenset[str] = frozenset()
+    """Fields that a correct node may leave out."""
     closed: dict[str, tuple[str, ...]] = {}
     """Patterns for the methods that the shipped policy leaves out on purpose, by the reason."""
     listing: Listing | None = None

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
 
 from nodegate.common.addresses import host_port, with_query
+from nodegate.common.errors import Unavailable
 from nodegate.common.model import Answer, Failure
 from nodegate.common.model.refusals import LIMIT_EXCEEDED
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
@@ -78,14 +79,19 @@ class Caller:
         return (await self.ask([call]))[call].error
 
     async def _patiently(self, calls: Sequence[Call], transport: Transport) -> list[Outcome]:
+        """Send a request, and wait out a rate limit. Raises Unavailable if that lasts, as a quota does."""
         for pause in (0.0, *BACKOFF):
             await asyncio.sleep(pause)
             response = await self.exchange(calls, transport)
             outcomes = self.protocol.outcomes(response, len(calls))
-            if isinstance(response, Failure):
+            is_limited = isinstance(response, Answer) and response.status == 429
+            # Only the code shows a rate limit over a WebSocket. Nodes also use it for results that are too large.
+            if not is_limited and (transport is Transport.ALONE or outcomes[-1].code != LIMIT_EXCEEDED):
                 break
-            if response.status != 429 and all(each.code != LIMIT_EXCEEDED for each in outcomes):
-                break
+        if is_limited:
+            raise Unavailable(
+                f"{self.target.host_header} has refused calls for a minute: {outcomes[0].error}"
+            )
         return outcomes
 
 

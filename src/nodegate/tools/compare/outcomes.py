@@ -51,14 +51,21 @@ class Verdict(NamedTuple):
 
 
 def judge(
-    outcome: Outcome, direct: Mapping[Reference, Outcome], differences: Differences, *, varies: bool = False
+    outcome: Outcome,
+    direct: Mapping[Reference, Outcome],
+    differences: Differences,
+    *,
+    varies: bool = False,
+    is_estimate: bool = False,
 ) -> Verdict | None:
     """Say how an outcome is worse than the best of the `direct` ones; None if it is not. If the result `varies`, any
-    will do."""
+    will do, and for an estimate any that is as complete."""
     lenient = Comparison(Level.PLAUSIBLE, differences)
-    forms = {
-        node: lenient.normal_form(each.result, "result") for node, each in direct.items() if not each.error
-    }
+
+    def form_of(each: Outcome) -> Any:
+        return lenient.normal_form(_without_complaints(each.result), "result")
+
+    forms = {node: form_of(each) for node, each in direct.items() if not each.error}
     if not forms:  # any error is as good as the nodes', but no response is not
         responding = [node for node, each in direct.items() if each.code is not None]
         if responding and outcome.error and outcome.code is None:
@@ -71,19 +78,13 @@ def judge(
     best = max(forms, key=lambda node: (node.is_trusted, sizes[node] > half, -node.pruned, sizes[node]))
     if outcome.error:
         return Verdict(Problem.REFUSED if outcome.rule else Problem.FAILED, outcome.error, best)
-    if varies:
+    own = form_of(outcome)
+    if varies or (is_estimate and _size(own) >= sizes[best]):
         return None
-    own = lenient.normal_form(outcome.result, "result")
     if (difference := lenient.compare(forms[best], own)).status is CheckStatus.CONFIRMED:
         return None
-    equals = [node for node in forms if _is_same(lenient, forms[node], own)]
-    # Nodes may differ in a current value, such as a fee. But a pruned node's list of the same length is another page.
-    is_listed = any(map(str.isdecimal, difference.path.split(".")))
-    for node in equals:
-        if sizes[node] >= sizes[best] + (is_listed and node.pruned > best.pruned):
-            return None
     # Other node software may leave out optional fields.
-    is_other = any(node.app != best.app for node in equals)
+    is_other = any(form == own for node, form in forms.items() if node.app not in (None, best.app))
     if is_other and Comparison(Level.EQUIVALENT, differences).agree(direct[best].result, outcome.result):
         return None
     if difference.status is CheckStatus.PARTLY_CONFIRMED:
@@ -92,15 +93,15 @@ def judge(
     return Verdict(Problem.WORSE, f"{difference.path} is {got} instead of {expected}", best)
 
 
-def _is_same(comparison: Comparison, one: Any, other: Any) -> bool:
-    findings = (comparison.compare(one, other), comparison.compare(other, one))
-    return all(each.status is CheckStatus.CONFIRMED for each in findings)
+def _without_complaints(value: Any) -> Any:
+    """A result without what its node says about missing data. Only the data itself counts."""
+    if isinstance(value, dict):
+        return {name: _without_complaints(each) for name, each in value.items() if name not in _COMPLAINTS}
+    return list(map(_without_complaints, value)) if isinstance(value, list) else value
 
 
 def _size(value: Any) -> int:
-    """The number of values in a result that say something. A node's complaint about missing data is not one."""
-    if isinstance(value, dict):
-        value = [each for name, each in value.items() if name not in _COMPLAINTS]
-    if isinstance(value, list):
-        return sum(map(_size, value))
+    """The number of values in a result that are not empty, zero or false."""
+    if isinstance(value, dict | list):
+        return sum(map(_size, value.values() if isinstance(value, dict) else value))
     return normal(value) not in _EMPTY

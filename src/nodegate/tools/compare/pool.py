@@ -32,6 +32,10 @@ MAX_NODES = 10
 def chosen_nodes(rows: Sequence[NodeRow], notes: list[str], *, providers: bool) -> list[NodeRow]:
     """The nodes to compare if the operator names none. `notes` gets what was left out."""
     up = [row for row in rows if row.serving and row.status is not Status.DOWN]
+    if out := [row.id for row in rows if not row.serving or row.status is Status.DOWN]:
+        notes.append(
+            f"out of service: {', '.join(out)}. Calls for data that they alone keep are refused on purpose"
+        )
     if metered := [row.id for row in up if not providers and record_of(row).paid_plan]:
         notes.append(f"spared, because they count calls: {', '.join(metered)}; --providers includes them")
     ranked = sorted((row for row in up if row.id not in metered), key=lambda row: sum(_limits(row)))
@@ -122,4 +126,6 @@ class Pool:
         if missing := [row.id for row in homes if row.id not in clients]:
             reason = "that needs the gateway's machine, the header that names the node, and no secret API key"
             report.notes.append(f"no client of {', '.join(missing)} was found: {reason}")
+        if idle := [name for name in report.nodes if name not in names]:
+            report.notes.append(f"on standby or deprioritised, and so without clients: {', '.join(idle)}")
         return clients or {"any node": gateway}

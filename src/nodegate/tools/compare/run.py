@@ -8,6 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec import structs
+
 from nodegate.common.model import Answer
 from nodegate.common.model.refusals import NO_SUCH_METHOD
 from nodegate.core.policy.values import Policy
@@ -24,10 +26,14 @@ SEARCHED_BLOCKS = 12
 
 FAR_AHEAD = 10_000_000
 
+SETTLING_SECONDS = 3.0
+"""How long the nodes' results must stay the same before a difference between them counts. A node that is a block behind
+catches up in that time."""
+
 OTHER = "the other gateway"
 """The name under which another gateway counts as one of the nodes."""
 
-_DELIBERATE_RULES = frozenset({"method-denied", "method-restricted", "key-method"})
+_DELIBERATE_RULES = frozenset({"method-denied", "method-restricted"})
 _UNKNOWN_RULES = frozenset({"method-unknown", "path-unknown"})
 
 
@@ -99,12 +105,15 @@ class Run:
         for start in range(0, len(calls), BATCH_SIZE):
             progress(start, len(calls))
             verdicts |= await self._compare(calls[start : start + BATCH_SIZE], is_first=True)
-        for call, findings in verdicts.items():
-            # A state that had just changed differs only for a moment, at a cache or a node that is a block behind.
-            is_doubtful = all(each.problem is Problem.WORSE for each in findings)
-            again = await self._compare([call], is_first=False) if is_doubtful else verdicts
-            for each in again.get(call, ()):
-                (report.other_gateway if each.client == OTHER else report.findings).append(each)
+        # A state that has just changed differs only for a moment, at a cache or a node that is a block behind.
+        doubtful = [
+            call for call, same in verdicts.items() if all(each.problem is Problem.WORSE for each in same)
+        ]
+        for start in range(0, len(doubtful), BATCH_SIZE):
+            again = doubtful[start : start + BATCH_SIZE]
+            verdicts |= {call: [] for call in again} | await self._compare(again, is_first=False)
+        for finding in (each for same in verdicts.values() for each in same):
+            (report.other_gateway if finding.client == OTHER else report.findings).append(finding)
         progress(len(calls), len(calls))
 
     async def _list_methods(self) -> None:
@@ -191,12 +200,13 @@ class Run:
                 self._note_closed(call.method, is_listed=outcome.rule in _DELIBERATE_RULES)
             elif verdict := self._judge(call, outcome, before[call]):
                 suspects.append((call, client, transport, outcome, verdict))
-        # The chain moves on, and nodes prune. So a finding counts only if the best node still returns the same.
+        if suspects and not is_first:
+            await asyncio.sleep(SETTLING_SECONDS)
+        # The chain moves on, and nodes prune. So a finding counts only if the nodes still return the same.
         after = await self._direct(list(dict.fromkeys(call for call, *_ in suspects)))
         findings: dict[Call, list[Finding]] = {}
         for call, client, transport, outcome, (problem, detail, best) in suspects:
-            earlier, later = before[call][best], after[call][best]
-            if earlier == later or (problem is not Problem.WORSE and not later.error):
+            if before[call] == after[call] or (problem is not Problem.WORSE and not after[call][best].error):
                 finding = Finding(
                     method=call.method,
                     params=call.params,
@@ -214,8 +224,10 @@ class Run:
         # Each node has its own way to say "not found".
         if call in self._absent and outcome in direct.values():
             return None
-        differences = differences_of(self.report.kind, self.chain, call.method)
-        return judge(outcome, direct, differences, varies=call.method in self.reads.varying)
+        known = differences_of(self.report.kind, self.chain, call.method)
+        differences = structs.replace(known, cosmetic=known.cosmetic | self.reads.ignored)
+        varies, is_estimate = call.method in self.reads.varying, call.method in self.reads.estimates
+        return judge(outcome, direct, differences, varies=varies, is_estimate=is_estimate)
 
     def _count(
         self, direct: Mapping[Call, Mapping[Reference, Outcome]], offered: Sequence[Call], sent: int

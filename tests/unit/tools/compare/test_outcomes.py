@@ -56,10 +56,17 @@ def test_a_pruned_nodes_page_of_newer_entries_is_not_the_best():
     assert verdict(direct[PRUNED], direct).best == ARCHIVE
 
 
-def test_a_node_that_is_a_block_behind_is_as_good():
-    direct = {ARCHIVE: "0x6", PRUNED: "0x5"}
-    assert verdict("0x5", direct, "evm") is None
-    assert verdict("0x4", direct, "evm").problem is Problem.WORSE
+def test_a_nodes_other_value_is_a_finding_unless_it_is_an_estimate():
+    direct = {ARCHIVE: "0x6", Reference("upgraded", "Geth"): "0x5"}
+    assert verdict("0x5", direct, "evm").problem is Problem.WORSE
+    assert verdict("0x5", direct, "evm", is_estimate=True) is None
+    assert verdict(None, direct, "evm", is_estimate=True).problem is Problem.WORSE
+
+
+def test_another_gateway_does_not_excuse_a_missing_field():
+    receipt = {"transactionHash": "0x1", "status": "0x1"}
+    direct = {ARCHIVE: receipt | {"effectiveGasPrice": "0x1"}, Reference("the other gateway"): receipt}
+    assert verdict(receipt, direct, "evm").problem is Problem.WORSE
 
 
 def test_a_volunteer_cannot_set_the_standard():
