@@ -117,8 +117,12 @@ def compare(
 def _policy(report: Report, options: JsonOptions) -> Policy:
     try:
         return resolve_policy(report.kind, None, options, report.pool).policy
-    except NotFound:  # the pool has no policy, so the shipped one only describes its calls
-        return resolve_policy(report.kind, SHIPPED, options).policy.model_copy(update={"default": "allow"})
+    except NotFound:
+        # The pool has no policy, so the shipped one only describes its calls. Its nodes may take no batch or WebSocket.
+        shipped = resolve_policy(report.kind, SHIPPED, options).policy
+        body = shipped.body.model_copy(update={"max_batch": 0})
+        head = shipped.head.model_copy(update={"websocket": False})
+        return shipped.model_copy(update={"default": "allow", "body": body, "head": head})
 
 
 def _typed(url: str, option: str) -> Node:

@@ -32,21 +32,29 @@ async def test_a_healthy_pool_has_no_findings_and_gets_no_write(kind):
     assert not any(writes & set(node.requests) for node in nodes)
 
 
+async def test_another_gateways_faults_are_listed_and_do_not_fail_the_run():
+    async with still_lab() as lab:
+        nodes, _ = await unequal_pool(lab)
+        _, pruned = pool = nodes[:2]
+        async with Gateway(pool) as gateway:
+            await until_known(gateway, pool)
+            said = await gateway.cli(*FAST, "--json", "--with", pruned.url)
+    (report,) = said.json["pools"]
+    assert (said.code, report["findings"]) == (0, [])
+    assert {each["problem"] for each in report["other_gateway"]} == {"failed", "worse"}
+
+
 async def test_a_gateway_without_its_policy_is_worse_for_a_pruned_nodes_clients():
     async with still_lab() as lab:
         nodes, _ = await unequal_pool(lab)
         archive, pruned = pool = nodes[:2]
-        async with Gateway(pool) as guarded, Gateway(pool, toml=QUICK + "policy = false\n") as plain:
-            await until_known(guarded, pool)
-            await until_known(plain, pool)
-            good = await guarded.cli(*FAST, "--json", "--with", pruned.url)
-            bad = await plain.cli(*FAST, "--json")
-    (report,) = good.json["pools"]
-    assert (good.code, report["findings"]) == (0, [])
-    assert {each["problem"] for each in report["other_gateway"]} == {"failed", "worse"}
-    findings = bad.json["pools"][0]["findings"]
-    assert bad.code == 1
-    assert {(each["client"], each["best"]) for each in findings} == {(pruned.id, archive.id)}
+        async with Gateway(pool, toml=QUICK + 'policy = "off"\n') as gateway:
+            await gateway.until_serving(*ids(pool))
+            await gateway.until_node(pruned.id, lambda row: row["first_block"], "is sampled")
+            said = await gateway.cli(*FAST, "--json")
+    findings = said.json["pools"][0]["findings"]
+    assert said.code == 1
+    assert {(each["client"], each["best"]) for each in findings} == {(pruned.id, archive.id)}, said.out
     assert {"iota_getCheckpoint", "iota_getTransactionBlock"} <= {each["method"] for each in findings}
 
 
@@ -63,12 +71,13 @@ async def test_the_differences_between_an_indexer_and_a_full_node_are_no_finding
 
 POLICY = """
 kind = "evm"
-unset = ["methods.eth_gasPrice"]
+[methods]
+unset = ["eth_gasPrice"]
 [body]
 max_batch = 4
 [methods.eth_getBalance]
 deny = true
-[methods.eth_getBlockByNumber.args]
+[methods.eth_getTransactionCount.args]
 1 = { forbidden = true }
 """
 
@@ -80,7 +89,7 @@ async def test_refusals_are_listed_with_their_rules_and_a_provider_is_spared():
         async with Gateway([own], toml=QUICK + metered, policy=POLICY) as gateway:
             await gateway.until_serving(own.id, provider.id)
             said = await gateway.cli(*FAST)
-    assert said.code == 1, said
+    assert said.code == 1, said.out
     assert "refused by the rule arg-forbidden" in said.out
     assert f"for clients of {own.id} (alone, batch, websocket)" in said.out
     assert "unknown to the policy: eth_gasPrice\n" in said.out

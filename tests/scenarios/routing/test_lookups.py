@@ -609,8 +609,12 @@ async def test_rebased_objects_transactions_and_checkpoints_are_found_on_the_nod
         await set_heights(pool, HEAD, HEAD, HEAD + 1)
         for call, fields in cases:
             client = await client_of(pool, 0, plain)
-            pool.reset(at(HEAD, responding(fields, compact)), at(HEAD, NULL), at(HEAD + 1, FOUND))
-            assert (await pool.call(call, by=client))["result"] == {"status": "0x1"}, call
+            # A list counts only if it has the requested transaction.
+            is_list = call["method"] == "iota_multiGetTransactionBlocks"
+            found = [{"digest": "8" * 44, "checkpoint": str(HEAD + 1)}] if is_list else {"status": "0x1"}
+            ahead = at(HEAD + 1, responding({"result": found}, compact))
+            pool.reset(at(HEAD, responding(fields, compact)), at(HEAD, NULL), ahead)
+            assert (await pool.call(call, by=client))["result"] == found, call
             assert reached(pool) == [1, 0, 1], call
 
         # If no node reports its head, the probes' heights count.

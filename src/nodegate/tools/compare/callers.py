@@ -86,7 +86,9 @@ class Caller:
             outcomes = self.protocol.outcomes(response, len(calls))
             is_limited = isinstance(response, Answer) and response.status == 429
             # Only the code shows a rate limit over a WebSocket. Nodes also use it for results that are too large.
-            if not is_limited and (transport is Transport.ALONE or outcomes[-1].code != LIMIT_EXCEEDED):
+            if not is_limited and (
+                transport is not Transport.WEBSOCKET or outcomes[0].code != LIMIT_EXCEEDED
+            ):
                 break
         if is_limited:
             raise Unavailable(

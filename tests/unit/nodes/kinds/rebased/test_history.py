@@ -252,6 +252,7 @@ def test_each_error_of_a_real_node_has_its_class() -> None:
         ),
         ErrorClass.UNSUPPORTED: (
             "Method not found",
+            "this cursor was not issued",
             "Error checking transaction input objects: Feature is not supported",
         ),
         ErrorClass.PLAN: ("Batched requests",),  # no batch reaches a node
