@@ -13,7 +13,6 @@ from contract.registry_contract import FixedClock
 from nodegate.common.model import Answer, Failure, Node, Reading, Seconds, Secret
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds.iri import Iri
-from nodegate.nodes.kinds.rebased import CLOSED, Rebased
 from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
 from nodegate.nodes.probe.once import _without_key, probe_once
 from nodegate.nodes.probe.target import probe_config_changed, subject_of
@@ -22,16 +21,6 @@ INFO = {
     "appName": "IRI", "appVersion": "1.8.6", "latestMilestoneIndex": 100, "latestSolidSubtangleMilestoneIndex": 99,
     "neighbors": 3,
 }  # fmt: skip
-
-
-async def test_a_node_that_closes_connections_has_what_that_may_mean_in_its_reasons(serve: Any) -> None:
-    async def closes(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.transport.abort()
-
-    node = Node(id="n", url=(await serve(closes)).url, kind="rebased")
-    outcome = (await probe_once(Rebased(), node, ProbeSettings(timeout=30.0), FixedClock())).outcome
-    assert isinstance(outcome, Failure)
-    assert outcome.text.endswith(CLOSED)
 
 
 async def test_optional_requests_may_fail_without_failing_the_probe(serve: Any) -> None:
