@@ -20,9 +20,10 @@ from nodegate.cli.common.kinds import use_gateway_kinds
 from nodegate.cli.common.options import JsonOptions, node_ids, pools
 from nodegate.cli.common.plain import clean, note
 from nodegate.cli.policy.sources import SHIPPED, resolve_policy
-from nodegate.common.addresses import is_loopback
+from nodegate.common.addresses import WILDCARDS, is_loopback
 from nodegate.common.errors import BadDocument, NotFound
 from nodegate.common.model import Node
+from nodegate.common.model.companions import companion_name
 from nodegate.common.settings import load_settings
 from nodegate.common.settings.checks import checked_node_url
 from nodegate.core.policy.values import KEY_HEADER, Policy
@@ -74,7 +75,7 @@ def compare(
         raise NotFound(f"there is no node {min(unknown)}; see `nodegate nodes list`")
     named = {row.pool for row in rows if not wanted.node or row.id in wanted.node}
     # A URL is for one API, so only without one does a pool's name cover its gRPC too.
-    names = {pool} if wanted.other or wanted.url else {pool, f"{pool}.grpc"}
+    names = {pool} if wanted.other or wanted.url else {pool, companion_name(pool or "")}
     chosen = [each for each in status.pools if each.name in named and (pool is None or each.name in names)]
     if not chosen:
         raise NotFound(f"no such pool has nodes to compare; these have: {', '.join(sorted(named)) or 'none'}")
@@ -140,7 +141,7 @@ def _gateway_target(url: str, wanted: CompareOptions, options: JsonOptions) -> T
         if not (key.isascii() and key.isprintable()):
             raise BadDocument.at("--key", "has characters that no API key has")
         target = replace(target, headers={**target.headers, KEY_HEADER: key})
-    if wanted.url or (target.literal and target.host not in ("0.0.0.0", "::")):  # noqa: S104
+    if wanted.url or (target.literal and target.host not in WILDCARDS):
         return target
     machine = urlsplit(options.target().url).hostname or ""
     if is_loopback(machine):
