@@ -28,13 +28,13 @@ async def serve(app: ASGIApp, listener: socket.socket, **options: Any) -> None:
         **options,
     )
     server = _Server(config)
-    try:
-        # Pass a duplicate of the socket, because uvicorn closes it, and the listener is needed again if the server
-        # restarts.
-        await server.serve(sockets=[listener.dup()])
-    finally:
-        for each in getattr(server, "servers", ()):  # uvicorn leaves these open when it is cancelled
-            each.close()
+    # Pass a duplicate of the socket, because uvicorn closes it, and the listener is needed again if the server restarts.
+    with listener.dup() as duplicate:
+        try:
+            await server.serve(sockets=[duplicate])
+        finally:
+            for each in getattr(server, "servers", ()):  # uvicorn leaves these open when it is cancelled
+                each.close()
 
 
 class _Server(uvicorn.Server):
