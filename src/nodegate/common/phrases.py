@@ -1,4 +1,4 @@
-"""Finds a policy's texts in a node's response, by the rules of the guard's `failover/phrases.zig`. Pure."""
+"""Finds a policy's phrases in a node's response, by the rules of the guard's `failover/phrases.zig`. Pure."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ _SPELLINGS = {"*": '[^"]*', ":": r":\s*", ",": r",\s*"}
 
 
 def phrase_regex(phrase: str) -> str:
-    """Return a regular expression for a text in a JSON document. `*` in the text matches anything but a quote.
+    """Return a regular expression for a phrase in a JSON document. `*` in the phrase matches anything but a quote.
 
-    Any punctuation may separate the words of a text that has several. Spaces may follow colons and commas, because a
+    Any punctuation may separate the words of a phrase that has several. Spaces may follow colons and commas, because a
     proxy in front of a node may reformat the JSON."""
     is_wording = _WORDING.search(phrase)
     return "".join(
@@ -26,5 +26,5 @@ def phrase_regex(phrase: str) -> str:
 
 @lru_cache(maxsize=256)
 def phrase_pattern(phrase: str) -> re.Pattern[bytes]:
-    """Compile `phrase_regex`. A text of several words matches in upper or lower case."""
+    """Compile `phrase_regex`. A phrase of several words matches in upper or lower case."""
     return re.compile(phrase_regex(phrase).encode(), re.IGNORECASE if _WORDING.search(phrase) else 0)

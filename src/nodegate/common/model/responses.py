@@ -30,7 +30,7 @@ class Responses:
     headers: tuple[str, ...] = ()
     """The response headers that are specific to the API. A name that ends in `*` is a prefix."""
     unready: tuple[str, ...] = ()
-    """Texts in errors with status 400 which say that the node's own state is not good enough for a call. Such
+    """Phrases in errors with status 400 which say that the node's own state is not good enough for a call. Such
     a call has had no effect, so it is retried on another node even if it is not idempotent."""
 
     def has_success(self, status: int, content_type: str, body: bytes) -> bool:

@@ -469,8 +469,8 @@ class Method(Section):
     transaction was submitted is then tried too."""
     not_found: tuple[Text, ...] = ()
     """Strings in a response that mean "not found", such as `'"notExists"'`. If the method sets `lookup`, such a
-    response is retried on a node that is ahead. One `*` may stand for the rest of a JSON string. In a text of several
-    words, [case and punctuation](reference/node-errors.md#texts-in-results) do not count."""
+    response is retried on a node that is ahead. One `*` may stand for the rest of a JSON string. In a phrase of several
+    words, [case and punctuation](reference/node-errors.md#strings-in-results) do not count."""
     compare_heads: bool = False
     """If a node responds "not found", ask the pool's nodes for their latest blocks, and retry the call on the node that
     is furthest ahead. Set it if clients can learn of a new block or transaction without the gateway seeing its height,
