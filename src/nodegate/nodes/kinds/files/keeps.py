@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
@@ -12,6 +13,7 @@ from typing import Final
 from nodegate.common.model import Node, Reading, Scalar
 from nodegate.common.model.lanes import OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE
 from nodegate.common.model.reach import Reach
+from nodegate.common.phrases import phrase_regex
 from nodegate.common.placeholders import dig
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator
 from nodegate.nodes.kinds.files.reader import request_of, result_of
@@ -82,8 +84,7 @@ def _sample(read: KeepsRead, version: str, height: int) -> Conversation[Finding]
     value = None
     for step in filter(None, (read, read.then)):
         (response,) = yield (replace(request_of(step, version, height, value), optional=True),)
-        body = _folded(response.body)
-        if any(_folded(text.encode()) in body for text in read.pruned):
+        if any(re.search(phrase_regex(each).encode(), response.body, re.IGNORECASE) for each in read.pruned):
             return Finding.LACKS
         if response.status in {0, HTTPStatus.TOO_MANY_REQUESTS}:
             return Finding.FAILED
@@ -93,8 +94,3 @@ def _sample(read: KeepsRead, version: str, height: int) -> Conversation[Finding]
     if value is not None and (read.equals is None or read.equals == value):
         return Finding.HAS
     return (yield from _sample(read.otherwise, version, height)) if read.otherwise else Finding.NOTHING
-
-
-def _folded(text: bytes) -> bytes:
-    """The text in lower case and without white space, both of which differ between a node's releases."""
-    return b"".join(text.lower().split())
