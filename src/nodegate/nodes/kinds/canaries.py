@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import json
-import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from functools import cache
@@ -19,6 +18,7 @@ from typing import Any
 import msgspec
 
 from nodegate.common.model import Node, Question, Seconds
+from nodegate.common.placeholders import Inputs, fill
 from nodegate.core.policy.simplest import is_cheap_read, simplest_params, simplest_path
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import adapter_of, iri, rebased_grpc
@@ -38,7 +38,6 @@ batch."""
 MAX_TIMEOUT = Seconds(10.0)
 """The cap on a canary's timeout. A working node never needs this long, even if the policy allows the method more."""
 
-_PLACEHOLDER = re.compile(r"\{([a-z0-9_]+)\}")
 _CONSTANTS = {
     "address": "0x" + "00" * 20,
     "hash": "0x" + "00" * 32,
@@ -92,7 +91,7 @@ def canary(node: Node, policy: Policy, method: str, height: int, tip: int) -> Ca
     rules = policy.methods.get(method, policy.unlisted)
     call = listed.succeeding.get(method, listed.answered.get(method))
     if call is not None:
-        call = _filled(call, height, tip)
+        call = fill(call, _inputs(height, tip))
     elif policy.form == "rest":
         call = simplest_path(rules)
     else:
@@ -117,8 +116,8 @@ def _by_kind() -> Mapping[str, _Listed]:
     return msgspec.toml.decode(content, type=dict[str, _Listed])
 
 
-def _filled(call: Call, height: int, tip: int) -> Call:
-    values = {
+def _inputs(height: int, tip: int) -> Inputs:
+    return {
         **_CONSTANTS,
         "height": height,
         "indexed": hex(max(0, height - INDEXED_DEPTH)) if height else "latest",
@@ -126,8 +125,6 @@ def _filled(call: Call, height: int, tip: int) -> Call:
         "later_slot": tip + 2,
         "epoch": tip // SLOTS_PER_EPOCH,
     }
-    filled: Call = json.loads(_PLACEHOLDER.sub(lambda found: str(values[found[1]]), json.dumps(call)))
-    return filled
 
 
 def _rpc_request(policy: Policy, method: str, params: Call) -> Question:

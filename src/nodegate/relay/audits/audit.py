@@ -288,8 +288,9 @@ class Audit:
         lookup = audits_of(self.pool.kind).block
         if lookup is None:
             return None
+        inputs = {"height": height}
         query = Query(
-            method=lookup.method, params=fill(lookup.params, height), target=fill_url(lookup.path, height)
+            method=lookup.method, params=fill(lookup.params, inputs), target=fill_url(lookup.path, inputs)
         )
         return dig(await self.ask(node, query), lookup.field)
 

@@ -118,7 +118,7 @@ def _hash_query(state: PoolState, height: int) -> tuple[Query, str] | None:
     request = state.block_request
     if request is None:
         return None
-    query = Query(method=request.method, params=fill(request.params, height))
+    query = Query(method=request.method, params=fill(request.params, {"height": height}))
     return query, request.hash
 
 

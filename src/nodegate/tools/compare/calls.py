@@ -3,27 +3,15 @@
 from __future__ import annotations
 
 import json
-import re
-from base64 import b64encode
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+from nodegate.common.placeholders import NULL, Inputs, fill, placeholders_in
 from nodegate.core.policy.simplest import is_cheap_read, simplest_params, simplest_path
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds.reads import Params, Reads
-
-Inputs = Mapping[str, Any]
-
-_PLACEHOLDER = re.compile(r"\{(\w+)(?::(\w+))?\}")
-_FORMS: Mapping[str | None, Callable[[Any], Any]] = {
-    None: lambda value: value,
-    "hex": lambda value: hex(int(value)),
-    "decimal": str,
-    "number": int,
-    "base64": lambda digits: b64encode(bytes.fromhex(digits)).decode(),
-}
 
 
 class Call(NamedTuple):
@@ -51,7 +39,7 @@ def heights_to_try(head: int, limits: Iterable[int]) -> list[int]:
 
 def at_height(height: int) -> dict[str, Any]:
     """The inputs that need no call."""
-    return {"height": height, "next": height + 1, "null": None}
+    return {"height": height, "next": height + 1}
 
 
 def found(value: Any, path: str) -> Any:
@@ -67,25 +55,11 @@ def found(value: Any, path: str) -> Any:
 
 def call_with(method: str, template: Params, inputs: Inputs) -> Call | None:
     """Fill in a call's inputs. None if one is missing, or a node has returned it in a wrong form."""
-    with suppress(KeyError, ValueError, TypeError):
-        return Call(method, json.dumps(_filled(template, inputs), separators=(",", ":")))
+    if any(each.strip("{}").partition(":")[0] not in inputs for each in placeholders_in(template) - {NULL}):
+        return None
+    with suppress(ValueError, TypeError):
+        return Call(method, json.dumps(fill(template, inputs), separators=(",", ":")))
     return None
-
-
-def _filled(template: Any, inputs: Inputs) -> Any:
-    if isinstance(template, list):
-        return [_filled(each, inputs) for each in template]
-    if isinstance(template, dict):
-        return {_filled(name, inputs): _filled(each, inputs) for name, each in template.items()}
-    if not isinstance(template, str):
-        return template
-
-    def value(placeholder: re.Match[str]) -> Any:
-        return _FORMS[placeholder[2]](inputs[placeholder[1]])
-
-    if whole := _PLACEHOLDER.fullmatch(template):
-        return value(whole)
-    return _PLACEHOLDER.sub(lambda each: str(value(each)), template)
 
 
 def calls_of(reads: Reads, policy: Policy, samples: Iterable[Inputs]) -> list[Call]:

@@ -98,10 +98,10 @@ class Reader:
 def request_of(step: Step, version: str, height: int, previous: Any) -> Question:
     """Build the HTTP request that a kind file describes in `step`. `height` and `previous`, the preceding request's
     value, fill its placeholders. `version` is the JSON-RPC version."""
+    inputs = {"height": height, "previous": previous}
     if step.get is None:
-        params = fill(step.params, height, previous)
-        return single(Call(method=step.name, params=params, version=version))
-    path = fill_url(step.get, height, previous)
+        return single(Call(method=step.name, params=fill(step.params, inputs), version=version))
+    path = fill_url(step.get, inputs)
     headers = {"Accept": "application/json"}
     return Question(method="GET", path=path, headers=headers, partial=True, parallel=True)
 
