@@ -12,6 +12,7 @@ from msgspec import structs
 
 from nodegate.common.model import Answer
 from nodegate.common.model.refusals import NO_SUCH_METHOD
+from nodegate.common.placeholders import placeholders_in
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds.differences import differences_of
 from nodegate.nodes.kinds.reads import Reads, reads_of
@@ -98,8 +99,10 @@ class Run:
         await self._list_methods()
         samples = [await self._sample(height, head) for height in heights]
         report.heights = [each["height"] for each in samples]
-        calls = calls_of(self.reads, self.policy, [*samples, at_height(head + FAR_AHEAD) | self.reads.absent])
-        self._absent.update(set(calls).difference(calls_of(self.reads, self.policy, samples)))
+        present = calls_of(self.reads, self.policy, samples)
+        absent = calls_of(self.reads, self.policy, [at_height(head + FAR_AHEAD) | self.reads.absent])
+        calls = list(dict.fromkeys(present + absent))
+        self._absent.update(calls[len(present) :])
         report.not_compared = list(self.reads.reads)
         verdicts: dict[Call, list[Finding]] = {}
         for start in range(0, len(calls), BATCH_SIZE):
@@ -137,7 +140,10 @@ class Run:
     async def _sample(self, height: int, head: int) -> dict[str, Any]:
         """The inputs of the block near `height` that has the most."""
         step = -1 if height > head / 2 else 1
-        wanted = {name for source in self.reads.inputs for name in source.find}
+        # Another block cannot supply an input that does not come from a block, such as a pending transaction.
+        wanted = {
+            name for source in self.reads.inputs if placeholders_in(source.params) for name in source.find
+        }
         best: dict[str, Any] = {}
         for number in range(height, min(head, max(0, height + step * SEARCHED_BLOCKS)), step) or [height]:
             best = max(best, await self._inputs(number), key=len)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 from urllib.parse import quote, unquote
@@ -14,8 +14,8 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Failure, Question, Traffic
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.contract.headers import RULE
-from nodegate.nodes.kinds import protobuf
-from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, GRPC_PREFIX_BYTES
+from nodegate.nodes.kinds import protobuf, rebased_grpc
+from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 from nodegate.tools.compare.calls import Call
 from nodegate.tools.compare.outcomes import MAX_QUOTED_CHARS, Outcome
 
@@ -58,10 +58,10 @@ class Protocol:
         """The request for one call, or for a batch."""
         method, params = calls[0].method, calls[0].params
         if self.traffic.grpc:
-            is_web = transport is Transport.GRPC_WEB
-            headers = {"content-type": "application/grpc-web+proto"} if is_web else GRPC_HEADERS
-            body = protobuf.framed(_encoded(params))
-            return Question(path=method, headers=headers, body=body, http2=not is_web, with_headers=True)
+            request = replace(rebased_grpc.request(method, _encoded(params)), with_headers=True)
+            if transport is Transport.GRPC_WEB:
+                return replace(request, headers={"content-type": "application/grpc-web+proto"}, http2=False)
+            return request
         if calls[0].is_get:
             headers = {"Accept": "application/json"}
             return Question(method="GET", path=quote(params, _URL_CHARS), headers=headers, with_headers=True)
