@@ -44,6 +44,9 @@ class Conventions:
     """The kind's name as shown to node owners; empty to show the kind's id."""
     peers: str = ""
     """A hint for operators on where to manage a node's peers, if the node's API cannot do that."""
+    wrong_port: str = ""
+    """The message with which the probe fails if it recognises a node at a port without its API. Detection shows it in
+    place of all other kinds' failures."""
     finality_depth: int | None = None
     """The kind's default for the pool setting `finality_depth`."""
     brief_probe: Mapping[str, Scalar] = field(default_factory=dict)

@@ -10,7 +10,6 @@ from urllib.parse import urlsplit
 from nodegate.common.addresses import host_port, is_loopback
 from nodegate.common.model import Failure, FailureKind, Node
 from nodegate.nodes.kinds import conventions_of
-from nodegate.nodes.kinds.rebased import ONLY_GRPC
 
 PLAIN_HTTP_HINT = "does the node speak plain HTTP?"
 """The end of the failure message for a TLS handshake whose peer did not respond with TLS."""
@@ -24,8 +23,9 @@ _STATUS = re.compile(r"\bstatus ([0-9]{3})\b")
 def likely_mistake(failures: Sequence[tuple[Node, Failure]]) -> str | None:
     """Explain why no node was detected at an address, given the failure for each URL and kind that was tried. Return
     None if the failures have no common cause."""
-    if any(each.text.endswith(ONLY_GRPC) for _, each in failures):
-        return ONLY_GRPC
+    for node, failure in failures:
+        if (hint := conventions_of(node.kind).wrong_port) and failure.text.endswith(hint):
+            return hint
     # Ignore "not HTTP/2" failures, which say nothing about the mistake: the gRPC probe gets one from any HTTP/1 port.
     failures = [each for each in failures if "not HTTP/2" not in each[1].text] or failures
     if responded := [

@@ -86,6 +86,7 @@ class Rebased(KindAdapter):
         guarded=True,
         label="IOTA Rebased",
         peers=PEERS,
+        wrong_port=ONLY_GRPC,
     )
 
     _options: Mapping[str, OptionValidator] = {
