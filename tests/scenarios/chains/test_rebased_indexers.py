@@ -103,6 +103,19 @@ async def test_the_client_of_a_pruned_indexer_gets_what_the_archive_has(archive_
                         assert known["result"][-1]["digest"] == new
 
 
+async def test_a_page_is_continued_by_the_kind_of_node_that_issued_its_cursor() -> None:
+    async with still_lab() as lab:
+        nodes = [await lab.add("rebased", habit=each) for each in ("", "indexer")]
+        async with Gateway(nodes, trusted=True) as gateway:
+            await gateway.until_serving(*(node.id for node in nodes))
+            async with clients_of(gateway, nodes) as clients:
+                for issuer, other, client in zip(nodes, reversed(nodes), reversed(clients), strict=True):
+                    first = directly(issuer, rpc("iotax_getAllCoins", WALLET.address, None, 1))["result"]
+                    call = rpc("iotax_getAllCoins", WALLET.address, first["nextCursor"], 2)
+                    assert directly(other, call)["error"]["code"] == -32602
+                    assert (await client.send(call))["result"] == directly(issuer, call)["result"]
+
+
 async def test_a_transaction_that_an_indexer_leaves_out_is_found_while_the_relay_is_down() -> None:
     async with still_lab() as lab:
         full, indexer = nodes = [await lab.add("rebased", habit=each) for each in ("", "indexer")]

@@ -27,6 +27,7 @@ from nodegate.tools.lab.rebased.calls import (
 from nodegate.tools.lab.rebased.ledger import Coin
 from nodegate.tools.lab.rebased.transaction import Document
 
+_NOT_AN_ID: Final = "Invalid cursor. Not an ObjectId"
 _FOREIGN_CURSOR: Final = "this cursor was not issued by this node and cannot be resumed here; request the page again without a cursor"
 _METADATA: Final = {
     "decimals": 9,
@@ -83,14 +84,13 @@ def _position(state: State, coin: Coin) -> bytes:
 
 
 def _after(state: State, cursor: str) -> bytes:
-    """The key that a cursor names. A full node refuses an indexer's cursor, but an indexer reads the id in a node's."""
+    """The key that a cursor names. Full nodes and indexers refuse each other's cursors."""
+    if cursor and cursor.startswith("0x") != state.pages_by_id:
+        raise rpc_rejection(INVALID_PARAMS, _NOT_AN_ID if state.pages_by_id else _FOREIGN_CURSOR)
     if cursor.startswith("0x"):
-        id_ = as_address(cursor)
-        if not state.pages_by_id:
-            raise rpc_rejection(INVALID_PARAMS, _FOREIGN_CURSOR)
-        return bytes.fromhex(id_[2:])
+        return bytes.fromhex(as_address(cursor)[2:])
     try:
-        return base64.b64decode(cursor, validate=True)[-32 if state.pages_by_id else 0 :]
+        return base64.b64decode(cursor, validate=True)
     except ValueError as error:
         raise invalid("invalid cursor") from error
 
