@@ -62,7 +62,6 @@ async def test_the_client_of_a_pruned_indexer_gets_what_the_archive_has(archive_
             rpc("iota_getCheckpoints", None, 3, False),
             rpc("iota_getCheckpoints", str(head - KEPT + 3), 10, True),
             rpc("iota_getCheckpoints", str(head - KEPT - 20), 10, True),
-            rpc("iota_getCheckpoints", str(head), 10, False),
             rpc("iota_getTransactionBlock", old, CHANGES),
             *(rpc("iota_multiGetTransactionBlocks", each, CHANGES) for each in ([old], [new, old])),
             rpc("iota_getEvents", old_stake),
@@ -84,6 +83,9 @@ async def test_the_client_of_a_pruned_indexer_gets_what_the_archive_has(archive_
                     if content(await client.send(call)) != content(directly(archive, call))
                 ]
                 assert wrong == []
+                # A full node would repeat its last checkpoint, which is no better.
+                after_the_head = await client.send(rpc("iota_getCheckpoints", str(head), 10, False))
+                assert after_the_head["result"]["data"] == []
                 await gateway.until_node(
                     pruned.id, lambda row: "indexer" in row["features"], "is known as an indexer"
                 )
