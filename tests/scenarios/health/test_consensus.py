@@ -116,7 +116,7 @@ async def test_two_nodes_that_disagree_keep_serving_with_one_alert_until_a_third
             await gateway.until_node(first.id, lambda row: row["status"] == "up", "is up")
 
 
-async def test_a_forked_node_serves_only_while_no_other_one_responds() -> None:
+async def test_a_forked_node_stays_out_when_the_others_die() -> None:
     async with quick_lab() as lab:
         first, second, forked = nodes = await lab.start(3, "evm")
         async with Gateway(nodes) as gateway:
@@ -127,11 +127,12 @@ async def test_a_forked_node_serves_only_while_no_other_one_responds() -> None:
             await gateway.until_node(first.id, lambda row: row["status"] == "down", "is down")
             assert await responders(gateway) == {second.id}
             await lab.fault(second.id, "refuse")
-            await gateway.until_node(forked.id, lambda row: row["serving"], "serves as the last one")
-            assert await responders(gateway) == {forked.id}
+            await gateway.until_node(second.id, lambda row: row["status"] == "down", "is down")
+            await gateway.until_status(lambda status: status["withheld"] == 1, "a dead node is kept")
+            assert not (await gateway.nodes())[forked.id]["serving"]
 
 
-async def test_draining_a_wrong_majority_brings_the_correct_node_back() -> None:
+async def test_removing_a_wrong_majority_brings_the_correct_node_back_but_draining_does_not() -> None:
     async with quick_lab() as lab:
         correct, *wrong = nodes = await lab.start(3, "evm")
         for node in wrong:
@@ -140,6 +141,10 @@ async def test_draining_a_wrong_majority_brings_the_correct_node_back() -> None:
             assert "is 0 wei, but 1 wei on 2 of 3 nodes" in await reason_once_down(gateway, correct.id)
             for node in wrong:
                 await gateway.intend(node.id, "drain")
+                await gateway.until_node(node.id, lambda row: not row["serving"], "is drained")
+            assert (await gateway.nodes())[correct.id]["status"] == "down"
+            for node in wrong:
+                assert (await gateway.cli("nodes", "remove", node.id, "--yes")).code == 0
             await gateway.until_serving(correct.id)
 
 

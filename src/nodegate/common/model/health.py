@@ -131,6 +131,12 @@ class NodeHealth:
     """The chain that the node last reported."""
     head_time: Instant | None = None
     keeps_pace: bool = False  # its blocks' timestamps advance about as fast as time does
+    catches_up: bool = False  # it is adding blocks that are too old for `max_head_age`
+    missed: Instant | None = None
+    """The timestamp of a block whose lack has marked the node down, until it has one that is as new."""
+    is_unfit: bool = False
+    """Whether the node's own last response, or a comparison, speaks against it. A failed probe does not change this.
+    Safety checks never keep such a node in service."""
 
     def deprioritise(self, reason: DeprioritisedReason, text: str) -> NodeHealth:
         """Return a copy that is marked as deprioritised for `reason`, with `text` appended to `reasons`. If the node is

@@ -321,8 +321,8 @@ class SafetySettings(Section):
     many nodes out of service."""
 
     panic_threshold: float = Field(0.5, ge=0, le=1)
-    """Largest fraction of a pool that may be taken out of service for bad health. If more nodes are unhealthy, the
-    least unhealthy ones keep serving."""
+    """Largest fraction of a pool that may be taken out of service for failed probes. Nodes that lag or have wrong
+    data are always taken out."""
     max_inventory_age: float = Field(300.0, gt=0)
     """Nodes are removed only if the registry was read within this many seconds, so that an outdated list removes
     none."""

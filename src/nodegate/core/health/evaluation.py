@@ -45,9 +45,19 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import reported_chain
 from nodegate.core.health.formats import plain, short
 from nodegate.core.health.host_clock import common_age, keeps_pace, with_clock_hint
-from nodegate.core.health.pool import is_level_with_pool, pool_findings
+from nodegate.core.health.pool import is_level_with_pool, missed_block, pool_findings
 from nodegate.core.health.quorum import Quorum, quorum_of
-from nodegate.core.health.rules import CHAIN, SYNCING, Finding, assess, down, format_reasons
+from nodegate.core.health.rules import (
+    CHAIN,
+    EXPECTED,
+    FRESH_HEAD_AGE,
+    HEAD_AGE,
+    SYNCING,
+    Finding,
+    assess,
+    down,
+    format_reasons,
+)
 from nodegate.core.health.samples import sample_of
 from nodegate.core.health.slots import Network, network_of, without_network_faults
 
@@ -165,7 +175,7 @@ def _after_failure(
 ) -> NodeHealth:
     """Return a node's health after a failed probe, keeping the height and other values of its last successful one."""
     findings = [down(str(failure.kind), plain(failure.text) or str(failure.kind))]
-    # A node stays marked as on the wrong chain while its probes fail. Otherwise panic mode, which uses down nodes,
+    # A node stays marked as on the wrong chain while its probes fail. Otherwise safety checks, which keep such nodes,
     # would send it requests as soon as it is back.
     chain = reported_chain(observation, old)
     if (wrong_chain := context.quorum.chain.mismatch(chain, context.quorum.criteria.chain_names)) is not None:
@@ -182,6 +192,7 @@ def _after_failure(
         streak=count.streak,
         failures=count.failures,
         rules=tuple(finding.rule for finding in findings),
+        is_unfit=wrong_chain is not None or (old is not None and old.is_unfit),
     )
 
 
@@ -215,13 +226,21 @@ def _after_reading(
     if may_override_flag and sample is not None and is_level_with_pool(sample, quorum):
         findings = [finding for finding in findings if finding.rule != SYNCING]
     chain = reported_chain(observation, old)
+    from_pool: Sequence[Finding] = ()
     if (wrong_chain := quorum.chain.mismatch(chain, quorum.criteria.chain_names)) is not None:
         findings = [wrong_chain, *(finding for finding in findings if finding.rule != CHAIN)]
-    elif from_pool := pool_findings(sample, quorum):
+    elif from_pool := pool_findings(sample, quorum, old):
         findings = sorted((*from_pool, *findings), key=lambda finding: finding.severity is not Status.DOWN)
     if is_following := keeps_pace(old, reading, at):
         findings = with_clock_hint(findings, context.common_age)
     target = _indicated_status(findings)
+    catches_up = any(each.rule == HEAD_AGE for each in findings) and _is_moving(old, reading, at)
+    # An old block is no fault if the chain has halted, or if several nodes show that this host's clock is wrong. It
+    # takes two probes to know.
+    has_wrong_clock = is_following and context.common_age is not None and len(quorum.votes) > 1
+    may_be_current = old is not None and old.height is not None and (has_wrong_clock or not catches_up)
+    # Without heights, an unexpected response is all that a failed probe can look like.
+    excused = HEAD_AGE if may_be_current else EXPECTED if reading.height is None else None
     # A node's recorded address changes only when a probe at the new address finds the node fit to serve.
     address = old.address if old else None
     if observation.address and target is not Status.DOWN:
@@ -247,7 +266,22 @@ def _after_reading(
         chain=chain,
         head_time=reading.head_time,
         keeps_pace=is_following,
+        catches_up=catches_up,
+        missed=missed_block(sample, from_pool, quorum, old),
+        is_unfit=target is Status.DOWN and not _has_only(excused, findings),
     )
+
+
+def _is_moving(old: NodeHealth | None, reading: Reading, at: Instant) -> bool:
+    """Whether a node whose latest block is too old has added such a block lately."""
+    if old is None or old.height_at is None:
+        return False
+    return reading.height != old.height or (old.catches_up and at - old.height_at <= FRESH_HEAD_AGE)
+
+
+def _has_only(rule: str | None, findings: Sequence[Finding]) -> bool:
+    """Whether a node is down only for this rule, and is not behind its pool."""
+    return all(each.rule == rule for each in findings if each.severity is Status.DOWN or each.lag)
 
 
 def _indicated_status(findings: Sequence[Finding]) -> Status:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from nodegate.common.model import Instant, NodeHealth, Reading
 from nodegate.core.health.formats import format_age
-from nodegate.core.health.rules import FRESH_HEAD_AGE, MAX_CLOCK_SKEW, Finding
+from nodegate.core.health.rules import FRESH_HEAD_AGE, HEAD_AGE, MAX_CLOCK_SKEW, Finding
 from nodegate.core.health.samples import Sample
 
 MAX_PACE = 1.5
@@ -47,4 +47,4 @@ def with_clock_hint(findings: Sequence[Finding], age: float | None) -> Sequence[
         return findings
     direction = "late" if age > 0 else "early"
     text = f"all nodes advance, but their blocks seem {format_age(abs(age))} {direction}: check this host's clock"
-    return [replace(finding, text=text) if finding.rule == "head age" else finding for finding in findings]
+    return [replace(finding, text=text) if finding.rule == HEAD_AGE else finding for finding in findings]

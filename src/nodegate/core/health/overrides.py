@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from nodegate.common.model import Instant, Mismatch, NodeHealth, Status
+from nodegate.common.model import WRONG_DATA_RULES, Instant, Mismatch, NodeHealth, Status
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.rules import Finding, degraded, down
 
@@ -72,6 +72,8 @@ def _with_findings(
         since=min(since, default=now),
         reasons=(*(finding.text for finding in findings), *health.reasons),
         rules=(*(finding.rule for finding in findings), *health.rules),
+        is_unfit=health.is_unfit
+        or any(each.severity is Status.DOWN and each.rule in WRONG_DATA_RULES for each in findings),
         # The count of failed probes is reset so that a down node leaves service at once. With a count between 0 and
         # `fall`, the daemon would take it for a new node that has failed its first probe, and keep it in HAProxy.
         failures=0 if status is Status.DOWN else health.failures,

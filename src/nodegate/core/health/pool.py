@@ -1,16 +1,18 @@
 """Pool rules: health checks that compare a node's height with the height that a majority of its pool has reached.
 
 A vote of at least three nodes can mark a node DOWN. A smaller one can only mark it DEGRADED, unless the age of the
-node's latest block proves that it is behind.
+node's latest block proves that it is behind. The proof stands when the other nodes die or are drained.
 """
 
 from __future__ import annotations
 
-from nodegate.common.model import Status
+from collections.abc import Sequence
+
+from nodegate.common.model import Instant, NodeHealth, Status
 from nodegate.core.health.formats import format_heights, format_number, format_seconds
-from nodegate.core.health.quorum import FULL_QUORUM, STALL_HEIGHTS, STALL_STEPS, Quorum
+from nodegate.core.health.quorum import DEFAULT_LEADER_STALL, FULL_QUORUM, STALL_HEIGHTS, STALL_STEPS, Quorum
 from nodegate.core.health.rules import Finding, degraded, down, lagging
-from nodegate.core.health.samples import Sample, is_outdated
+from nodegate.core.health.samples import BLOCK_TIMESTAMP_TOLERANCE, Sample, is_outdated
 
 MAX_LEAD_HEIGHTS = 10
 """Extra blocks by which a node may be ahead of the tip known to its pool's majority, because the best-connected node
@@ -28,30 +30,70 @@ proof, so it must be unlikely to be chance: with exponentially distributed block
 """
 
 
-def pool_findings(sample: Sample | None, quorum: Quorum) -> tuple[Finding, ...]:
-    """Compare a node's height with its pool's, and return findings if the node is behind, ahead or stalled."""
+def pool_findings(sample: Sample | None, quorum: Quorum, old: NodeHealth | None) -> tuple[Finding, ...]:
+    """Compare a node's height with its pool's, and return findings if the node is behind, ahead or stalled. `old` is
+    its previous health."""
     if sample is None or quorum.view.height is None:
         return ()
     has_vote = sample.node_id in quorum.votes
-    pool_height = max(sample.height, quorum.view.height)
-    ahead = (vote for vote in quorum.votes.values() if vote.height >= pool_height)
     # Marking a node down for its height normally takes a vote of three nodes. For a third party that has no vote
     # itself, a single voter is enough.
     is_overruled = bool(quorum.votes) and not has_vote and sample.node_id in quorum.view.trust.owners
+    is_out = old is not None and old.is_unfit and old.status is Status.DOWN
     certain = (
-        is_overruled or _is_full_quorum(len(quorum.votes), has_vote) or is_outdated(sample.head_time, ahead)
+        is_overruled
+        or is_out
+        or _is_full_quorum(len(quorum.votes), has_vote)
+        or is_outdated(sample.head_time, _at_pool_height(sample, quorum), _lag_seconds(quorum))
     )
     findings: tuple[Finding | None, ...]
     if has_vote and len(quorum.votes) == FULL_QUORUM - 1 and quorum.leader is None:
-        findings = (_disagreement(sample, quorum),)
+        findings = (_disagreement(sample, quorum), _behind(sample, quorum, certain=True) if is_out else None)
     else:
         informed = is_overruled or _is_full_quorum(quorum.informed, has_vote)
         findings = (
             _behind(sample, quorum, certain=certain),
             _ahead(sample, quorum, certain=informed),
         )
-    findings = (*findings, _stalled(sample, quorum, certain=certain))
+    findings = (*findings, _stalled(sample, quorum, certain=certain), _still_behind(sample, quorum, old))
     return tuple(finding for finding in findings if finding is not None)
+
+
+def missed_block(
+    sample: Sample | None, findings: Sequence[Finding], quorum: Quorum, old: NodeHealth | None
+) -> Instant | None:
+    """Return the node's new `NodeHealth.missed`, given its findings from `pool_findings`."""
+    missed = old.missed if old else None
+    if sample is None or sample.head_time is None:
+        return missed
+    if any(each.severity is Status.DOWN and each.rule in {"lag", "stall"} for each in findings):
+        ahead = _at_pool_height(sample, quorum)
+        missed = min((min(each.head_time, each.at) for each in ahead if each.head_time), default=missed)
+    return missed if missed is not None and sample.head_time < missed else None
+
+
+def _at_pool_height(sample: Sample, quorum: Quorum) -> list[Sample]:
+    """The voters that have reached the pool's height, and are ahead of the node."""
+    height = max(sample.height + 1, quorum.view.height or 0)
+    return [vote for vote in quorum.votes.values() if vote.height >= height]
+
+
+def _lag_seconds(quorum: Quorum) -> float:
+    """The difference between two blocks' timestamps that confirms a lag beyond the limit."""
+    allowed = (quorum.criteria.max_lag or 0) * (quorum.step or 0)
+    return min(max(allowed, quorum.criteria.min_stall), BLOCK_TIMESTAMP_TOLERANCE)
+
+
+def _still_behind(sample: Sample, quorum: Quorum, old: NodeHealth | None) -> Finding | None:
+    """Keep a lagging node down after the nodes that were ahead of it have died or were drained.
+
+    This compares timestamps, because the others' heights may have been false, or the chain may have been rewound."""
+    if old is None or old.missed is None or sample.head_time is None or sample.head_time >= old.missed:
+        return None
+    if any((vote.head_time or 0) >= old.missed for vote in quorum.votes.values()):
+        return None
+    gap = format_seconds(old.missed - sample.head_time)
+    return down("lag", f"latest block is {gap} older than one that the pool has had")
 
 
 def is_level_with_pool(sample: Sample, quorum: Quorum) -> bool:
@@ -105,8 +147,8 @@ def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
     if lead <= MAX_REWIND_HEIGHTS and at < (quorum.view.reset_at or at):
         return None
     text = f"{format_heights(lead, quorum.criteria.unit)} ahead of the pool's tip {format_number(ceiling)}"
-    limit = quorum.stall_limit(HALT_STEPS)
-    moving = limit is None or quorum.view.height_at is None or at - quorum.view.height_at <= limit
+    limit = quorum.stall_limit(HALT_STEPS) or max(DEFAULT_LEADER_STALL, quorum.criteria.min_stall)
+    moving = quorum.view.height_at is None or at - quorum.view.height_at <= limit
     if certain and moving:
         return down("ahead", text)
     return degraded("ahead", text)

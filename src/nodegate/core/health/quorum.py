@@ -26,7 +26,7 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import PoolChain, chain_of
 from nodegate.core.health.electors import Electors, electors_of
 from nodegate.core.health.lag_limit import with_lag_limit
-from nodegate.core.health.rules import MAX_CLOCK_SKEW
+from nodegate.core.health.rules import FRESH_HEAD_AGE, MAX_CLOCK_SKEW
 from nodegate.core.health.samples import BLOCK_TIMESTAMP_TOLERANCE, Sample, is_outdated, sample_of
 
 MAX_UNTIMED_STALL = Seconds(3600.0)
@@ -166,7 +166,7 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
         chain=chain,
     )
     if not chain.tied and not chain.pending:
-        votes = {one.node_id: one for one in samples if _has_vote(one, quorum)}
+        votes = _without_frozen({one.node_id: one for one in samples if _has_vote(one, quorum)}, quorum)
         quorum = replace(quorum, votes=_with_backups_advanced(votes, nodes, view, facts))
     if criteria.lag_seconds is not None and view.criteria.max_lag is not None:
         spread = min(spread, view.criteria.max_lag)
@@ -254,6 +254,34 @@ def _has_vote(sample: Sample, quorum: Quorum) -> bool:
         return True
     limit = quorum.stall_limit(STALL_STEPS)
     return limit is None or sample.at - sample.since <= limit
+
+
+def _without_frozen(votes: Mapping[str, Sample], quorum: Quorum) -> Mapping[str, Sample]:
+    """Return the votes of the nodes that have not stopped while a trusted one went on with fresh blocks.
+
+    A frozen majority would otherwise hold the pool's height, and never be behind it."""
+    fresh = [
+        vote
+        for vote in votes.values()
+        if vote.head_time is not None
+        and -MAX_CLOCK_SKEW <= vote.at - vote.head_time <= FRESH_HEAD_AGE
+        and quorum.view.trust.is_trusted(vote.node_id)
+    ]
+    best = max(fresh, key=lambda vote: vote.height, default=None)
+    if best is None:
+        return votes
+    limit = quorum.stall_limit(STALL_STEPS) or quorum.criteria.min_stall
+
+    def is_frozen(vote: Sample) -> bool:
+        if vote.head_time is None or not is_outdated(vote.head_time, [best], limit):
+            return False
+        # Just after the daemon's start, only the timestamps show for how long a node has stood still.
+        has_stopped = best.since - vote.since > limit or is_outdated(vote.head_time, [best])
+        return has_stopped and STALL_STEPS <= best.height - vote.height <= quorum.drift(
+            best.at - vote.head_time
+        )
+
+    return {name: vote for name, vote in votes.items() if not is_frozen(vote)}
 
 
 def _leader(quorum: Quorum, electors: int) -> Sample | None:

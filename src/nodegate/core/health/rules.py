@@ -32,6 +32,11 @@ CHAIN = "chain"
 """The name of the rule against nodes on the wrong chain. It marks a node down immediately, because wrong data is worse
 than no response."""
 
+EXPECTED = "expected"
+
+HEAD_AGE = "head age"
+"""The name of the rule that limits the age of a node's latest block. All nodes fail it when their chain halts."""
+
 MAX_HEIGHT = 2**63 - 1
 """The greatest valid block height. Heights fit into 64 bits on every known chain; a larger one is a broken or hostile
 response."""
@@ -167,7 +172,7 @@ class RuleInput(NamedTuple):
 def _expected(facts: RuleInput) -> Finding | None:
     if facts.reading.expected:
         return None
-    return down("expected", plain(facts.reading.note) or "unexpected response")
+    return down(EXPECTED, plain(facts.reading.note) or "unexpected response")
 
 
 def _plausible(facts: RuleInput) -> Finding | None:
@@ -291,19 +296,19 @@ def _head_age(facts: RuleInput) -> Finding | None:
     if limit is None:
         return _idle_head(facts)
     if head is None:
-        return _unreported("head age", "the time of its latest block", "max_head_age")
+        return _unreported(HEAD_AGE, "the time of its latest block", "max_head_age")
     age = facts.now - head
     if age > max(limit, SYNCING_HEAD_AGE) and facts.reading.height is not None:
         state = "syncing" if facts.is_advancing else "syncing or stalled"
         position = f"{facts.criteria.unit} {format_number(facts.reading.height)}"
         return down(
-            "head age", f"{state} at {position}, {format_age(age)} behind (limit {format_seconds(limit)})"
+            HEAD_AGE, f"{state} at {position}, {format_age(age)} behind (limit {format_seconds(limit)})"
         )
     # The comparison is negated so that an age of NaN fails the check.
     if not age <= limit:
-        return down("head age", f"latest block is {format_seconds(age)} old (limit {format_seconds(limit)})")
+        return down(HEAD_AGE, f"latest block is {format_seconds(age)} old (limit {format_seconds(limit)})")
     if age < -MAX_CLOCK_SKEW:
-        return degraded("head age", f"latest block is {format_seconds(-age)} in the future: clock skew")
+        return degraded(HEAD_AGE, f"latest block is {format_seconds(-age)} in the future: clock skew")
     return None
 
 
@@ -317,7 +322,7 @@ def _idle_head(facts: RuleInput) -> Finding | None:
     if limit is None or head is None or facts.reading.height == 0 or facts.now - head <= limit:
         return None
     return degraded(
-        "head age", f"latest block is {format_seconds(facts.now - head)} old: node or chain stalled"
+        HEAD_AGE, f"latest block is {format_seconds(facts.now - head)} old: node or chain stalled"
     )
 
 

@@ -47,10 +47,14 @@ def sample_of(observation: Observation, old: NodeHealth | None, clock_error: flo
     return Sample(observation.node_id, height, tip, reading.chain, observation.at, since, head_time, age)
 
 
-def is_outdated(head_time: Instant | None, others: Iterable[Sample]) -> bool:
-    """True if another node's latest block is newer than `head_time` by more than bursts or clock skew can explain."""
+def is_outdated(
+    head_time: Instant | None, others: Iterable[Sample], tolerance: float = BLOCK_TIMESTAMP_TOLERANCE
+) -> bool:
+    """True if another node's latest block is more than `tolerance` seconds newer than `head_time`. The default is more
+    than bursts or clock skew can explain. A timestamp in the future counts as the present, or not at all."""
     return head_time is not None and any(
         other.head_time is not None
-        and head_time + BLOCK_TIMESTAMP_TOLERANCE < other.head_time <= other.at + MAX_CLOCK_SKEW
+        and other.head_time <= other.at + MAX_CLOCK_SKEW
+        and head_time + tolerance < min(other.head_time, other.at)
         for other in others
     )

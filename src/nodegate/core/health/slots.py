@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from nodegate.common.model import Observation, Reading, Status
 from nodegate.core.health.quorum import Quorum
-from nodegate.core.health.rules import Finding
+from nodegate.core.health.rules import EXPECTED, Finding
 
 MAX_EMPTY_SLOTS = 32
 """Consecutive slots without a block (one epoch) after which beacon nodes are degraded even if they all agree. By then,
@@ -24,7 +24,7 @@ class Network(NamedTuple):
     """The progress of a beacon chain, as a pool's nodes report it."""
 
     head: int
-    """The latest head slot that a trusted node, or enough third parties, have reached."""
+    """The latest head slot that a trusted node, or enough third parties, have reached, even if they are gone."""
     finalized: int | None
     """The latest finalized epoch that the pool's nodes confirm. Nodes whose finality is far behind their head are
     ignored, so it is None while the network does not finalize."""
@@ -48,7 +48,7 @@ def network_of(quorum: Quorum, observations: Mapping[str, Observation]) -> Netwo
     }
     trust = quorum.view.trust
     head = trust.greatest_confirmed({vote.node_id: vote.height for vote in votes})
-    return Network(head or 0, trust.greatest_confirmed(epochs))
+    return Network(max(head or 0, quorum.view.peak or 0), trust.greatest_confirmed(epochs))
 
 
 def without_network_faults(
@@ -68,6 +68,6 @@ def without_network_faults(
                     f"no block for {finding.lag:,} slots, like the whole pool: network halt or isolated nodes"
                 )
                 kept.append(replace(finding, severity=Status.DEGRADED, text=text, lag=0))
-        elif finding.rule != "expected" or others_finalize:
+        elif finding.rule != EXPECTED or others_finalize:
             kept.append(finding)
     return kept

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from nodegate.common.model import (
-    WRONG_DATA_RULES,
     Change,
     ChangeKind,
     FailureKind,
@@ -41,16 +40,7 @@ STALE_INVENTORY = "stale inventory"
 UNREADABLE_RECORD = "unreadable record"
 """Name of the safety rule that keeps a server whose node's registry record cannot be read."""
 
-WRONG_CHAIN = "chain"
-"""Name of the health check that fails for a node on the wrong chain. The panic threshold never keeps such a node in
-service: data from another network is worse than no response."""
-
-_FALSE_CLAIMS = WRONG_DATA_RULES | {"ahead"}
-
 _PROBE_FAILURES = frozenset(str(kind) for kind in FailureKind)
-_LAG_BUCKET_BITS = 3
-"""When unhealthy nodes must keep serving, those with the least lag are chosen. Lags are compared on a logarithmic scale
-with steps of this many bits (a factor of 8), so that the choice between similar nodes does not flap."""
 
 
 def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
@@ -61,8 +51,8 @@ def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
     pool's last ready server on health grounds; and removing a server whose node is missing from an inventory that is
     older than `max_inventory_age` seconds or has an unreadable record.
 
-    If too many nodes are unhealthy (panic mode), the least unhealthy ones keep serving. A disabled node is enabled
-    again if it is in clearly better condition than the others. The next reconciliation proposes withheld changes again
+    A node that is known to be unfit, such as a lagging or forked one, is never kept. Of the others, those that respond
+    to probes are preferred, and are enabled again if need be. The next reconciliation proposes withheld changes again
     and makes the same choice.
     """
     running = facts.main.servers
@@ -170,7 +160,7 @@ class _Tally:
     """Counts of one pool's primary or backup servers, for the panic threshold."""
 
     total: int = 0
-    """The number of servers that would serve if all their nodes were healthy. The panic threshold is a share of it."""
+    """The number of servers whose nodes are not known to be unfit. The panic threshold is a share of it."""
     stay: int = 0
     """The number of servers that are ready after the planned changes."""
     responding: int = 0
@@ -198,7 +188,7 @@ def _kept_despite_health(
             # A node on standby or in a cooldown carries no share of the pool's requests, so it does not count towards
             # the panic threshold.
             continue
-        if health and _is_discredited(node, health):
+        if health and health.is_unfit and health.status is Status.DOWN:
             continue
         tallies = backups if server.backup else primaries
         tally = tallies[key[0]]
@@ -206,9 +196,7 @@ def _kept_despite_health(
         if after.state(key, server) is ready:
             tally.stay += 1
             tally.responding += server.is_up
-        elif _may_be_kept(health) and not _may_be_on_another_chain(
-            server, health, after.pools.get(node.pool)
-        ):
+        elif health and _may_be_kept(server, health, after.pools.get(node.pool)):
             tally.out.append(key)
     kept: dict[Key, _Objection] = {}
     for backend in backups | primaries:
@@ -216,12 +204,6 @@ def _kept_despite_health(
         if tally.out:
             kept |= _choose_kept(backend, tally, after, settings)
     return kept
-
-
-def _is_discredited(node: Node, health: NodeHealth) -> bool:
-    """Whether the node is a third party that is down for wrong data or an implausible height. Safety checks never
-    keep it in service, however many nodes its owner has."""
-    return health.status is Status.DOWN and node.is_third_party and not _FALSE_CLAIMS.isdisjoint(health.rules)
 
 
 def _responsible_group(primaries: _Tally, backups: _Tally, after: _Outcome) -> _Tally:
@@ -234,32 +216,27 @@ def _responsible_group(primaries: _Tally, backups: _Tally, after: _Outcome) -> _
     if not primaries.total or (backups.stay and not primaries.stay):
         return backups
 
-    def least(tally: _Tally) -> tuple[int, int]:
-        found = (_badness(after.running[key], after.health[key[1]])[:2] for key in tally.out)
-        # If the group has no unhealthy server that could keep serving, return a rank that is worse than any node's.
-        return min(found, default=(3, 0))
+    def responds(tally: _Tally) -> bool:
+        return any(_responds(after.health[name]) for _, name in tally.out)
 
-    if primaries.responding or backups.responding or least(primaries) <= least(backups):
-        return primaries
-    return backups
+    is_better = bool(backups.out) and (not primaries.out or (responds(backups) and not responds(primaries)))
+    return backups if is_better and not primaries.responding and not backups.responding else primaries
 
 
-def _may_be_kept(health: NodeHealth | None) -> bool:
-    """True if a node is down but better than nothing: not on the wrong chain, and not replaced by another tier."""
-    return (
-        health is not None
-        and health.status is Status.DOWN
-        and health.standing is not Standing.REPLACED
-        and WRONG_CHAIN not in health.rules
-    )
+def _may_be_kept(server: Server, health: NodeHealth, pool: PoolView | None) -> bool:
+    """True if a node is down, and no other tier has replaced it.
 
-
-def _may_be_on_another_chain(server: Server, health: NodeHealth | None, pool: PoolView | None) -> bool:
-    """True if a server is disabled and its node's chain is unknown, because the node has not responded since the daemon
-    started. It may have been disabled for being on the wrong chain, so safety checks must not enable it."""
-    if server.state is ServerState.READY or health is None or pool is None or pool.chain is None:
+    A disabled server stays so if its node has not responded since the daemon started. It may have been disabled for
+    being behind or on the wrong chain."""
+    if health.status is not Status.DOWN or health.standing is Standing.REPLACED:
         return False
-    return health.chain is None and not _PROBE_FAILURES.isdisjoint(health.rules)
+    is_unknown = health.chain is None and health.height is None and not _responds(health)
+    has_ledger = pool is not None and (pool.chain is not None or pool.height is not None)
+    return server.state is ServerState.READY or not (is_unknown and has_ledger)
+
+
+def _responds(health: NodeHealth) -> bool:
+    return _PROBE_FAILURES.isdisjoint(health.rules)
 
 
 def _choose_kept(
@@ -271,13 +248,7 @@ def _choose_kept(
     reconciliation. Otherwise the pool would be left empty if HAProxy failed to enable the chosen server.
     """
     lacking = tally.total - may_be_out(tally.total, settings.panic_threshold) - tally.stay
-    # A node that returns wrong data serves only if no other one responds.
-    sound = [key for key in tally.out if WRONG_DATA_RULES.isdisjoint(after.health[key[1]].rules)]
-    has_other = tally.responding or any(
-        _PROBE_FAILURES.isdisjoint(after.health[key[1]].rules) for key in sound
-    )
-    candidates = sound if has_other else tally.out
-    ranked = sorted(candidates, key=lambda key: _badness(after.running[key], after.health[key[1]]))
+    ranked = sorted(tally.out, key=lambda key: _badness(after.running[key], after.health[key[1]]))
     ready = [key for key in ranked if after.running[key].state is ServerState.READY]
     at_least = 0 if tally.stay else 1
     chosen = ranked[: max(lacking, at_least)]
@@ -290,25 +261,17 @@ def _choose_kept(
         objection = _Objection(
             PANIC,
             f"{out} of {tally.total} nodes ({out / tally.total:.0%}) would be out, "
-            f"the limit is {settings.panic_threshold:.0%}: the least bad keep serving",
+            f"the limit is {settings.panic_threshold:.0%}: the probes may be at fault",
         )
     else:
         objection = _Objection(LAST_READY, f"no other server of pool {pool_of(backend)} is ready")
     return dict.fromkeys(chosen, objection)
 
 
-def _badness(server: Server, health: NodeHealth) -> tuple[int, int, bool, str]:
-    """Return a sort key that puts the least unhealthy node first.
-
-    Nodes that respond to probes come first, then nodes that claim an implausibly high block, then unresponsive ones.
-    Responding nodes are ordered by their lag, in steps of a factor of 8. To prevent flapping, a server that is already
-    serving gets an advantage of one step, and wins ties.
-    """
-    serves = server.state is ServerState.READY
-    if not _PROBE_FAILURES.isdisjoint(health.rules):
-        return 2, 0, not serves, server.name
-    steps = (health.lag or 0).bit_length() // _LAG_BUCKET_BITS
-    return int("ahead" in health.rules), max(0, steps - serves), not serves, server.name
+def _badness(server: Server, health: NodeHealth) -> tuple[bool, bool, str]:
+    """Return a sort key that puts nodes that respond to probes first. To prevent flapping, a server that is already
+    serving wins ties."""
+    return not _responds(health), server.state is not ServerState.READY, server.name
 
 
 def _key(change: Change) -> Key:

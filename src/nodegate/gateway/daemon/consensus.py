@@ -167,11 +167,13 @@ class ConsensusChecker:
             self._set_nodes(pool, nodes, providers.get(name, ()))
             pool.candidates = candidates_of(pool.nodes, facts, with_clients)
             if ejected := pool.state.disputes.ejected:
-                serving = {node.id for node in nodes if node.intent is Intent.SERVE}
-                # If the operator has left an ejected node as the pool's only one, clear its record so that it can
-                # serve.
-                if len(serving) == 1 and serving <= ejected:
-                    pool.state = pool.state.without(serving)
+                remaining = {node.id for node in nodes if node.intent is not Intent.REMOVE}
+                if len(remaining) == 1 and remaining <= ejected:
+                    # The operator has overruled the other nodes by removing them.
+                    pool.state = pool.state.without(remaining)
+                elif remaining - ejected and all(each.node.id in ejected for each in pool.candidates):
+                    # Ejected nodes must not clear each other while the others are dead or drained.
+                    pool.candidates = []
             # Hold comparisons back until the pool has an agreed height. Otherwise the first node to be probed would
             # alone define which blocks are correct.
             pool.is_probed = pool.is_probed or view.height is not None

@@ -90,7 +90,7 @@ RULES: tuple[PromRule, ...] = (
              "{{ $value }} nodes of pool {{ $labels.pool }} are out", "nodegate nodes list --status down says why."),
     PromRule("NodegatePoolEmpty",
              'sum by (job, instance, pool) (nodegate_nodes{status=~"up|degraded"}) == 0', CRITICAL, "30s",
-             "pool {{ $labels.pool }} has no healthy node", "Its clients get errors, or the least bad nodes."),
+             "pool {{ $labels.pool }} has no healthy node", "Its clients may get errors."),
     PromRule("NodegatePoolStill",
              "changes(nodegate_pool_height[30m]) == 0 and nodegate_pool_height offset 30m", CRITICAL, "1m",
              "the height of pool {{ $labels.pool }} has not risen for 30 minutes",

@@ -110,12 +110,12 @@ def test_one_wrong_node_does_not_change_the_limit(fleet: Build, wrong: Callable[
     assert {"a", "c"} <= pool.serving
 
 
-def test_of_two_nodes_on_a_slow_chain_the_one_that_lags_is_degraded(fleet: Build) -> None:
+def test_of_two_nodes_on_a_slow_chain_the_one_whose_blocks_are_old_is_down(fleet: Build) -> None:
     pool = fleet(2)
     pool.criteria = EVM
     for now in range(0, 120, 2):
         pool.see(now, a=head(now, 12), b=head(now - 48, 12))
-    assert pool.statuses() == "up degraded"
+    assert pool.statuses() == "up down"
 
 
 @pytest.mark.parametrize("block_time", [0.25, 12])

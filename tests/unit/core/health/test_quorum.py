@@ -159,7 +159,7 @@ def test_in_a_pool_of_two_the_node_that_is_ahead_and_advancing_is_preferred_from
         height = second - behind
         pool.see(float(second), **{name: block(height, height) if timed else height})
         if second > 1000:
-            assert pool.statuses() == "degraded up"
+            assert pool.statuses() == ("down up" if timed else "degraded up")
             assert pool["a"].lag in {15, 20, 25}  # one of them was asked five seconds later
             assert pool["b"].lag == 0
             assert "heights behind the pool" in pool["a"].reasons[0]
@@ -236,7 +236,7 @@ def test_a_survivor_does_not_undo_what_a_majority_had_reached(fleet: Build, refu
     pool.see(2.0, a=901, b=refused, c=refused)
     pool.see(4.0, a=902)
     assert pool.height == 1000
-    assert pool["a"].status is Status.DEGRADED, "behind, but now there is no majority to take it out"
+    assert pool["a"].status is Status.DOWN
 
 
 def test_half_of_a_pool_does_not_undo_what_all_had_reached(fleet: Build, refused: Failure) -> None:

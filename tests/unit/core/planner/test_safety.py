@@ -26,7 +26,11 @@ Build = Callable[..., Any]
 
 
 def lagging(gate: Any, name: str, lag: int) -> None:
-    gate.set_health(name, Status.DOWN, f"{lag} behind", lag=lag, rules=("lag",))
+    gate.set_health(name, Status.DOWN, f"{lag} behind", lag=lag, rules=("lag",), is_unfit=True)
+
+
+def erring(gate: Any, name: str) -> None:
+    gate.set_health(name, Status.DOWN, "returns errors", rules=("outlier",))
 
 
 def test_a_minority_that_is_down_is_ejected_with_the_cause_as_the_reason(
@@ -40,33 +44,28 @@ def test_a_minority_that_is_down_is_ejected_with_the_cause_as_the_reason(
     assert plan.withheld == ()
 
 
-def test_beyond_the_threshold_the_least_bad_keep_serving_and_the_reason_has_the_numbers(
+def test_beyond_the_threshold_nodes_that_respond_keep_serving_and_the_reason_has_the_numbers(
     gateway: Build,
 ) -> None:
     gate = gateway(5)
     gate.set_health("n1", Status.DOWN)
-    lagging(gate, "n2", 3)
+    erring(gate, "n2")
     gate.set_health("n3", Status.DOWN)
     plan = gate.step()
     assert gate.states() == {"n1": "maint", "n2": "ready", "n3": "maint", "n4": "ready", "n5": "ready"}
     (held,) = plan.withheld
     assert held.rule == "panic threshold"
-    assert held.why == "3 of 5 nodes (60%) would be out, the limit is 50%: the least bad keep serving"
-    assert held.change.why == "down: 3 behind (ready → maint)"
+    assert held.why == "3 of 5 nodes (60%) would be out, the limit is 50%: the probes may be at fault"
+    assert held.change.why == "down: returns errors (ready → maint)"
 
 
 def test_the_choice_is_stable_from_pass_to_pass(gateway: Build) -> None:
     gate = gateway(6)
     for name in gate.nodes:
-        lagging(gate, name, 5)
+        erring(gate, name)
     gate.settle()
-    chosen = gate.ready
-    assert len(chosen) == 3
-    for lag in (6, 4, 9, 12, 3, 30, 20):
-        for number, name in enumerate(gate.nodes):
-            lagging(gate, name, lag + number % 3)
-        assert gate.step().changes == ()
-        assert gate.ready == chosen
+    assert len(gate.ready) == 3
+    assert gate.step().changes == ()
 
 
 def test_withheld_changes_and_no_others_recur_in_every_plan(gateway: Build) -> None:
@@ -95,7 +94,7 @@ def test_the_last_ready_server_stays_when_the_threshold_would_let_it_go(gateway:
 def test_a_server_that_haproxy_marked_down_does_not_allow_ejecting_the_last_one(gateway: Build) -> None:
     gate = gateway(2, safety={"panic_threshold": 1.0})
     gate.set_running("n1", marked_down=True)
-    lagging(gate, "n2", 4)
+    erring(gate, "n2")
     gate.step()
     assert gate.state("n2") == "ready"
 
@@ -123,8 +122,8 @@ def test_in_panic_a_clearly_better_node_is_brought_back_and_only_then_the_worse_
     gateway: Build, words: Build
 ) -> None:
     gate = gateway(4)
-    lagging(gate, "n1", 2)
-    lagging(gate, "n2", 2)
+    erring(gate, "n1")
+    erring(gate, "n2")
     gate.settle()
     assert gate.ready == {"n3", "n4"}
     gate.set_health("n3", Status.DOWN)
@@ -137,25 +136,21 @@ def test_in_panic_a_clearly_better_node_is_brought_back_and_only_then_the_worse_
     assert gate.ready == {"n1", "n2"}
 
 
-def test_a_node_that_is_ahead_is_preferred_to_a_silent_one_and_a_lagging_node_to_both(gateway: Build) -> None:
-    gate = gateway(3, safety={"panic_threshold": 0.67})
-    gate.set_health("n1", Status.DOWN)
-    gate.set_health("n2", Status.DOWN, "ahead", lag=0, rules=("ahead",))
-    gate.set_health("n3", Status.DOWN, "lag", lag=40, rules=("lag",))
-    gate.settle()
-    assert gate.ready == {"n3"}
-    gate.set_health("n3", Status.DOWN, "timeout", rules=(str(FailureKind.TIMEOUT),))
-    gate.settle()
-    assert gate.ready == {"n2"}
-
-
-def test_a_node_on_the_wrong_chain_is_ejected_even_if_it_is_the_last(gateway: Build) -> None:
+def test_an_unfit_node_is_ejected_even_if_it_is_the_last(gateway: Build) -> None:
     gate = gateway(2)
     for name in gate.nodes:
-        gate.set_health(name, Status.DOWN, "on the wrong chain", rules=("chain", "lag"))
+        lagging(gate, name, 90_000)
     plan = gate.step()
-    assert gate.ready == set()
-    assert plan.withheld == ()
+    assert (gate.ready, plan.withheld) == (set(), ())
+
+
+def test_an_unfit_node_does_not_replace_one_whose_probes_fail(gateway: Build) -> None:
+    gate = gateway(2)
+    lagging(gate, "n1", 90_000)
+    gate.settle()
+    gate.set_health("n2", Status.DOWN)
+    gate.settle()
+    assert gate.ready == {"n2"}
 
 
 @pytest.mark.parametrize(("chain", "back"), [("x", {"n1"}), (None, set())])
@@ -291,7 +286,7 @@ def test_a_reload_is_planned_together_with_what_safety_leaves(gateway: Build, wo
 # --- properties ---
 
 STATUSES = st.sampled_from(list(Status))
-RULES = st.sampled_from([("refused",), ("lag",), ("ahead",), ("chain",), ("timeout",)])
+RULES = st.sampled_from([("refused",), ("outlier",), ("lag",), ("timeout",)])
 
 
 @st.composite
@@ -312,7 +307,6 @@ def situations(draw: st.DrawFn) -> dict[str, Any]:
                 ),
                 "status": draw(STATUSES),
                 "rules": draw(RULES),
-                "lag": draw(st.one_of(st.none(), st.integers(0, 5000))),
                 "weight": draw(st.sampled_from([0, 1, 100, 100])),
                 "pool": draw(st.sampled_from(["main", "main", "evm"])),
             }
@@ -326,7 +320,8 @@ def built(gateway: Build, server: Build, situation: dict[str, Any]) -> Any:
     servers: dict[tuple[str, str], Server] = {}
     for name, facts in situation["nodes"].items():
         gate.node(name, None, intent=facts["intent"], pool=facts["pool"], weight=facts["weight"])
-        down = {"rules": facts["rules"], "lag": facts["lag"]} if facts["status"] is Status.DOWN else {}
+        is_down = facts["status"] is Status.DOWN
+        down = {"rules": facts["rules"], "is_unfit": "lag" in facts["rules"]} if is_down else {}
         gate.set_health(name, facts["status"], **down)
         if facts["runs"] is not None:
             servers[f"pool_{facts['pool']}", name] = server(
@@ -347,8 +342,9 @@ def built(gateway: Build, server: Build, situation: dict[str, Any]) -> Any:
 
 def trusted_ready(gate: Any, running: Any, pool: str) -> set[str]:
     """Ready servers of nodes that should serve and that safety may keep."""
-    chains = {name for name, v in gate.verdicts.items() if v.status is Status.DOWN and "chain" in v.rules}
-    serving = {n.id for n in gate.nodes.values() if n.intent is Intent.SERVE} - chains
+    serving = {
+        n.id for n in gate.nodes.values() if n.intent is Intent.SERVE and not gate.verdicts[n.id].is_unfit
+    }
     return {
         name
         for (backend, name), server in running.servers.items()
@@ -382,6 +378,7 @@ def test_at_every_prefix_of_the_plan_service_is_at_least_what_safety_promises(
             and key[1] in gate.nodes
             and runs.weight
             and gate.nodes[key[1]].intent is Intent.SERVE
+            and not gate.verdicts[key[1]].is_unfit
         ]
         may_go = int(situation["threshold"] * len(joined) + 1e-9)
         floor = min(len(trusted_ready(gate, gate.running, pool)), len(joined) - may_go)
@@ -448,9 +445,9 @@ def test_every_interrupted_plan_converges_to_a_stable_state(
                 and n.pool == pool
                 and gate.verdicts[n.id].status in {Status.UP, Status.DEGRADED}
             }
-            assert healthy <= {
-                name for (b, name), s in gate.running.servers.items() if s.state is ServerState.READY
-            }
+            ready = {name for (_, name), s in gate.running.servers.items() if s.state is ServerState.READY}
+            assert healthy <= ready
+            assert not any(gate.verdicts[name].is_unfit for name in ready & gate.nodes.keys())
 
 
 @given(situation=situations(), order=st.randoms(use_true_random=False))

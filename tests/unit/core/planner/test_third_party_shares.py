@@ -88,11 +88,10 @@ def test_one_owners_feature_counts_only_if_the_operator_declares_it():
     assert lane(serving(nodes, readings), "debug", "debug") == "2"
 
 
-@pytest.mark.parametrize("rule", ["ahead", "fork"])
-def test_the_panic_threshold_keeps_no_liar(rule):
+def test_the_panic_threshold_keeps_no_liar():
     facts = serving(nodes_of("LLLL-"))
     down = {
-        f"n{n}": NodeHealth(node_id=f"n{n}", status=Status.DOWN, since=0, rules=(rule,)) for n in range(4)
+        f"n{n}": NodeHealth(node_id=f"n{n}", status=Status.DOWN, since=0, is_unfit=True) for n in range(4)
     }
     assert [each.name for each in planned(facts.with_health(down)).main.servers.values() if each.is_up] == [
         "n4"

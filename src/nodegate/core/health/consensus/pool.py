@@ -56,9 +56,9 @@ def candidates_of(
 ) -> list[Candidate]:
     """Return the healthy nodes whose data can be compared, each with its latest probe result.
 
-    Drained nodes are left out, so an operator can overrule a wrong majority by draining it. Trusted nodes are left out
-    while they have stalled and the pool follows its third parties. Nodes that were ejected for wrong data are included,
-    so that they can recover: the health in `facts` comes from probes alone.
+    Drained nodes are left out. So are trusted nodes that have stalled while the pool follows its third parties. Nodes
+    that were ejected for wrong data are included, so that they can recover: the health in `facts` comes from probes
+    alone.
     """
     found = []
     for node in nodes:
