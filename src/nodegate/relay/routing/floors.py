@@ -30,7 +30,8 @@ seen. A second round is needed if the first reveals a reorg, or a newer block th
 
 RELEASE_STEPS = 3
 """Number of steps in which the guard relaxes monotonic reads if no node has the newest block that the client has seen:
-it ignores that block's hash, then accepts the highest available block, then any. See `Floor.release` in floors.zig."""
+it ignores that block's hash. Only if the height is in doubt too, it then accepts the highest available block, and then
+any. See `Floor.release` in floors.zig."""
 
 _PATIENT_LOOKS = 2
 """The number of initial polls that ask nodes only for the newest block that the client has seen, while a request waits

@@ -66,15 +66,27 @@ pub const Floor = struct {
     /// - Accept any node that has reached the block's height, whatever its hash, since the block may be an orphan.
     /// - Accept any node that is level with the highest reachable, trusted node.
     /// - Accept any node.
+    ///
+    /// A firm height is never given up.
     pub fn release(self: *Floor, pool: *Pool, now: i64) void {
         const available = pool.greatestReachableHeight(now);
-        if (self.block.hash != 0) {
+        if (self.isFirm(pool, available, now)) {
+            if (available >= self.block.height) self.block.hash = 0;
+        } else if (self.block.hash != 0) {
             self.* = .{ .block = .{ .height = self.block.height }, .at = self.at };
         } else if (available < self.block.height) {
             self.* = .{ .block = .{ .height = available }, .at = self.at };
         } else {
             self.* = .{};
         }
+    }
+
+    /// True if the client has certainly been shown this height, and nothing has discredited it since. A height with
+    /// neither a node nor a hash is only an estimate, or is left from an ejected fork.
+    fn isFirm(self: Floor, pool: *Pool, available: u64, now: i64) bool {
+        const is_shown = self.node != 0 or (self.block.hash != 0 and self.block.hash != either_branch);
+        const is_believable = self.block.height <= @max(available, pool.height orelse 0) +| pool.maxLead();
+        return is_shown and is_believable and self.at > pool.rewound_at and self.isConfirmed(pool, now);
     }
 
     /// True if the newest block that the client has seen is known to exist. False if only a third party has claimed its

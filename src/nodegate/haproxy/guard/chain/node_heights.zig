@@ -28,6 +28,10 @@ const min_lead_blocks = 16;
 /// Milliseconds that are added to the age of the pool's height when estimating how far the chain may have grown.
 const lead_grace_ms = 30_000;
 const default_block_ms = 100;
+/// A correct node is at most this many blocks ahead of its pool, plus those of `max_lead_ms`. These are the default
+/// limits of the daemon's health rule `ahead`.
+const max_lead_blocks = 10;
+const max_lead_ms = 10_000;
 /// The depth in blocks beyond which no reorg is expected: two epochs of a beacon chain.
 pub const reorg_blocks = 64;
 /// Milliseconds after the last sign of a reorg for which the nodes are assumed to be on different branches.
@@ -635,10 +639,18 @@ pub const Pool = struct {
     /// the daemon is down.
     pub fn isPlausible(self: *const Pool, height: u64, now: i64) bool {
         const elapsed: u64 = @intCast(@max(0, now -| self.height_at));
-        const block_ms = if (self.block_ms > 0) self.block_ms else default_block_ms;
-        const due = (elapsed +| lead_grace_ms) / block_ms;
+        const due = self.blocksIn(elapsed +| lead_grace_ms);
         const quorum_height = self.height orelse return true;
         return height <= quorum_height +| min_lead_blocks +| 2 *| due;
+    }
+
+    /// The most blocks by which a correct node is ahead of the others.
+    pub fn maxLead(self: *const Pool) u64 {
+        return max_lead_blocks + self.blocksIn(max_lead_ms);
+    }
+
+    fn blocksIn(self: *const Pool, ms: u64) u64 {
+        return ms / if (self.block_ms > 0) self.block_ms else default_block_ms;
     }
 
     pub fn find(self: *Pool, server: []const u8) ?*Node {

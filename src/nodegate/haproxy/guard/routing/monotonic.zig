@@ -30,8 +30,8 @@ const Lua = api.Lua;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
 
-/// Milliseconds after a client has seen a block during which older results are refused. If no node has that block, the
-/// client gets errors for this long, and older results afterwards.
+/// Milliseconds after a client has seen a block during which a node must have that very block. Afterwards its height
+/// suffices, and an estimated or discredited height is given up (`Floor.release`).
 const hold_ms = 5000;
 /// Milliseconds for which older results are refused after a client has seen a block that may not exist, such as one
 /// that only a third party has claimed. This is shorter than a request may wait for a node to catch up, so the client
