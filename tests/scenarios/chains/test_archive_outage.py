@@ -188,15 +188,17 @@ async def test_a_checkpoint_that_a_node_with_more_history_has_shown_counts_as_se
                     assert latest["result"] == head, make(digest)
 
 
-async def test_a_pool_of_only_restored_nodes_reports_its_wrong_balances() -> None:
+async def test_a_pool_of_only_restored_nodes_refuses_its_wrong_balances() -> None:
     async with still_lab() as lab:
         (node,) = await lab.start(1, "rebased")
         await lab.fault(node.id, "restored-bare", milestones=KEPT)
         async with Gateway([node]) as gateway:
-            await gateway.until_fault("incomplete balances")
+            await gateway.until_fault("refuses calls for balances")
             async with clients_of(gateway, [node]) as (client,):
-                call = rpc("iotax_getBalance", WALLET.address)
-                assert await client.send(call) == directly(node, call)
+                for method in ("iotax_getBalance", "iotax_getAllCoins", "iotax_getOwnedObjects", "iotax_getStakes"):
+                    refusal = (await client.send(rpc(method, WALLET.address)))["error"]
+                    assert "complete index of coins and objects" in refusal["message"], method
+                assert "result" in await client.send(rpc("iota_getLatestCheckpointSequenceNumber"))
 
 
 async def test_a_call_for_trusted_nodes_only_fails_if_only_a_volunteer_has_its_data() -> None:

@@ -72,6 +72,8 @@ class Holdings:
     state: int = LAST_RANK
     old_state: int = LAST_RANK
     blobs: int = LAST_RANK
+    omits_state: bool = False
+    """True if the node's indexes of current state are known to be incomplete, so that their results never count."""
     claim: Claim = Claim.TRUSTED
     features: frozenset[str] = frozenset()
     """The node's optional capabilities, except for those that say how much old data it keeps."""
@@ -104,8 +106,10 @@ def availability(need: Need, asked: Collection[str], pool: Mapping[str, Holdings
     """Whether the `asked` nodes together have the data that a call needs. Only then can their empty, short or "not
     found" result be returned without trying other nodes.
 
-    Data counts as lacking only if another node in `pool` has it. `pool` maps node ids to the data that they keep, and
-    includes trusted nodes that are down. It is empty while all nodes keep the same data."""
+    Old data counts as lacking only if another node in `pool` has it. `pool` maps node ids to the data that they keep,
+    and includes trusted nodes that are down. It is empty while all nodes keep the same data, and none omits state."""
+    if Data.STATE in need.data and asked and all(node in pool and pool[node].omits_state for node in asked):
+        return Availability.LACKS
     if not nodes_with_more(need, asked, pool):
         return Availability.HAS
     if any(node in pool for node in asked):

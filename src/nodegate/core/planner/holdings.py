@@ -152,8 +152,8 @@ def is_declared_archive(node: Node) -> bool:
 def holdings_of_pools(facts: ReconcileFacts, by_pool: PoolReadings, routing: Routing) -> PoolHoldings:
     """Rank each pool's nodes by how much history they keep.
 
-    A pool whose nodes all keep the same history is left out, unless it has blobs. Any node can lack a recent block's
-    blobs, so the relay must know which nodes are down.
+    A pool whose nodes all keep the same history is left out, unless they omit state or have blobs. Any node can lack a
+    recent block's blobs, so the relay must know which nodes are down.
     """
     pools = {}
     for pool, readings in by_pool.items():
@@ -166,7 +166,7 @@ def holdings_of_pools(facts: ReconcileFacts, by_pool: PoolReadings, routing: Rou
             down={name for name in readings if not is_up(routing, pool, name)},
         )
         distinct = {(own.ranks, own.state, own.old_state, own.features) for own in holdings.values()}
-        if len(distinct) > 1 or any(reading.blobs for reading in readings.values()):
+        if len(distinct) > 1 or any(reading.blobs or omits_state(reading) for reading in readings.values()):
             pools[pool] = holdings
     return pools
 
@@ -213,6 +213,7 @@ def compare(
             state=state[node],
             old_state=old_state.get(node, LAST_RANK),
             blobs=blobs.get(node, LAST_RANK),
+            omits_state=omits_state(reading),
             claim=claim_of(node),
             features=frozenset(reading.features or ()) - {HISTORY_FEATURE},
         )
@@ -325,6 +326,11 @@ def first_indexed(reading: Reading) -> int:
         return reading.first_indexed
     lacks_indexes = reading.has_state_index is False and INDEXES_FEATURE not in (reading.features or ())
     return _NEVER if lacks_indexes else first_block(reading)
+
+
+def omits_state(reading: Reading) -> bool:
+    """Whether a node returns incomplete results from its indexes of current state. One without them returns errors."""
+    return reading.has_state_index is False and INDEXES_FEATURE in (reading.features or ())
 
 
 def _first_state_entry(reading: Reading) -> int:

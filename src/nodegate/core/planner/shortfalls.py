@@ -8,7 +8,6 @@ from dataclasses import replace
 from nodegate.common.model import Heights, Reading, Routing
 from nodegate.common.model.holdings import Claim, Data, Holdings, Need, Shortfall, nodes_with_more
 from nodegate.common.model.lanes import HISTORY_FEATURES, LaneConfig, Lanes, backend_name
-from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.features import absent_archives, first_kept
 from nodegate.core.planner.holdings import (
@@ -20,6 +19,7 @@ from nodegate.core.planner.holdings import (
     has_history_lane,
     is_meant_to_serve,
     is_up,
+    omits_state,
 )
 
 STATISTICS = frozenset({"iotax_getValidatorsApy"})
@@ -97,12 +97,11 @@ def _by_holdings(
             default=0,
         ),
     }
-    incomplete = [each for each in best[Data.STATE] if each.has_state_index is False]
-    is_incomplete = any(INDEXES_FEATURE in (each.features or ()) for each in incomplete)
+    is_incomplete = any(map(omits_state, best[Data.STATE]))
     readers = {name for lane in lanes.values() for name in lane.state_indexed}
     reads_accounts = not readers <= STATISTICS
     lacks = list(_describe_missing(starts, head))
-    # A pool whose policy denies all reads of accounts does its job, so incomplete statistics are only noted.
+    # A pool whose policy denies all reads of accounts does its job, so refused statistics are only noted.
     if is_incomplete and not reads_accounts:
         lacks += [f"complete results of {name}" for name in sorted(readers)]
     return Shortfall(

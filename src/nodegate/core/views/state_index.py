@@ -11,7 +11,7 @@ from nodegate.core.health.formats import parse_version
 _INCOMPLETE: Final = (
     "Such a node omits the coins, objects, stakes and dynamic fields that have not changed since its snapshot, "
     "so wallets would see a balance that is too low, or 0. The gateway sends these calls to nodes with a complete "
-    "index; if the pool has none, clients get the wrong results."
+    "index; if the pool has none, it refuses them."
 )
 _REMEDY: Final = (
     "Upgrade to iota-node 1.36 or newer, which builds the index from the node's objects. To have such a node build it "

@@ -285,7 +285,7 @@ def _shortfalls(snapshot: Snapshot) -> Iterator[State]:
             )
             yield State("pool-history", f"pool/{pool}", text, len(own.down), summary=summary)
         if own.lacks_state:
-            summary = f"pool {pool} returns incomplete balances, coins, objects and stakes"
+            summary = f"pool {pool} refuses calls for balances, coins, objects and stakes"
             text = f"{summary}: no node that may serve all clients has complete indexes of current state"
             yield State("pool-indexes", f"pool/{pool}", text, 1.0, summary=summary)
 

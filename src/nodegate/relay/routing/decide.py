@@ -44,6 +44,7 @@ async def decide(ctx: RoutingContext) -> Instruction:
     _note_refused_connection(ctx)
     policy = _POLICIES[ctx.referral.cause]
     try:
+        history.require_state_index(ctx)
         instruction = (
             await preference.select_first(ctx) or await policy(ctx) or await preference.fall_back(ctx)
         )

@@ -35,6 +35,7 @@ from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
 
 NOT_CAUGHT_UP = "the nodes with the oldest data have not caught up with block {}, try again soon"
+NO_STATE_INDEX = "no node here has a complete index of coins and objects, so the result would be wrong"
 TOO_LARGE = "the response from a node with longer history is too large, request less data at once"
 
 MAX_NAMED = 16
@@ -45,6 +46,12 @@ _LATE_LOOK = 5
 paginated call there. If the page is already full, newer blocks cannot change it, and the wait ends."""
 
 _LACKING = (RetryReason.BEHIND, RetryReason.PRUNED)
+
+
+def require_state_index(ctx: RoutingContext) -> None:
+    """Raise Unavailable if the call needs an index of current state that is incomplete on every node."""
+    if ctx.rules.state_index and ctx.holdings and all(own.omits_state for own in ctx.holdings.values()):
+        raise Unavailable(NO_STATE_INDEX)
 
 
 # The following functions review a response that HAProxy suspects of lacking pruned data.
