@@ -18,6 +18,7 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Heights, Retention
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.enforcement.program import url_arguments
+from nodegate.haproxy.contract.decision import REQUIRED_BLOCK
 from nodegate.haproxy.contract.url_calls import to_json_rpc
 from nodegate.nodes.kinds.policies import load_policy
 
@@ -108,7 +109,7 @@ def test_a_search_needs_its_last_block_if_that_is_recent(query: str, needed: int
     body = call("tx_search", {"query": query}).replace(b"<", less_than.encode())
     decision = Native(POLICY).guard.validate_body(body, heights=Heights(head=1000))
     assert decision.allowed is not None
-    assert decision.allowed.newest_block == needed
+    assert decision.allowed.newest_block == (needed and REQUIRED_BLOCK + needed)
 
 
 @pytest.mark.parametrize(

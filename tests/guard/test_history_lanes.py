@@ -45,6 +45,13 @@ def test_every_fixed_block_avoids_a_node_that_ignores_the_block_parameter(
     assert lane(guard, heights, "eth_getBalance", ACCOUNT, "latest") != "archive"
 
 
+@pytest.mark.parametrize("block", [hex(999), "earliest", "safe", "finalized", {"blockHash": "0x" + "2" * 64}])
+def test_older_state_is_refused_if_all_nodes_ignore_the_block_parameter(guard: Guard, block: object) -> None:
+    heights = Heights(head=1000, final=936, state=Retention(first=1000))
+    assert lane(guard, heights, "eth_getBalance", ACCOUNT, block) is None
+    assert all(lane(guard, heights, "eth_getBalance", ACCOUNT, each) for each in ("latest", hex(1000)))
+
+
 @pytest.mark.parametrize("start", ["0x0", "earliest"])
 def test_a_log_range_from_genesis_avoids_nodes_without_old_logs_or_is_refused(
     guard: Guard, start: str

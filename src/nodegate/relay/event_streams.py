@@ -1,8 +1,9 @@
-"""Proxies server-sent events. When a node's stream ends, the client's stream continues with another node's events.
+"""Proxies server-sent events, and moves a client's stream to another node if that loses no event.
 
 Each client gets its own stream from the node that HAProxy would choose for that client's other requests. So a third
 party's events reach only that node's clients. If the node is drained, the stream moves to another node
-(`nodegate.relay.subscriptions.handover`). That loses no event, unless the two nodes never send the same one."""
+(`nodegate.relay.subscriptions.handover`). If events may be lost, as when the node fails, the stream ends, so that its
+client knows to catch up. Only a stream of heads continues, because each one supersedes the last."""
 
 from __future__ import annotations
 
@@ -13,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from itertools import pairwise
+from urllib.parse import parse_qs
 
 from nodegate.common.addresses import table_key_of
 from nodegate.common.model.call_stats import RetryReason
@@ -91,7 +93,7 @@ def complete_length(text: bytes | bytearray, start: int = 0) -> int:
 
 
 class EventStream:
-    """One client's stream of server-sent events, which fails over to another node when the current node's stream ends.
+    """One client's stream of server-sent events, which can outlast its node.
 
     Create it in the task that serves it, because `drop` disconnects the client by cancelling that task.
     `current_policy` returns the name of a pool's policy. The public attributes describe the client's request, which the
@@ -136,10 +138,10 @@ class EventStream:
                 if _is_event_stream(reply):
                     reopen = partial(self._reopen, decision.without_cost())
                     members = partial(members_of, self.pool)
-                    events = _Events(
-                        self._request.write, reopen, members, partial(budget.reserve, self.client_id)
-                    )
-                    await self._follow(reply, events, reopen)
+                    reserve = partial(budget.reserve, self.client_id)
+                    may_lose = _has_only_heads(self.target)
+                    events = _Events(self._request.write, reopen, members, reserve, may_lose=may_lose)
+                    await (self._follow(reply, events, reopen) if may_lose else events.copy(reply))
                     return
                 while chunk := await reply.content.read(CHUNK_BYTES):
                     await self._request.write(chunk)
@@ -216,7 +218,7 @@ class _Link(Link):
 
 class _Events(Handover[_Link, bytes, bytes]):
     """Forwards the nodes' events to one client. Only complete events are sent, because a partial one would corrupt the
-    first event from the next node."""
+    first event from the next node. With `may_lose`, it switches nodes even if that can lose events."""
 
     def __init__(
         self,
@@ -224,12 +226,16 @@ class _Events(Handover[_Link, bytes, bytes]):
         reopen: _Reopen,
         members: Callable[[], Members],
         new_reservation: Callable[[], Reservation],
+        *,
+        may_lose: bool,
     ) -> None:
         super().__init__(new_reservation(), Spares(), Splice(is_ordered=_ORDERED_TOPICS.__contains__))
         self._write = write
         self._reopen = reopen
         self._members = members
         self._new_reservation = new_reservation
+        self._may_lose = may_lose
+        self._is_over = False
         self._topics: set[bytes] = set()
         # The events that have yet to be written to the client, such as those that were buffered during a switch to
         # another node.
@@ -261,9 +267,15 @@ class _Events(Handover[_Link, bytes, bytes]):
         # Force the switch to the new node if the old one is lost, or after a timeout. Nodes with different software
         # encode events differently, so the relay may never see both send the same event.
         is_forced = cause is Cause.LOST or self.overlap_seconds >= MAX_OVERLAP_SECONDS
+        if is_forced and not self.is_settled and not self._may_lose:
+            self._is_over = True
+            return False
         # Unless forced, do not switch nodes during a write to the client. A slow client keeps the relay from reading
         # the old node, which may then seem to have no events left.
         return is_forced or (not self._writing.locked() and self.is_settled)
+
+    def is_wanted(self) -> bool:
+        return not self._is_over
 
     def take_over(self, link: _Link, due: list[bytes]) -> None:
         self._due += due
@@ -325,6 +337,11 @@ class _Events(Handover[_Link, bytes, bytes]):
             self._due.clear()
             if text:
                 await self._write(text)
+
+
+def _has_only_heads(target: str) -> bool:
+    topics = parse_qs(target.partition("?")[2]).get("topics", ())
+    return {each for listed in topics for each in listed.split(",")} == {"head"}
 
 
 def split_events(text: bytes) -> list[bytes]:

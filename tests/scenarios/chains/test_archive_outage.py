@@ -195,7 +195,12 @@ async def test_a_pool_of_only_restored_nodes_refuses_its_wrong_balances() -> Non
         async with Gateway([node]) as gateway:
             await gateway.until_fault("refuses calls for balances")
             async with clients_of(gateway, [node]) as (client,):
-                for method in ("iotax_getBalance", "iotax_getAllCoins", "iotax_getOwnedObjects", "iotax_getStakes"):
+                for method in (
+                    "iotax_getBalance",
+                    "iotax_getAllCoins",
+                    "iotax_getOwnedObjects",
+                    "iotax_getStakes",
+                ):
                     refusal = (await client.send(rpc(method, WALLET.address)))["error"]
                     assert "complete index of coins and objects" in refusal["message"], method
                 assert "result" in await client.send(rpc("iota_getLatestCheckpointSequenceNumber"))

@@ -79,7 +79,9 @@ def heights_in(response: Any) -> list[int]:
 
 
 @pytest.mark.parametrize("form", ["single", "batch"])
-@pytest.mark.parametrize(("seen_by", "blocks"), [("tx", 1), ("tx_search", 1), ("status", 1), ("status", 3)])
+@pytest.mark.parametrize(
+    ("seen_by", "blocks"), [("tx", 1), ("tx_search", 1), ("tx", 3), ("status", 1), ("status", 3)]
+)
 async def test_a_search_finds_the_transaction_that_another_client_has_seen(
     seen_by: str, blocks: int, form: str
 ) -> None:
@@ -94,12 +96,11 @@ async def test_a_search_finds_the_transaction_that_another_client_has_seen(
         assert heights_in(response) == list(range(first, pool.head + 1))
 
 
-async def test_a_search_beyond_every_node_is_neither_an_error_nor_repeated() -> None:
+async def test_a_search_that_ends_beyond_every_node_fails_unless_it_has_no_end() -> None:
     async with lagging_pool() as pool:
-        future = pool.head + 5
-        assert heights_in(await pool.follower.send(search(future, future))) == []
-        assert heights_in(await pool.leader.send(search(pool.head, future))) == [pool.head]
-        assert sum(node.requests["tx_search"] for node in pool.nodes) == 2
+        response = await pool.leader.send(search(pool.head, pool.head + 5))
+        assert f"block {pool.head + 5} is not available yet" in response["error"]["message"]
+        assert heights_in(await pool.leader.send(search(pool.head, 10**12))) == [pool.head]
 
 
 async def test_an_empty_search_is_not_repeated_if_its_node_has_all_its_blocks() -> None:

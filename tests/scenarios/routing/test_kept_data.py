@@ -12,6 +12,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from nodegate.nodes.kinds.beacon.blobs import BLOB_BYTES
 from nodegate.tools.lab.beacon.node import versioned_hash
 from nodegate.tools.lab.evm import node as evm
 from nodegate.tools.lab.evm.node import LOGS_PER_BLOCK
@@ -484,12 +485,31 @@ async def test_an_empty_list_of_blobs_counts_only_if_the_block_has_none() -> Non
             assert await blobs(clients, f"blobs/{empty}") == {404}
             assert await blobs(clients, "blob_sidecars/head?indices=0") == {True}
 
-            await gateway.intend(archive.id, "drain")
 
-            async def is_served() -> bool:
-                return await blobs(clients, targets[0]) == {False}
+@pytest.mark.parametrize("accept", ["application/json", "application/octet-stream"])
+async def test_a_list_that_lacks_one_blob_is_retried_or_refused(accept: str) -> None:
+    async with calm_lab() as lab:
+        whole, partial = nodes = await lab.start(2, "beacon")
+        slot = whole.simulated.height(lab.now()) - 3
+        indices = partial.simulated._blob_indices
+        partial.simulated._blob_indices = lambda call: indices(call)[:-1]
 
-            await until(is_served, what="clients get the pruned nodes' own response")
+        async def sizes(route: str) -> set[int]:
+            async def get(client: aiohttp.ClientSession) -> int:
+                async with client.get(
+                    f"/eth/v1/beacon/{route}/{slot}", headers={"Accept": accept}
+                ) as response:
+                    return len(await response.read()) if response.ok else -response.status
+
+            return set(await asyncio.gather(*map(get, clients)))
+
+        async with serving(nodes, "first_blob") as (gateway, clients):
+            for route in ("blobs", "blob_sidecars"):
+                (size,) = await sizes(route)
+                assert size >= 6 * BLOB_BYTES
+            await lab.fault(whole.id, "refuse")
+            await gateway.until_out(whole.id)
+            assert await sizes("blobs") == {-503}
 
 
 async def test_a_lagging_node_serves_the_blobs_that_only_it_has_and_delays_no_others() -> None:

@@ -402,14 +402,11 @@ async def test_a_range_up_to_latest_fails_if_the_relay_dies_before_it_has_checke
         await until(is_refused, what="the range is refused")
 
 
-async def test_new_logs_are_refused_rather_than_unchecked_just_after_the_relay_has_died() -> None:
-    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+async def test_new_logs_are_refused_rather_than_unchecked_while_the_relay_is_down() -> None:
     other_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD - 1)})
     async with rpc_pool(size=1) as pool:
         await set_heights(pool)
         pool.reset(node_with(4))
-        for _ in range(3):
-            await call_as_new_client(pool, by_range)
         await pool.rig.stop_relay()
         response = await call_as_new_client(pool, other_range)
         assert "logs of the newest blocks" in response["error"]["message"]

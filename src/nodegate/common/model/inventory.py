@@ -231,7 +231,10 @@ class Inventory:
 
 class Retention(NamedTuple):
     """How far back a pool's nodes keep one type of data. Below block `old`, only some nodes have it. Below block
-    `first`, which is at most `old`, no node has it, and calls for it are refused."""
+    `first`, no node has it, and calls for it are refused.
+
+    For state, `old` is below `first` only if all nodes would return their latest state instead. Calls that name a block
+    of unknown age are then refused too."""
 
     old: int = 0
     first: int = 0

@@ -105,7 +105,7 @@ class LaneConfig:
     retry_statuses: tuple[tuple[str, tuple[int, ...]], ...] = ()
     """Methods, each with the HTTP statuses after which it is retried on the other nodes."""
     blob_lists: tuple[str, ...] = ()
-    """Methods whose empty result may mean that the node lacks a block's blobs."""
+    """Methods whose result may lack some of a block's blobs."""
     streams: bool = False
     """Responses may be open-ended streams, such as server-sent events."""
     transactions: tuple[str, ...] = ()

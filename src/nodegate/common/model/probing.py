@@ -292,6 +292,8 @@ class Traffic:
     paid: bool = False
     """Whether some node of the pool has provider limits that make the gateway check it less often
     (`Node.paid_plan`)."""
+    only_paid: bool = False
+    """Whether that holds for all of the pool's nodes."""
     third_parties: bool = False
     """Whether the pool has or expects third parties' nodes."""
     audited: bool = False

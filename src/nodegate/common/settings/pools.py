@@ -93,7 +93,7 @@ class PoolSettings(Section):
     """Allow WebSocket upgrades."""
     check_log_index: bool | None = None
     """Send `eth_getLogs` for new blocks only to nodes that have [indexed them](concepts/consistency.md#complete-logs). The check
-    takes about three calls per node and block, so if unset it is on, except in pools with a provider."""
+    takes about three calls per node and block, so if unset it is on, except for providers that count calls."""
     cache_changing_state: bool = False
     """On IOTA Rebased, serve the system state and coins' metadata [from the
     cache](concepts/caching.md#results-of-an-epoch), up to five seconds old but never from an earlier epoch. A client

@@ -288,16 +288,14 @@ def _retention(
     refused."""
     feature = HISTORY_FEATURES[lane]
     pool = nodes[0].pool
-    if feature == OLD_STATE and any(_has_state_reach(node, facts) for node in nodes):
-        return _sampled_state(nodes, head, facts)
+    if feature == OLD_STATE and (special := _special_state(nodes, head, facts)):
+        return special
     able = _honouring_block(nodes, facts) if feature == OLD_STATE else nodes
     pruned = _confirmed({node.id: _pruned_height(feature, node, facts) for node in able}, able, facts)
     unindexed = [_unindexed_height(feature, node, facts) for node in able]
     in_all = max((upto + 1 for upto in (*pruned.values(), *unindexed) if upto), default=0)
-    # Probes find only roughly how far back a node keeps state. So assume that every node keeps the state of as many
-    # recent blocks as the pool's setting `recent_state` says.
     if feature == OLD_STATE:
-        in_all = max(0, head - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
+        in_all = _first_recent_state(pool, head, facts)
     least = min(pruned.values())
     first = min(in_all, least and least + 1)
     least_pruned = _least_pruned(pruned)
@@ -333,6 +331,22 @@ def _retention(
     return Retention(old=in_all, first=first)
 
 
+def _first_recent_state(pool: str, head: int, facts: ReconcileFacts) -> int:
+    """The oldest block whose state every node is assumed to keep. Probes find that only roughly."""
+    return max(0, head - facts.settings.pool(pool).recent_state + MAX_LEAD_BLOCKS)
+
+
+def _special_state(nodes: Sequence[Node], head: int, facts: ReconcileFacts) -> Retention | None:
+    """Return how far back a pool keeps state, if that is sampled or no node honours the block parameter."""
+    if any(_has_state_reach(node, facts) for node in nodes):
+        return _sampled_state(nodes, head, facts)
+    best = {_block_parameter(node, facts) for node in _honouring_block(nodes, facts)}
+    if BlockParameter.HONOURED in best:
+        return None
+    honours_recent = BlockParameter.RECENT_ONLY in best
+    return Retention(first=_first_recent_state(nodes[0].pool, head, facts) if honours_recent else head)
+
+
 def _first_worth_asking(nodes: Sequence[Node], facts: ReconcileFacts) -> int:
     """Return the first block for whose state `nodes` are asked while the least-pruned ones are down: the oldest that
     one of them may have. That is no block at all if one of them would hide its lack."""
@@ -343,10 +357,12 @@ def _first_worth_asking(nodes: Sequence[Node], facts: ReconcileFacts) -> int:
 
 def _has_soft_limit(feature: str, node: Node, facts: ReconcileFacts) -> bool:
     """Whether a node should be asked even for data of the type `feature` that it seems to lack. That does not hold for
-    a node that has pruned more logs than blocks, because it may omit them silently."""
+    a node that would hide its lack: one that ignores the block parameter, or has pruned more logs than blocks."""
     reading = facts.last_reading_of(node.id)
     if reading is None or feature not in reading.soft_limits:
         return False
+    if feature == OLD_STATE:
+        return not facts.consensus_of(node.pool).ignores_block(node.id)
     return feature != OLD_RECEIPTS or _pruned_height(feature, node, facts) < max(1, reading.first_block or 0)
 
 

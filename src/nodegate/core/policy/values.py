@@ -409,14 +409,13 @@ class Method(Section):
     """Argument that names the transaction or block whose receipts, logs or transactions are read. Calls for old or very
     new blocks go to nodes that have this data, as with `blocks`."""
     blobs: ArgPath | None = None
-    """Number of the path segment that names the block whose blobs are read. If that block has blobs, an empty list is
+    """Number of the path segment that names the block whose blobs are read. A list that lacks some of them is
     [retried on other nodes](concepts/missing-data.md#blobs), first on those that keep most. Beacon API only."""
     search_height: Text | None = None
     """For a method that searches by an event query, the name under which the query refers to the block height, such as
     `tx.height`. The call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have.
-    A search that ends at a recent block goes to a node with that block. If it is empty (`not_found`) at a node without
-    that block, it is retried. Its matches state their blocks in a field named like the part after the dot. `blocks` or
-    `receipts` must name the argument with the query."""
+    A search that ends at a recent block waits for a node with that block, or fails. `blocks` or `receipts` must name
+    the argument with the query."""
     variant: MethodName | None = None
     """Another method of the policy that describes a special case of this one, such as a search by hash. A call that
     also satisfies the variant's `args` gets the variant's cost, limits and routing, and is never sent in a batch.

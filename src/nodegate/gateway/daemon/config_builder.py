@@ -36,6 +36,7 @@ class DesiredConfigBuilder:
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()
         self._paid: frozenset[str] = frozenset()
+        self._only_paid: frozenset[str] = frozenset()
         # The pools whose HAProxy config supports third parties' nodes. The registration page's pools are included from
         # the start, and no pool is ever removed. So neither the first volunteer's arrival nor the last one's departure
         # needs a reload.
@@ -51,6 +52,7 @@ class DesiredConfigBuilder:
         self._headers = custom_header_names(nodes, self._paths, self._settings)
         self._metered = frozenset(node.pool for node in nodes if node.provider is not None)
         self._paid = frozenset(node.pool for node in nodes if node.paid_plan is not None)
+        self._only_paid = self._paid - {node.pool for node in nodes if node.paid_plan is None}
         self._open_to_third_parties |= {node.pool for node in nodes if node.is_third_party}
         self._chosen_nodes = {
             pool: frozenset(node.id for node in nodes if node.pool == pool and not node.is_third_party)
@@ -104,6 +106,7 @@ class DesiredConfigBuilder:
             headers=self._headers.get(pool, frozenset()),
             metered=pool in self._metered,
             paid=pool in self._paid,
+            only_paid=pool in self._only_paid,
             third_parties=pool in self._open_to_third_parties,
             audited=pool in self._open_to_third_parties and bool(audits_of(kind).rules),
             audits_writes=audits_of(kind).submission is not None or default.grpc,

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Node, PoolView, Routing, Server
+from nodegate.common.model import Node, PoolView, Routing, Server, by_pool
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.systemfile.kept import keep
 from nodegate.common.systemfile.reserve import Purpose
@@ -29,7 +29,7 @@ INDEXING_SECONDS = 15.0
 def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) -> dict[str, Members]:
     in_service = facts.memo.call(_in_service, routing.servers)
     providers = {node.pool for node in facts.index.providers if node.is_provider}
-    paid = {node.pool for node in facts.index.providers if node.paid_plan is not None}
+    paid = by_pool(node for node in facts.index.providers if node.paid_plan is not None)
     distant = {
         node for node, probe in facts.observations.items() if (probe.round_trip or 0) >= DISTANT_ROUND_TRIP
     }
@@ -38,12 +38,14 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
         backend = backend_name(pool)
         view = facts.health.pools.get(pool) or PoolView(pool=pool)
         names, backups = _serving(facts, nodes, view, in_service.get(backend, {}))
+        spared = () if facts.settings.pool(pool).check_log_index else paid.get(pool, ())
         pools[pool] = Members(
             trust=view.trust,
             servers=names,
             backups=backups,
             spares_calls=pool in providers and _spares_calls(nodes, view, facts, routing),
             is_paid=pool in paid,
+            unchecked=frozenset(names[node.id] for node in spared if node.id in names),
             holdings={
                 # Key each node by its server name in HAProxy. A node that has been down since HAProxy's start has none,
                 # so use its id.

@@ -50,5 +50,5 @@ def _gaps(gateway: GatewaySpec, pool: str) -> Iterator[str]:
     checks_logs = gateway.pool(pool).check_log_index
     if policy.logs_method and checks_logs is False:
         yield "no check that log ranges are complete: `check_log_index` is off"
-    elif policy.logs_method and checks_logs is None and traffic.paid:
-        yield "no check that log ranges are complete: with a provider, that needs `check_log_index = true`"
+    elif policy.logs_method and checks_logs is None and traffic.only_paid:
+        yield "no check that log ranges are complete: with only providers, that needs `check_log_index = true`"

@@ -109,7 +109,6 @@ class RecordText(Struct, frozen=True, kw_only=True):
     """The newest block that the client is known to have seen, if the request reads logs."""
     has_late_nodes: bool = False
     """True if a trusted node of the pool was seen to have a block before it had indexed all of the block's logs."""
-    has_checked_logs: bool = False
     learned: int | None = None
     """The block height that the guard has read from a node's response to a probe, if the relay's query included such a
     response."""
@@ -216,6 +215,8 @@ class Referral(RecordText, frozen=True, kw_only=True):
     text: bytes = b""
     """The beginning of the response's body, which may be compressed."""
     is_whole: bool = False
+    length: int | None = None
+    """The response's `Content-Length`, if it may be a list of blobs."""
     is_repeatable: bool = False
     can_retry: bool = False
     """True if HAProxy can retry by itself: it still has the request, and a retry to spare."""
@@ -316,9 +317,8 @@ class Instruction(Struct, frozen=True, kw_only=True):
     unindexed: str = ""
     waited: int = 0
     """Total milliseconds for which the request has waited for lagging nodes so far."""
-    log_check: str = ""
-    """The result of checking whether the nodes have indexed a block's logs: `late` if a trusted node had the block but
-    not all of its logs, otherwise `complete`. Empty if the relay has not checked."""
+    has_late_node: bool = False
+    """True if the relay has found a trusted node that had a block, but not all of its logs."""
     refusal: str = ""
     """The message of the error that the client gets, unless a further attempt follows."""
     server_id: int = 0

@@ -173,7 +173,7 @@ class RoutingContext:
         checked."""
         self.unindexed = set(referral.unindexed.split())
         """The servers that may not have indexed the requested logs yet."""
-        self.log_check = ""
+        self.has_late_node = False
         self.invited = ""
         """The name of one server to which this request may be diverted even if it is a third party's, for example
         because only it keeps the requested old data; "" for none."""

@@ -50,7 +50,7 @@ async def decide(ctx: RoutingContext) -> Instruction:
         )
     except Unavailable as error:
         instruction = steps.refuse(str(error)) if ctx.referral.server else Instruction(refusal=str(error))
-    return replace(instruction or Instruction(), log_check=ctx.log_check, waited=ctx.waited_ms)
+    return replace(instruction or Instruction(), has_late_node=ctx.has_late_node, waited=ctx.waited_ms)
 
 
 def _note_refused_connection(ctx: RoutingContext) -> None:

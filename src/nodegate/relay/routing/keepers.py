@@ -1,8 +1,8 @@
 """Policy: if a node lacks old state or a block's blobs, the call goes to a node that keeps more of them.
 
-For example, a rollup node asks beacon node A for the blobs of a slot, and A returns an empty list. The relay reads that
-slot's block from A. If the block has no blobs, the client gets the empty list. Otherwise the call goes to node B, which
-keeps most blobs, and then to the other nodes. If none returns them and B is down, the client gets an error."""
+For example, a rollup node asks beacon node A for the blobs of a slot, and A returns one. The relay reads that slot's
+block from A. If the block has only one blob, the client gets it. Otherwise the call goes to node B, which keeps most
+blobs, and then to the other nodes. If none returns them all, the client gets an error."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from http import HTTPStatus
 from urllib.parse import parse_qs
 
 from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.holdings import LAST_RANK, Claim, Data, Need, nodes_with_more
+from nodegate.common.model.holdings import Data, Need, nodes_with_more
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Instruction
-from nodegate.nodes.kinds.beacon.blobs import BLOCK_PATHS, RETAINED_SLOTS, commitments_in, is_empty_list
+from nodegate.nodes.kinds.beacon.blobs import BLOCK_PATHS, commitments_in, count_blobs, is_empty_list
 from nodegate.relay.requests.results.gaps import NO_HISTORY
 from nodegate.relay.routing import faults, history, steps
 from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext, Unavailable
-from nodegate.relay.routing.ports import NodeRequest
+from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
 
-NO_BLOBS = "the nodes that may have the blobs of this block are unavailable, try again later"
+NO_BLOBS = "no node that is available has all blobs of this block"
 
 _OLD_STATE = Need((Data.OLD_STATE,))
 _BLOBS = Need((Data.BLOBS,))
@@ -81,35 +81,33 @@ def _is_empty(ctx: RoutingContext) -> bool:
 
 
 async def _check_short_list(ctx: RoutingContext) -> Instruction | None:
-    is_alone = len(ctx.holdings or ctx.gateway.members(ctx.referral.pool).servers) == 1
-    if is_alone or not _is_empty(ctx):
-        return None
-    query = parse_qs(ctx.referral.target.partition("?")[2])
     commitments = await _commitments(ctx)
-    if commitments is not None:
-        commitments = _at_indices(commitments, _items(query.get("indices", ())))
-        if not commitments:
-            return None
-    is_wrong = _has_hash(commitments or (), _items(query.get("versioned_hashes", ())))
+    if commitments is None:
+        is_short = _is_empty(ctx)
+    else:
+        expected = _count_requested(commitments, ctx.referral.target)
+        is_short = expected > 0 and (count := await _count_returned(ctx)) is not None and count < expected
+    if not is_short:
+        return None
     if instruction := await _retry(ctx, _BLOBS, RetryReason.ELSEWHERE, NO_BLOBS):
         return instruction
-    if _is_kept_elsewhere(ctx, _BLOBS) or (is_wrong and _may_absent_node_have(ctx)):
+    # A name such as `head` may have moved to another block between the two calls.
+    is_proven = commitments is not None and not _block_name(ctx).isalpha()
+    if is_proven or _is_kept_elsewhere(ctx, _BLOBS):
         raise Unavailable(NO_BLOBS)
     return None
 
 
-def _may_absent_node_have(ctx: RoutingContext) -> bool:
-    """True if the requested blobs may be on a trusted node that is down or has failed this request, even though that
-    node is not known to keep more blobs than the others."""
-    name = _block_name(ctx)
-    is_old = name.isdecimal() and int(name[:20]) < (ctx.query.heights.head or 0) - RETAINED_SLOTS
-    serving = set(ctx.gateway.members(ctx.referral.pool).servers.values())
-    asked = _asked(ctx)
-    return any(
-        own.claim is Claim.TRUSTED and (not is_old or own.blobs == LAST_RANK)
-        for server, own in ctx.holdings.items()
-        if server not in asked and (server not in serving or ctx.has_failed(server))
-    )
+async def _count_returned(ctx: RoutingContext) -> int | None:
+    """Count the blobs in the node's response. If its beginning does not tell, fetch the list again."""
+    referral = ctx.referral
+    if _is_empty(ctx):
+        return 0
+    if (count := count_blobs(referral.text, referral.length)) is not None:
+        return count
+    response = await _get(ctx, referral.target)
+    is_list = response is not None and response.status == HTTPStatus.OK
+    return count_blobs(response.start, len(response.start)) if response and is_list else None
 
 
 async def _retry(
@@ -163,15 +161,19 @@ def _may_lack_block(ctx: RoutingContext) -> bool:
 async def _commitments(ctx: RoutingContext) -> list[bytes] | None:
     """Fetch the requested beacon block from the responding node, and return its KZG commitments, one for each blob.
     Return None if the node does not return the block."""
-    referral = ctx.referral
     for path in BLOCK_PATHS:
-        request = NodeRequest(path + _block_name(ctx), headers=form_headers(referral))
-        response = await ctx.gateway.call(referral.pool, request, {SERVER: referral.server}, SHORT_WAIT)
-        if response is None:
+        if (response := await _get(ctx, path + _block_name(ctx))) is None:
             break
         if response.status == HTTPStatus.OK:
             return commitments_in(response.start)
     return None
+
+
+async def _get(ctx: RoutingContext, target: str) -> Response | None:
+    """Send a further request to the responding node."""
+    referral = ctx.referral
+    request = NodeRequest(target, headers=form_headers(referral))
+    return await ctx.gateway.call(referral.pool, request, {SERVER: referral.server}, SHORT_WAIT)
 
 
 def _items(values: Sequence[str]) -> set[str]:
@@ -179,11 +181,11 @@ def _items(values: Sequence[str]) -> set[str]:
     return {item.strip().lower() for value in values for item in value.split(",")}
 
 
-def _at_indices(commitments: Sequence[bytes], indices: set[str]) -> list[bytes]:
-    return [each for index, each in enumerate(commitments) if not indices or str(index) in indices]
-
-
-def _has_hash(commitments: Sequence[bytes], hashes: set[str]) -> bool:
-    """Whether any of a block's blob `commitments` matches one of the requested versioned `hashes` (EIP-4844). If
-    `hashes` is empty, any commitment matches."""
-    return any(not hashes or f"0x01{hashlib.sha256(each).hexdigest()[2:]}" in hashes for each in commitments)
+def _count_requested(commitments: Sequence[bytes], target: str) -> int:
+    """Count those of a block's blobs that a request selects, by their `indices` or their `versioned_hashes`."""
+    query = parse_qs(target.partition("?")[2])
+    indices, hashes = _items(query.get("indices", ())), _items(query.get("versioned_hashes", ()))
+    selected = [each for index, each in enumerate(commitments) if not indices or str(index) in indices]
+    if hashes:
+        return len(hashes & {f"0x01{hashlib.sha256(each).hexdigest()[2:]}" for each in selected})
+    return len(selected)

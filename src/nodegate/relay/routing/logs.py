@@ -149,7 +149,7 @@ async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) 
         return None
     states = await _check(ctx, block, end, servers[:MAX_NODES])
     if states is None:
-        return block if _has_late_nodes(ctx) or ctx.record.text.has_checked_logs else None
+        return block
     if block == LATEST and _is_hash(end) and (_has_late_nodes(ctx) or ctx.attempts or _is_new(states, end)):
         return await _route(ctx, end, end, takes_any=takes_any)
     _keep(ctx, Check(block, end, states))
@@ -429,22 +429,23 @@ def _newest_in_response(ctx: RoutingContext) -> int | None:
 async def _states(ctx: RoutingContext, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
     """Return whether each of `servers` has indexed the logs of `block`; None if the check fails.
 
-    If a trusted node has the block but not all of its logs, that is noted in `ctx.log_check` and reported to the guard.
+    If a trusted node has the block but not all of its logs, that is noted in `ctx.has_late_node` and reported to the guard.
     The relay then checks all of the pool's calls for logs more strictly. Third parties are ignored here, so that they
     cannot slow down every client."""
-    states = await ctx.gateway.log_states(ctx.referral.pool, block, servers)
+    spared = ctx.gateway.members(ctx.referral.pool).unchecked.intersection(servers)
+    asked = [server for server in servers if server not in spared]
+    states = await ctx.gateway.log_states(ctx.referral.pool, block, asked) if asked else {}
     if states is None:
         return None
     late = (
         ctx.record.nodes.get(server) for server, index in states.items() if index.state is IndexState.LATE
     )
-    is_trusted_late = any(node is not None and node.is_trusted for node in late)
-    ctx.log_check = "late" if is_trusted_late or ctx.log_check == "late" else "complete"
-    return states
+    ctx.has_late_node |= any(node is not None and node.is_trusted for node in late)
+    return states | dict.fromkeys(spared, NodeIndex(IndexState.UNKNOWN))
 
 
 def _has_late_nodes(ctx: RoutingContext) -> bool:
-    return ctx.record.text.has_late_nodes or ctx.log_check == "late"
+    return ctx.record.text.has_late_nodes or ctx.has_late_node
 
 
 def _is_strict(ctx: RoutingContext) -> bool:

@@ -361,7 +361,8 @@ def test_a_gap_diverts_all_finalized_blocks_but_refuses_nothing(
     [
         (BlockParameter.IGNORED, BlockParameter.HONOURED, {"b"}, Retention(ALL_BLOCKS, 9801)),
         (BlockParameter.RECENT_ONLY, BlockParameter.HONOURED, {"b"}, Retention(9880, 9801)),
-        (BlockParameter.IGNORED, BlockParameter.IGNORED, {"a"}, Retention(9880)),
+        (BlockParameter.IGNORED, BlockParameter.IGNORED, {"a"}, Retention(first=HEAD)),
+        (BlockParameter.IGNORED, BlockParameter.RECENT_ONLY, {"b"}, Retention(first=9880)),
     ],
 )
 def test_a_node_that_ignores_the_block_parameter_is_not_an_archive_node_if_another_honours_it(

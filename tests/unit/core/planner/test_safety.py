@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import (
     Change,
-    FailureKind,
     Instant,
     Intent,
     Plan,

@@ -21,10 +21,10 @@ from nodegate.nodes.kinds.policies import load_policy
 CLUSTER = Sharing(forwards=True, others=(PeerGateway(name="b", address="192.0.2.2:14268"),))
 
 
-def notes(kind: str = "evm", pool: Any = (), *, paid: bool = False, **changes: Any) -> tuple[str, ...]:
+def notes(kind: str = "evm", pool: Any = (), *, only_paid: bool = False, **changes: Any) -> tuple[str, ...]:
     settings = Settings.model_validate({"pools": {"main": {"kind": kind, **dict(pool)}}})
     guarded = GuardedPools(names={"main": kind}, policies={kind: compile_policy(load_policy(kind).policy)})
-    traffic = {"main": replace(adapters()[kind].traffic, paid=paid)}
+    traffic = {"main": replace(adapters()[kind].traffic, only_paid=only_paid)}
     return missing_guarantees(
         GatewaySpec(settings, (), traffic, Paths(directory=Path("/s")), replace(guarded, **changes))
     )
@@ -43,7 +43,7 @@ def test_the_defaults_lack_nothing(kind: str) -> None:
         ({"pool": {"affinity": False}}, "turns sticky sessions off"),
         ({"pool": {"balance": "roundrobin"}}, "turns sticky sessions off"),
         ({"pool": {"check_log_index": False}}, "`check_log_index` is off"),
-        ({"paid": True}, "with a provider"),
+        ({"only_paid": True}, "with only providers"),
         ({"kind": "rebased-graphql"}, "no [monotonic] table"),
         ({"kind": "beacon", "sharing": CLUSTER}, "not forwarded"),
     ],

@@ -169,7 +169,7 @@ async def test_logs_come_only_from_a_node_that_has_indexed_them(indexes_at: list
         assert instruction.refusal == NOT_INDEXED
     else:
         assert chosen(lane, instruction.ahead).indexes_at <= lane.time
-    assert instruction.log_check == ("late" if max(indexes_at) else "complete")
+    assert instruction.has_late_node == bool(max(indexes_at))
 
 
 async def test_a_range_up_to_latest_is_repeated_up_to_a_block_that_arrived_after_the_check() -> None:

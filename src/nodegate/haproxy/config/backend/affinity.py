@@ -165,7 +165,7 @@ def _checked_logs_method(gateway: GatewaySpec, pool: str) -> str | None:
     policy = gateway.guarded.of(pool)
     is_enabled = gateway.pool(pool).check_log_index
     if is_enabled is None:
-        is_enabled = not gateway.traffic_of(pool).paid
+        is_enabled = not gateway.traffic_of(pool).only_paid
     if policy is None or not is_enabled or not routes_by_height(gateway, pool):
         return None
     return policy.logs_method

@@ -127,7 +127,7 @@ do
     if out.has_third_parties and query.ticket then out.is_floor_unconfirmed = guard.floor_is_unconfirmed(query.ticket) end
     if not query.logs_method then return end
     out.seen = guard.floor_for_relay(pool .. "|" .. query.decision)
-    out.has_late_nodes, out.has_checked_logs = guard.log_checks(pool)
+    out.has_late_nodes = guard.has_late_logs(pool)
   end
 
   core.register_service("nodegate_record", "http", function(applet)

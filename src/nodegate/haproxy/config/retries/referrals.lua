@@ -115,7 +115,7 @@ do
       local status, body = post(lane.socket, record.encode(referral), timeout)
       if body then
         local instruction = record.decode(body)
-        if instruction.log_check then guard.record_log_check(referral.pool, instruction.log_check == "late") end
+        if instruction.has_late_node then guard.record_late_logs(referral.pool) end
         if instruction.waited then txn:set_var(Var.WAITED, instruction.waited) end
         return instruction
       end
@@ -164,8 +164,7 @@ do
   -- Choose the request's node while the relay is unavailable, and return the choice in the form of the relay's reply. A
   -- wrong guess is safe, because HAProxy still checks the response for staleness and missing blocks.
   local function select_without_relay(txn, logs_method)
-    local has_late_nodes, has_checked_logs = guard.log_checks(txn:get_var(Var.POOL))
-    if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = referrals.NOT_INDEXED } end
+    if logs_method then return { refusal = referrals.NOT_INDEXED } end
     failover.close_lost_reads(txn)
     for _, oldest in ipairs(txn:get_var(Var.MAY_HIDE_GAP) and servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":history") or {}) do
       if servers.is_up(txn.f, txn.f:be_name(), oldest.name) then return { ahead = oldest.name } end

@@ -112,7 +112,10 @@ do
     if failover.is_repeatable(txn) then return { fault = outcome } end
   end
 
-  function checks.elsewhere(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "elsewhere" } end
+  function checks.elsewhere(txn)
+    local length = math.tointeger(tonumber(txn.f:res_hdr("content-length") or ""))
+    return failover.is_repeatable(txn) and { cause = "fault", fault = "elsewhere", length = length }
+  end
 
   -- The check for a response which says that the node is not ready. The node has not executed the call, so even a call
   -- that is not idempotent may be retried on another node.

@@ -15,16 +15,12 @@ policy). It is high because only one node may have the data."""
 METHODS_PER_LINE = 30
 """Maximum method names in one rule, because a configuration line has at most `syntax.MAX_WORDS` words."""
 
-MAX_EMPTY_LIST_BYTES = 512
-"""The size limit for a response that may be an empty list of blobs. The relay inspects all responses up to this size,
-because they may be compressed."""
-
 
 def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
     """Rules that try another node if a response's HTTP status, such as 404, is in the policy's `retry_statuses` for its
     method. Methods with the same statuses share a rule, because HAProxy evaluates each rule for every response.
 
-    An empty list of blobs counts like such a status."""
+    The relay also counts each list of blobs, because a short one counts like such a status."""
     if lane is None:
         return ()
     methods: dict[tuple[int, ...], list[str]] = {}
@@ -36,9 +32,8 @@ def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
             is_method = cond(from_guard("method"), "-m", "str", *names[start : start + METHODS_PER_LINE])
             lines.append(referrals.review("elsewhere", *cond("status", *statuses), *is_method))
     if lane.blob_lists:
-        is_short = (*cond("status", 200), *cond("res.body_len", "le", MAX_EMPTY_LIST_BYTES))
         is_method = cond(from_guard("method"), "-m", "str", *lane.blob_lists)
-        lines.append(referrals.review("elsewhere", *is_short, *is_method))
+        lines.append(referrals.review("elsewhere", *cond("status", 200), *is_method))
     return tuple(lines)
 
 

@@ -325,9 +325,7 @@ const Options = packed struct(OptionBits) {
     /// The request does not wait for the node that took the client's last write. This is set for EVM reads. Most of
     /// them see a transaction only once it is in a block, and the others stay with the transaction's node anyway.
     ignores_writes: bool = false,
-    /// The request is a single search that ends at a recent block.
-    is_recent_search: bool = false,
-    unused: u10 = 0,
+    unused: u11 = 0,
 
     /// True if the guard must know whether the response is null or an error, to decide if it is new enough for the
     /// client.
@@ -433,7 +431,6 @@ fn optionsByTable(
     if (policy.describes_blocks and !is_rest) {
         var options = optionsOf(policy, method, pool, decision, false, now) orelse return null;
         options.may_be_pruned = !options.is_batch;
-        options.is_recent_search = options.reads_named_only and method.search_height != null;
         options.is_lookup = options.is_lookup or (method.lookup_ids.len > 0 and !options.is_batch);
         return options;
     }
@@ -514,8 +511,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     // Methods such as `eth_blockNumber` have the height directly in `result`. No height is read that way from a batch's
     // response, where a `result` may belong to another method, and be a balance, say.
     const is_single = decisions.numberPart(decision, .batch_size) == 1;
-    const match_field = if (options.is_recent_search) lastPart(method.search_height.?) else "";
-    const fields = method.height orelse method.bare_hash orelse match_field;
+    const fields = method.height orelse method.bare_hash orelse "";
     const has_fields = is_single or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
     const newest = decisions.newestOf(decision);
     const is_sticky_write = options.is_write and options.is_sticky;
@@ -796,8 +792,6 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (ticket.fields.len > 0) {
         shown = shown_block.read(text, ticket.fields, if (options.names_head) .head else .claim);
         bare_hash = shown_block.bareHash(text, ticket.fields);
-        // A match beyond the search's last block is false, and must not count as seen by the client.
-        if (options.is_recent_search and shown != null and shown.?.block.height > ticket.named) shown = null;
     }
     const id = std.fmt.parseInt(u64, response.node, 10) catch return true;
     if (shown != null and isOldClaim(ticket.pool, shown.?)) {

@@ -167,7 +167,7 @@ pub fn stateHeight(self: *const Validator, needed: Blocks) ?i64 {
 
 /// Return the routing constraints of an event search, such as `tx.height>=5`. A search that reaches old blocks goes to
 /// the least-pruned nodes, because others would silently omit matches. Unlike a read of a block, a search is not
-/// refused if it starts below every node's oldest block.
+/// refused if it starts below every node's oldest block. A recent last block is required, as for a range of logs.
 noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
     const query = try self.lookup(root, method.receipts orelse method.blocks orelse return .{}) orelse return .{};
     const past = if (method.receipts != null) self.heights.receipts else self.heights.blocks;
@@ -176,7 +176,7 @@ noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*cons
     const head = self.heights.head;
     // A last block far beyond the head only says that the search has no end.
     const is_recent = head >= 0 and @abs(bound.highest -| head) < recent_blocks;
-    const named = if (is_recent) std.math.clamp(bound.highest, 0, max_block) else 0;
+    const named = if (is_recent and bound.highest > 0) required + @min(bound.highest, max_block) else 0;
     // Any node may serve a search that starts in the newer half of the blocks that all nodes had at their last probe.
     // The older half is a safety margin, because nodes keep pruning between probes.
     const safe = past.old + @divFloor(@max(0, head - past.old), 2);
@@ -222,12 +222,17 @@ fn historyLane(
         [_][]const u8{ "old-state", "old-blocks", "old-receipts" },
         [_][]const u8{ self.policy.archive_lane, self.policy.blocks_lane, self.policy.receipts_lane },
     ) |found, past, rule, lane| if (found) |value| {
+        const is_state = past == &heights.state;
+        const is_ignored = is_state and past.old < past.first;
         if (isHash(self, value)) {
+            if (is_ignored and !isNew(self, value.text)) return self.refuseWithLimit(rule, past.first);
             if (past.old == all_blocks or (past.old > past.first and !isNew(self, value.text))) return lane;
             continue;
         }
-        if (past.old == all_blocks and (value.is("safe") or value.is("finalized"))) return lane;
-        const is_state = past == &heights.state;
+        if (value.is("safe") or value.is("finalized")) {
+            if (is_ignored and heights.final < past.first) return self.refuseWithLimit(rule, past.first);
+            if (past.old == all_blocks) return lane;
+        }
         const number = if (is_state and value.is("earliest")) 0 else heightOf(self, value) orelse continue;
         if (number == 0 and (!is_state or self.policy.decimal)) continue;
         if (number < past.first) return self.refuseWithLimit(rule, past.first);

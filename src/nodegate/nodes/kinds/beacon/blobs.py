@@ -9,6 +9,8 @@ import re
 from http import HTTPStatus
 from typing import Final
 
+import msgspec
+
 from nodegate.common.model import Answer, Node, Question, Scalar
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.beacon.history import TRANSIENT_STATUSES
@@ -16,10 +18,6 @@ from nodegate.nodes.kinds.sampling import Finding, Search
 
 SEARCH: Final = Search(first_option="first_blob", kept_option="kept_blobs", precision=8, max_misses=24)
 """The search for a node's oldest blobs. Its precision is low, because each sample downloads a block and a blob."""
-
-RETAINED_SLOTS: Final = 4096 * 32
-"""The number of recent slots for which all Ethereum nodes should keep blobs. Pruning does not explain missing blobs
-within this window."""
 
 BLOCK_PATHS: Final = ("/eth/v1/beacon/blinded_blocks/", "/eth/v2/beacon/blocks/")
 """The routes that return a block's blob commitments. The first has the smaller response, but not every node serves
@@ -29,6 +27,8 @@ _BLOB_PATHS: Final = ("/eth/v1/beacon/blob_sidecars/{}?indices=0", "/eth/v1/beac
 """The routes that return a block's blobs. The first can return just one blob, but newer nodes may serve only the
 second."""
 
+BLOB_BYTES: Final = 131_072
+
 _SPEC: Final = "/eth/v1/config/spec"
 
 _FIRST_SLOT: Final = "deneb_slot"
@@ -36,6 +36,11 @@ _FIRST_SLOT: Final = "deneb_slot"
 
 _COMMITMENTS: Final = re.compile(rb'"blob_kzg_commitments"\s*:\s*\[([^\]]*)\]')
 _LIST: Final = re.compile(rb'"data"\s*:\s*\[\s*(\S)')
+_GZIP: Final = b"\x1f\x8b"
+
+
+class _Blobs(msgspec.Struct):
+    data: list[msgspec.Raw]
 
 
 def commitments_in(block: bytes) -> list[bytes]:
@@ -49,6 +54,19 @@ def is_empty_list(body: bytes) -> bool:
     """Whether a successful response lists no blobs, in JSON or in SSZ."""
     start = _LIST.search(body)
     return not body or (start is not None and start[1] == b"]")
+
+
+def count_blobs(start: bytes, length: int | None) -> int | None:
+    """The number of blobs in a successful response that begins with `start` and has `length` bytes, in JSON or in SSZ.
+    None if that takes the whole response, uncompressed.
+
+    All blobs have one size, beside which a sidecar's other fields are small."""
+    if _LIST.search(start) is None:
+        return None if length is None or start.startswith(_GZIP) else length // BLOB_BYTES
+    try:
+        return len(msgspec.json.decode(start, type=_Blobs).data)
+    except msgspec.DecodeError:
+        return None if length is None else length // (2 * BLOB_BYTES)
 
 
 def probe_blobs(node: Node, head: int, first_block: int) -> Conversation[dict[str, Scalar]]:
