@@ -52,6 +52,7 @@ def zig() -> str:
         f'pub const all_policies = "{clients.ALL_POLICIES}";',
         f"pub const max_client_id_bytes = {clients.MAX_CLIENT_ID_BYTES};",
         f"pub const max_session_addresses = {clients.MAX_SESSION_ADDRESSES};",
+        f"pub const credential_words = .{{ {', '.join(map(json.dumps, clients.CREDENTIAL_WORDS))} }};",
         f"pub const last_key_columns = .{{ {', '.join(map(json.dumps, api_keys.LAST_COLUMNS))} }};",
     ]
     sections = [

@@ -115,9 +115,7 @@ listen = {text(list(settings.gateway.listen))}
 # Dashboard and admin API; keep them off the internet.
 admin = {text(settings.gateway.admin)}
 """
-    rebased = [node.pool for node in settings.nodes if node.kind == "rebased"]
-    names = dict.fromkeys([*settings.pools, *rebased])
-    pools = (_pool(name, settings.pool(name), is_rebased=name in rebased) for name in names)
+    pools = (_pool(name, pool) for name, pool in settings.pools.items())
     slack = (urlsplit(alerts).hostname or "").endswith(".slack.com")
     channel = f"""\
 # Test it with: nodegate alerts test
@@ -131,17 +129,12 @@ url = {text(alerts)}
     return "\n".join(sections)
 
 
-def _pool(name: str, pool: PoolSettings, *, is_rebased: bool) -> str:
+def _pool(name: str, pool: PoolSettings) -> str:
     lines = [f"[pools.{name}]"]
     if pool.upstream_path:
         lines += ["# Path of the API on the nodes.", f"upstream_path = {json.dumps(pool.upstream_path)}"]
     if pool.chain is not None:
         lines += ["# Only nodes on this chain serve.", f"chain = {json.dumps(pool.chain)}"]
-    if is_rebased:
-        lines += [
-            "# Serve the system state and coins' metadata from the cache, up to five seconds old.",
-            "cache_changing_state = true",
-        ]
     if pool.grpc:
         lines += [
             "# Serve the nodes' gRPC at the same address. Their label `grpc` has its port.",

@@ -206,7 +206,7 @@ def _client(decision: Decision) -> Client:
 def _facts(policy: Policy, decision: Decision, allowed: AllowedCall, names: tuple[str, ...]) -> RequestFacts:
     call = decision.call
     method = policy.method(call.method)
-    cache_seconds = 0
+    cache_seconds: float = 0
     if allowed.cached_for not in {CachedFor.NOTHING, CachedFor.SOME}:
         cache_seconds = min(policy.cached(name, policy.method(name)) for name in names)
     return RequestFacts(

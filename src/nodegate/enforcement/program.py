@@ -8,6 +8,7 @@ version. Patterns and messages are hex-encoded, so that no entry needs escaping.
 
 from __future__ import annotations
 
+import math
 import hashlib
 import json
 from collections.abc import Iterable, Sequence
@@ -276,7 +277,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "preferring_words": method.preferring_words,
         "comparable": is_comparable(name, method),
         "ms": milliseconds(method.timeout),
-        "cache": policy.cached(name, method),
+        "cache": math.ceil(policy.cached(name, method) * 1000),
         "height": _block_fields(policy, method.height, method.hash),
         "bare_hash": None if method.height or not method.hash else _block_fields(policy, "", method.hash),
         "subject": "" if name in policy.chain.id_methods else policy.chain.subject_fields.get(name),

@@ -80,4 +80,4 @@ def test_only_a_pool_of_iota_rebased_gets_the_setting_for_its_system_state(
     nodes = ("--node", "evm=http://192.0.2.1:8545", "--node", "rebased=http://192.0.2.2:9000")
     assert command("init", str(file), *nodes).code == 0
     settings = load_settings(file, {})
-    assert [settings.pool(node.pool).cache_changing_state for node in settings.nodes] == [False, True]
+    assert [settings.pool(node.pool).cache_changing_state for node in settings.nodes] == [False, False]

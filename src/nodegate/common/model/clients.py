@@ -5,6 +5,10 @@ A client id is an address (for IPv6, the first one of its /64), `key:NAME`, or `
 
 from __future__ import annotations
 
+CREDENTIAL_WORDS = ("cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc")
+"""Substrings that identify a header with credentials by its name, including headers that a proxy in front of the
+gateway adds."""
+
 KEY_CLIENT_PREFIX = "key:"
 
 ALL_POLICIES = "*"

@@ -97,7 +97,7 @@ class PoolSettings(Section):
     cache_changing_state: bool = False
     """On IOTA Rebased, serve the system state and coins' metadata [from the
     cache](concepts/caching.md#results-of-an-epoch), up to five seconds old but never from an earlier epoch. A client
-    that has just sent a transaction bypasses the cache. `nodegate init` and `nodegate setup` turn this on."""
+    that has just sent a transaction bypasses the cache."""
     grpc: bool = False
     """On IOTA Rebased, also serve the nodes' [gRPC API](guides/iota-grpc.md) at the pool's address. `nodegate init` and
     `nodegate setup` turn this on if the nodes offer gRPC."""

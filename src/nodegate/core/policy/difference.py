@@ -311,7 +311,7 @@ _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] 
     ("result is small", lambda method: _format_value(method.small), None),
     ("transaction lookup", lambda method: method.transaction_lookup or "none", None),
     ("null means missing data", lambda method: method.null_is_missing or "never", None),
-    ("cached", lambda method: f"{method.cache} s", None),
+    ("cached", lambda method: f"{method.cache:g} s", None),
     ("cache entries outlive the head", lambda method: _format_value(method.final), None),
     ("cached within an epoch", lambda method: f"{method.epoch_cache} s", None),
     ("changes within an epoch", lambda method: _format_value(method.changes_in_epoch), None),

@@ -370,8 +370,9 @@ class Method(Section):
     """Send the call [to a trusted node](concepts/trust.md#payments), and to a third party only while no trusted node
     serves it in time. For a query language such as GraphQL, give a list of words instead of `true` (REST only). The
     setting then applies only to requests whose body contains one of the words."""
-    cache: int = Field(0, ge=0, le=86_400)
-    """Seconds for which a response may be served from the [response cache](concepts/caching.md); 0 disables caching."""
+    cache: float = Field(0, ge=0, le=86_400)
+    """Seconds for which a response may be served from the [response cache](concepts/caching.md); 0 disables caching.
+    For a read of `state`, they count from when its node was last seen at the same head."""
     final: bool = False
     """Set it if the response can never change, like a block that is requested by its hash. Without it, a cached
     response also expires when the pool's head moves, and after one block time."""
@@ -1025,7 +1026,7 @@ class Policy(Section):
             return None
         return f"{self.lane(name, method)}.{method.history_lanes[0]}"
 
-    def cached(self, name: str, method: Method) -> int:
+    def cached(self, name: str, method: Method) -> float:
         """A method's cache TTL in seconds; 0 if the call has side effects, or only some clients may see the
         response."""
         limited = [key.methods for key in self.keys.values() if key.methods is not None]

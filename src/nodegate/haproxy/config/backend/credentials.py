@@ -119,7 +119,7 @@ def keeping_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
 
 
 def cache_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Make requests with a pool's `credential_headers` bypass the caches, as those with Authorization do."""
+    """Make requests with a pool's `credential_headers` bypass the caches, as those do whose names suggest a credential."""
     for pool in sorted(gateway.guarded.names):
         for name in gateway.pool(pool).credential_headers:
             applies = (*_has_header(name), *if_equals(Var.POOL, pool))

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from nodegate.common.model.clients import CREDENTIAL_WORDS
 from nodegate.common.model.responses import ERROR_STATUSES, ERROR_TYPES
 from nodegate.common.model.runtime_maps import SECRETS, UNSCREENED, VOLUNTEER
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -25,10 +26,6 @@ from nodegate.haproxy.contract.variables import Var
 PROGRAM = LuaProgram(
     "screening", ("guard/contract.lua", "config/language/booleans.lua", "config/backend/screening.lua")
 )
-
-_CREDENTIALS = ("cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc")
-"""Substrings that identify a header with credentials by its name, including headers that a proxy in front of the
-gateway adds."""
 
 _CORS_HEADERS = tuple(
     f"access-control-{name}" for name in ("allow-origin", "allow-methods", "allow-headers", "expose-headers")
@@ -74,7 +71,7 @@ def request_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     kept = "sec-websocket-key|authorization"
     # Besides credentials, remove the Expect header. It would make an honest third party send 100 Continue, which is not
     # among the statuses that it may return.
-    parts = (*_CREDENTIALS, "expect")
+    parts = (*CREDENTIAL_WORDS, "expect")
     # Credential headers are removed by a regular expression, which runs only if this much cheaper substring search
     # finds a candidate. Referer is removed separately: every browser sends it, so it would defeat that shortcut.
     has_any = cond("req.hdr_names", "-m", "sub", *parts)

@@ -2,6 +2,7 @@
 //! entry.
 
 const std = @import("std");
+const contract = @import("../contract.zig");
 const json = @import("../validation/json.zig");
 const policies = @import("../validation/policy.zig");
 const find = @import("../validation/headers.zig").find;
@@ -213,15 +214,22 @@ pub fn bypassesCache(form: policies.Form, headers: []const u8) bool {
     while (find(rest, 0, '\n')) |end| : (rest = rest[end + 1 ..]) {
         const line = rest[0..end];
         const bypass = switch (rest[0]) {
-            'a' => std.mem.startsWith(u8, line, "authorization:"),
-            'c' => isNoCache(line) or (form == .rest and std.mem.startsWith(u8, line, "cookie:")),
+            'c' => isNoCache(line),
             'r' => form == .rest and std.mem.startsWith(u8, line, "range:"),
             'i' => form == .rest and std.mem.startsWith(u8, line, "if-"),
             else => false,
         };
-        if (bypass) return true;
+        if (bypass or isCredential(line[0 .. find(line, 0, ':') orelse 0])) return true;
     }
     return false;
+}
+
+/// True if a header's name suggests a credential for the node. The gateway's own headers and API keys never reach one.
+fn isCredential(name: []const u8) bool {
+    const has_word = inline for (contract.credential_words) |word| {
+        if (std.mem.find(u8, name, word) != null) break true;
+    } else false;
+    return has_word and !std.mem.eql(u8, name, "x-api-key") and !std.mem.startsWith(u8, name, "x-nodegate-");
 }
 
 fn isNoCache(line: []const u8) bool {

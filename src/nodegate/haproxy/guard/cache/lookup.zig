@@ -15,6 +15,7 @@ const std = @import("std");
 const json = @import("../validation/json.zig");
 const policies = @import("../validation/policy.zig");
 const floors = @import("../chain/floors.zig");
+const history = @import("../chain/block_history.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const shown_block = @import("../chain/shown_block.zig");
 const writes = @import("../chain/writes.zig");
@@ -36,9 +37,6 @@ const assert = @import("../assertions.zig").assert;
 const verify = @import("../assertions.zig").verify;
 const eql = std.mem.eql;
 
-/// In a pool with sticky sessions, a cache key contains the server id of the client's node. This placeholder is used
-/// for clients that have no node yet, so that they share cache entries with each other.
-const new_client_scope = "any";
 const max_request_bytes = 8 * 1024;
 /// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
 pub const max_response_bytes = 8 << 20;
@@ -49,7 +47,7 @@ const max_inline_bytes = 8 * 1024;
 const header_bytes = 1024;
 pub const max_output_bytes = 32 * 1024;
 /// The longest time, in ms, that a call waits for an identical call in flight, if the method's results are cached per
-/// chain epoch. The awaited call may be at another client's node, and one slow node must not delay all clients.
+/// chain epoch. Without sticky sessions, it may be at a slow node, which must not delay all clients.
 const max_epoch_wait_ms = 1000;
 /// An entry that is cached per chain epoch is refreshed in the last `1 / refresh_divisor` of its TTL. One request
 /// fetches the new result, while the old entry still serves all others.
@@ -85,7 +83,7 @@ fn missOf(requester: *const Requester, pool: *storage.Pool, generation: u64, act
         .fence = fence,
         .client = if (pool.state.sticky) floors.keyOf(requester.pool, requester.client) else 0,
         .at = @bitCast(now),
-        .scope = scopeOf(requester, pool, now),
+        .scope = scopeOf(requester, pool),
         .pool = requester.pool,
         .path = requester.path,
         .method = requester.method,
@@ -94,15 +92,11 @@ fn missOf(requester: *const Requester, pool: *storage.Pool, generation: u64, act
 
 /// Return the part of the cache key that decides with whom the client shares entries.
 ///
-/// Without sticky sessions, all clients share. With sticky sessions, only clients of the same node share. A client that
-/// has no node yet shares with other such clients if all nodes are trusted and have the newest block, and otherwise
-/// with nobody.
-fn scopeOf(requester: *const Requester, pool: *const storage.Pool, now: i64) []const u8 {
-    if (!pool.state.sticky) return "";
-    if (!eql(u8, requester.last_server, "0")) return requester.last_server;
-    if (pool.has_third_parties) return requester.client;
-    if (pool.state.in_sync or allNodesHave(requester.pool, pool.head, now)) return new_client_scope;
-    return requester.client;
+/// No second node has confirmed an entry, so with sticky sessions it serves only its own node's clients. A client that
+/// has no node yet shares with nobody, unless the pool has only one node.
+fn scopeOf(requester: *const Requester, pool: *const storage.Pool) []const u8 {
+    if (!pool.state.sticky or (!pool.has_third_parties and hasOneNode(requester.pool))) return "";
+    return if (eql(u8, requester.last_server, "0")) requester.client else requester.last_server;
 }
 
 /// Return two facts about a pool: the cut-off time before which its cached responses are outdated, such as that of the
@@ -113,26 +107,15 @@ fn sharedStateOf(name: []const u8) struct { u64, bool } {
     return .{ pool.fence, pool.trust.has_third_parties };
 }
 
-/// True if all clients share this call's cache entry, and may wait for each other's identical requests, whichever node
-/// they stick to. The result must stay valid when a new block arrives. The pool must also have no third parties, since
-/// they could forge or delay the result.
-fn isShared(pool: *const storage.Pool, call: *const keys.Call) bool {
-    return call.method.outlivesHead() and !pool.has_third_parties;
-}
-
 fn stampOf(pool: []const u8, now: i64) u64 {
     defer node_heights.unlock();
     return (node_heights.lock(pool) orelse return 0).stamp(now);
 }
 
-/// True if all nodes in normal load balancing are known to have reached `height`. Heights from their responses to
-/// clients count too, which are often newer than those from probes.
-fn allNodesHave(name: []const u8, height: u64, now: i64) bool {
+fn hasOneNode(name: []const u8) bool {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return false;
-    const nodes = pool.nodes();
-    for (nodes) |*node| if (node.preferred and node.height(now) < height) return false;
-    return nodes.len > 0 and pool.is_complete;
+    return pool.is_complete and pool.nodes().len == 1;
 }
 
 // ---- State shared by all threads
@@ -325,13 +308,27 @@ pub const Cache = struct {
     fn isFresh(self: *const Cache, store: *storage.Store, miss: *const Miss, call: *const keys.Call) !bool {
         const pool = store.pools.getPtr(miss.pool).?;
         if (call.method.epoch != .none and !pool.epoch.covers(call.method.epoch, self.now)) return false;
-        const key = try keyOf(pool, miss, call, miss.scope);
+        const key = try keyOf(miss, call, miss.scope);
         const entry = store.get(key, miss.generation, miss.head) orelse return false;
-        if (entry.validity.fresh_until <= self.now) return false;
+        if (self.freshUntil(miss, call, &entry.validity) <= self.now) return false;
         // An entry that may be older than data the client has seen must count as uncached when a batch is split. The
         // batch's cached calls are later looked up together, and one refused entry would send them all to a node.
         const started = entry.validity.read.started;
         return call.method.outlivesHead() or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
+    }
+
+    /// Return the time until which an entry is fresh. State changes only with its node's head, so the TTL of such an
+    /// entry starts anew whenever that node is seen to be at the same head.
+    fn freshUntil(self: *const Cache, miss: *const Miss, call: *const keys.Call, entry: *const storage.Validity) i64 {
+        if (entry.fresh_until > self.now or call.method.state == null or call.method.outlivesHead()) {
+            return entry.fresh_until;
+        }
+        defer node_heights.unlock();
+        const pool = node_heights.lock(miss.pool) orelse return 0;
+        const node = pool.byId(entry.read.node) orelse return 0;
+        if (node.has_backends or !node.isUnchangedSince(entry.read, null, self.now)) return 0;
+        const since = history.stampAt(self.now -| call.method.cache);
+        return if (node.history.headAfter(since, false) == null) 0 else self.now + 1;
     }
 
     fn hasOpenReadAfter(self: *const Cache, miss: *const Miss, started: u64) bool {
@@ -416,13 +413,13 @@ pub const Cache = struct {
         verify(action == .hit or action == .stale);
         var pieces: std.ArrayList(Piece) = .initBuffer(&buffers.pieces);
         for (request.calls, 0..) |*call, index| {
-            const key = try keyOf(pool, miss, call, miss.scope);
+            const key = try keyOf(miss, call, miss.scope);
             if (request.calls.len == 1) miss.key_hash = coalescingHash(miss, call, key);
             const entry = store.get(key, miss.generation, miss.head) orelse return error.Missing;
             const validity = &entry.validity;
             if (!call.method.outlivesHead() and validity.read.started < miss.fence) return error.Missing;
             buffers.served[index] = validity;
-            const valid_until = if (action == .hit) validity.fresh_until else validity.stale_until;
+            const valid_until = if (action == .hit) self.freshUntil(miss, call, validity) else validity.stale_until;
             if (valid_until <= self.now) return error.Missing;
             if (self.policy.form != .jsonrpc) {
                 pieces.appendAssumeCapacity(.{ .result = entry.value });
@@ -538,9 +535,9 @@ pub const Cache = struct {
         return if (named.evidence == .head) named.block else null;
     }
 
-    fn keyOf(pool: *const storage.Pool, miss: *const Miss, call: *const keys.Call, scope: []const u8) ![]const u8 {
+    fn keyOf(miss: *const Miss, call: *const keys.Call, scope: []const u8) ![]const u8 {
         var out: Writer = .fixed(&buffers.key);
-        try append(&out, &.{ miss.pool, "|", if (isShared(pool, call)) "" else scope, "|", miss.path, "\n", call.key });
+        try append(&out, &.{ miss.pool, "|", scope, "|", miss.path, "\n", call.key });
         return out.buffered();
     }
 
@@ -610,7 +607,6 @@ pub const Cache = struct {
         }
         const source: floors.Read = .{ .node = node.number(), .started = miss.started, .ended = ended };
         self.recordResponse(miss, call, source, shown);
-        const height = if (shown) |named| named.block.height else null;
         const blob = value orelse return;
         if (pool.distrusted.contains(node.number())) return;
         const is_trusted = !pool.has_third_parties or node_heights.isTrusted(miss.pool, node.number());
@@ -622,7 +618,7 @@ pub const Cache = struct {
             .entries = @intCast(self.policy.answers),
             .bytes = @intCast(self.policy.answer_bytes),
         };
-        var ttl_ms = call.method.cache * 1000;
+        var ttl_ms = call.method.cache;
         var validity: storage.Validity = .{
             .read = source,
             .shown = shown,
@@ -637,7 +633,7 @@ pub const Cache = struct {
             // If the method's results contain a block height, do not cache one whose height is missing or below the
             // pool's head, or whose block may be only a preconfirmation.
             if (call.method.height != null) {
-                const named = height orelse return;
+                const named = (shown orelse return).block.height;
                 if (named < miss.head or (named > pool.head and (is_trusted or may_be_preconfirmed))) return;
                 validity.head = named;
             }
@@ -648,19 +644,7 @@ pub const Cache = struct {
         if (call.method.epoch != .none and !self.limitToEpoch(&validity, pool, miss, call)) return;
         // A new cache entry must be valid at the head that the pool had when the request arrived.
         verify(validity.head >= miss.head);
-        if (isShared(pool, call) or miss.scope.len == 0) {
-            return store.put(limits, try keyOf(pool, miss, call, ""), blob, validity);
-        }
-        // Store the result for the clients whose sticky session is on the responding node. A client without a sticky
-        // session uses another cache key, so if the request came from one, a second entry may be stored below.
-        try store.put(limits, try keyOf(pool, miss, call, node.id), blob, validity);
-        const has_server = std.ascii.isDigit(miss.scope[0]) and std.mem.findNone(u8, miss.scope, "0123456789") == null;
-        if (has_server) return;
-        const unnamed_block = if (call.method.state != null) miss.head else 0;
-        const block = height orelse unnamed_block;
-        const on_all_nodes = block <= pool.state.height or allNodesHave(miss.pool, block, self.now);
-        if (!on_all_nodes and eql(u8, miss.scope, new_client_scope)) return;
-        try store.put(limits, try keyOf(pool, miss, call, miss.scope), blob, validity);
+        try store.put(limits, try keyOf(miss, call, if (miss.scope.len == 0) "" else node.id), blob, validity);
     }
 
     /// Limit the lifetime of a new cache entry to its TTL and to the chain's current epoch. Return false if the entry
@@ -679,7 +663,7 @@ pub const Cache = struct {
         const lag_ms = std.math.lossyCast(i64, miss.head -| height) *| pool.state.block_ms;
         const age_ms = std.math.lossyCast(i64, height - pool.epoch.first_height) *| pool.state.block_ms;
         const is_early = pool.state.block_ms > 0 and age_ms < epoch_settling_ms;
-        const ttl_ms = if (is_early) @min(call.method.cache * 1000, epoch_settling_ms) else call.method.cache * 1000;
+        const ttl_ms = if (is_early) @min(call.method.cache, epoch_settling_ms) else call.method.cache;
         const expires = @as(i64, @bitCast(miss.at)) +| ttl_ms -| lag_ms;
         validity.ends_with_epoch = true;
         validity.stale_until = @min(expires, pool.epoch.until);

@@ -59,6 +59,7 @@ pub const Method = struct {
     /// The method's timeout, in milliseconds.
     ms: i64,
     cached_for: contract.CachedFor,
+    /// The TTL in the head cache, in ms.
     cache: i64,
     final: bool,
     epoch: Dependence,

@@ -4,6 +4,7 @@ The guard has validated each request. Whatever goes wrong with the cache, the re
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable
 from contextlib import ExitStack
 from http import HTTPStatus
@@ -37,17 +38,20 @@ from nodegate.relay.requests.caching.coalescing import Coalescer
 from nodegate.relay.requests.caching.hits import charge_hits
 from nodegate.relay.requests.caching.logs import CachingRangeSender, read_segments
 from nodegate.relay.requests.calls.range_splitting import BlockRanges, RangeSender
+from nodegate.common.model.clients import CREDENTIAL_WORDS
 from nodegate.relay.requests.messages.bodies import HttpResponse, read_ahead
 from nodegate.relay.requests.messages.parsed import ParsedRequest
 from nodegate.relay.requests.sending.batch_parts import BatchWriter, NodePart, Part
 from nodegate.relay.requests.sending.sender import Sender, heights_of
 from nodegate.relay.requests.sending.validation import Validator
 
-_BYPASS_HEADERS = ("authorization", "range", "if-none-match", "if-modified-since")
-"""The request headers that bypass the persistent cache, because the response may depend on them.
+_BYPASS_HEADER = re.compile(
+    rf"range$|if-none-match$|if-modified-since$|(?!x-api-key$|x-nodegate-|sec-websocket-).*({'|'.join(CREDENTIAL_WORDS)})",
+    re.IGNORECASE,
+)
+"""Matches the names of request headers that bypass the persistent cache, because the response may depend on them.
 
-A request with an API key in `authorization` still uses the cache, because HAProxy moves the key to another header
-first."""
+A request with an API key in `authorization` still uses the cache, because HAProxy moves the key to `x-api-key`."""
 
 
 class FinalizedRequests:
@@ -223,7 +227,7 @@ def _must_bypass(request: Request) -> bool:
     headers = request.headers
     if "no-cache" in headers.get("cache-control", "").lower():
         return True
-    return any(map(headers.__contains__, _BYPASS_HEADERS))
+    return any(map(_BYPASS_HEADER.match, headers))
 
 
 def _is_range(call: CacheableCall) -> bool:
