@@ -252,8 +252,12 @@ def rotate(
 
 @keys.command("revoke")
 def revoke(*, name: Name, options: JsonOptions) -> None:
-    """Revoke a key, and close its WebSockets."""
-    options.report(options.call(views.KeyRow, "DELETE", *_path(name)), f"{name} is revoked")
+    """Revoke a key, and close its WebSockets. Fails unless every gateway confirms that."""
+    daemon = options.client()
+    row = daemon.call(views.KeyRow, "DELETE", *_path(name))
+    if UNCONFIRMED in daemon.last_warning:
+        raise Unavailable(f"the revocation is stored, but {name} may still work there; repeat this to check again")
+    options.report(row, f"{name} is revoked")
 
 
 keys.command("usage")(usage)

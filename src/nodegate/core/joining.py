@@ -103,3 +103,8 @@ class Member(View):
     @property
     def is_open(self) -> bool:
         return self.state in {"waiting", "approved", "active"}
+
+    @property
+    def is_working(self) -> bool:
+        """Whether the registration stands, and the pool's checks do not fail."""
+        return self.is_open and self.status != "out"

@@ -97,7 +97,10 @@ def join(
             note(f"The pool still lists your earlier registration: {problem}")
             note(_how_to_remove(remote.url))
     note(f"{'Already a member of' if kept else 'Joined'} {remote.url}.")
-    note(application.first_check(key).text)
+    member = application.first_check(key)
+    if not member.is_working:
+        raise Unavailable(member.text)
+    note(member.text)
 
 
 def leave(

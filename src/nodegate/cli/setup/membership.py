@@ -45,15 +45,14 @@ def note_others(answers: Answers, gateway: DaemonOptions) -> None:
 
 def _is_current(membership: MembershipRow, before: Answers, answers: Answers, url: str) -> bool:
     if answers.domain is not None:
-        return membership.key.startswith(
-            key_name_prefix(membership.page, checked_url(url), answers.email or "")
-        )
-    if (before.domain, before.email) != (None, answers.email):
+        prefix = key_name_prefix(membership.page, checked_url(url), answers.email or "")
+        if not membership.key.startswith(prefix):
+            return False
+    elif (before.domain, before.email) != (None, answers.email):
         return False
-    # Without a domain, the gateway registered by IP address, and only the remote pool knows which. Take failing health
-    # checks there (status "out") as the sign that the address has changed.
+    # Join again if the pool's checks fail. Without a domain, that is also the only sign that the IP address has changed.
     with suppress(NodegateError):
-        return PoolPage(membership.page).member(membership.key).status != "out"
+        return PoolPage(membership.page).member(membership.key).is_working
     return True
 
 

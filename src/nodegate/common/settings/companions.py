@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from nodegate.common.model.companions import COMPANION_KIND, companion_name
+from nodegate.common.model.companions import COMPANION_KIND, SUFFIX, companion_name
 from nodegate.common.settings.pools import PoolSettings
 from nodegate.common.settings.sections import Settings
 
@@ -45,6 +45,14 @@ def with_companion_pools(settings: Settings) -> Settings:
 def companion_pools(settings: Settings) -> dict[str, str]:
     """Map the name of each pool with `grpc = true` to the name of the derived pool that serves its gRPC API."""
     return {name: companion_name(name) for name, pool in settings.pools.items() if pool.grpc}
+
+
+def name_fault(settings: Settings, pool: str) -> str | None:
+    """Say why no pool may have this name. It would be mistaken for a companion, but inherit none of its rules."""
+    if not pool.endswith(SUFFIX) or pool in companion_pools(settings).values():
+        return None
+    primary = pool.removesuffix(SUFFIX)
+    return f"the name {pool!r} is reserved for the gRPC of pool {primary!r}: set `grpc = true` there, or use another name"
 
 
 def portal_pools(settings: Settings) -> tuple[str, ...]:

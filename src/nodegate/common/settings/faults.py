@@ -13,7 +13,7 @@ from nodegate.common.errors import Fault
 from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.model.companions import COMPANION_KIND, PRIMARY_KIND
 from nodegate.common.settings.alerts import channel_class
-from nodegate.common.settings.companions import companion_pools
+from nodegate.common.settings.companions import companion_pools, name_fault
 from nodegate.common.settings.fabio import read_htpasswd
 from nodegate.common.settings.pools import PoolSettings, routes_of
 from nodegate.common.settings.sections import Settings
@@ -34,6 +34,7 @@ def cross_faults(settings: Settings, document: Document, kinds: Collection[str])
         _routes,
         _policies,
         _companions,
+        _pool_names,
         _keyless_pools,
         _pools,
         _ages,
@@ -182,6 +183,15 @@ def _policies(settings: Settings, _: Document) -> Found:
                 f"pool {other!r} names another policy for {kind} nodes; all pools of a kind have one policy"
             )
             yield ("pools", name, "policy"), message
+
+
+def _pool_names(settings: Settings, _: Document) -> Found:
+    for name in settings.pools:
+        if fault := name_fault(settings, name):
+            yield ("pools", name), fault
+    for index, node in enumerate(settings.nodes):
+        if fault := name_fault(settings, node.pool):
+            yield ("nodes", index, "pool"), fault
 
 
 def _companions(settings: Settings, _: Document) -> Found:

@@ -18,17 +18,30 @@ _ACCESS_RULES = {
     "head": ("user_agents_denied",),
 }
 
+CLOSED: Mapping[str, Any] = {"client": {"denied": ["0.0.0.0/0", "::/0"]}}
+"""The rules that a companion inherits from a policy that cannot be loaded."""
+
+_COUNTERPARTS = {"iota_executeTransactionBlock": "execute", "iota_dryRunTransactionBlock": "simulate"}
+"""The gRPC method that does the same as a JSON-RPC method."""
+
 _FORMAT_HEADERS = ("accept", "content-")
 """Name prefixes of headers that describe one API's format. Rules for them are not inherited."""
 
 
 def access_rules(document: Document | None) -> dict[str, Any]:
-    """Extract the rules on who may send requests from an operator's valid policy document, for the pool's gRPC API to
+    """Extract the rules on who may send how many and which requests from an operator's valid policy document, for the pool's gRPC API to
     inherit. API keys that are limited to certain methods are left out, because those methods belong to one API."""
     data = document.data if document else {}
     rules = {
         table: {name: data[table][name] for name in names if name in data.get(table, {})}
         for table, names in _ACCESS_RULES.items()
+    }
+    rules["budget"] = dict(data.get("budget", {}))
+    rules["methods"] = {
+        _COUNTERPARTS[name]: limits
+        for name, method in _tables(data, "methods")
+        if name in _COUNTERPARTS
+        and (limits := {key: method[key] for key in ("deny", "restricted") if key in method})
     }
     head = data.get("head", {})
     if headers := {
@@ -55,6 +68,8 @@ def with_inherited(own: Document | None, rules: Mapping[str, Any]) -> Document |
     if own is None:
         return Document(file="inherited rules", data=dict(rules), lines={})
     tables = {table: {**values, **own.data.get(table, {})} for table, values in rules.items()}
+    for name, limits in rules.get("methods", {}).items():
+        tables["methods"][name] = {**limits, **tables["methods"][name]}
     return replace(own, data={**own.data, **tables})
 
 

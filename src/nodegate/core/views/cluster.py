@@ -8,6 +8,9 @@ from pydantic import Field
 
 from nodegate.core.views.models import View
 
+UNCONFIRMED = "not confirmed this change"
+"""The words in a warning that names the gateways which may not enforce a change yet."""
+
 WARNING_HEADER = "Nodegate-Warning"
 """The admin API's response header for a warning despite success: for example, that the cluster may still lose a change,
 or that other gateways have not confirmed it."""

@@ -19,6 +19,7 @@ from nodegate.common.errors import NodegateError, NotFound
 from nodegate.common.model import Seconds
 from nodegate.common.ports import KeyValues
 from nodegate.gateway.cluster.bans import ROUNDING
+from nodegate.core.views.cluster import UNCONFIRMED
 from nodegate.gateway.cluster.members import Member
 
 PREFIX = "nodegate/confirmations/"
@@ -64,7 +65,7 @@ def unconfirmed_warning(gateways: Sequence[Member]) -> str | None:
         return None
     names = ", ".join(each.id if each.alive else f"{each.id} (not alive)" for each in gateways)
     subject = f"gateway {names} has" if len(gateways) == 1 else f"gateways {names} have"
-    return f"{subject} not confirmed this change, and may not enforce it yet"
+    return f"{subject} {UNCONFIRMED}, and may not enforce it yet"
 
 
 @dataclass(eq=False, kw_only=True)

@@ -24,9 +24,10 @@ from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.controls import exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
-from nodegate.core.policy.inheritance import access_rules, with_inherited
+from nodegate.core.policy.inheritance import CLOSED, access_rules, with_inherited
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
+from nodegate.haproxy.config.firewall.counters import KEYLESS
 from nodegate.haproxy.config.firewall.identity import PolicyIdentity, document_digest, recalled_identity
 from nodegate.haproxy.config.firewall.policies import (
     EnforcedPolicy,
@@ -58,6 +59,8 @@ class _ActivePolicy:
     inherited: Mapping[str, Any] = field(default_factory=dict)
     """The access rules that this policy inherits, if its pool is a companion, which serves another pool's nodes over
     gRPC."""
+    is_closed: bool = False
+    """Whether its document cannot be loaded, so that nearly all requests are refused."""
 
 
 class Policies(active.Policies):
@@ -77,11 +80,13 @@ class Policies(active.Policies):
         self._names: dict[str, str] = {}
         self._crowded: frozenset[str] = frozenset()
         self._faults: dict[str, str] = {}
+        self._keyed_pools: Set[str] = frozenset()
+        self._swept_pools: Set[str] = frozenset()
         self._lock = asyncio.Lock()
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """Problems with documents on disk; the shipped or the last good policy is active instead."""
+        """Problems with documents on disk; their pools are closed, or keep the last good policy."""
         return tuple(self._faults.values())
 
     def guarded(self, pools: Mapping[str, str], crowded: Set[str] = frozenset()) -> GuardedPools:
@@ -186,19 +191,32 @@ class Policies(active.Policies):
             if kind not in self._names.values():
                 self._active.pop(kind, None)
 
+    async def close_keyless_streams(self) -> None:
+        """Close the streams without an API key in the pools that require one. Call this regularly: it acts once for
+        each change, at the second call, when HAProxy admits no more of them."""
+        pools = {pool for pool in self._settings.pools if self._settings.gateway.requires_key(pool)}
+        for each in self.in_use():
+            pools.update(each.pools if each.loaded.policy.client.key_required else each.key_required_pools)
+        is_due = pools == self._keyed_pools != self._swept_pools
+        self._keyed_pools = pools
+        if is_due:
+            with suppress(Unavailable):  # it is tried again
+                await KeyFiles(self._driver.paths).close_tunnels({KEYLESS + pool for pool in pools})
+                self._swept_pools = pools
+
     def _current(self) -> GuardedPools:
         for pool, companion in companion_pools(self._settings).items():
             if pool in self._names and companion in self._names:
-                self._inherit_access(self._names[companion], self._active[self._names[pool]].operator)
+                self._inherit_access(self._names[companion], self._active[self._names[pool]])
         policies = {name: item.enforcement for name, item in self._active.items()}
         return GuardedPools(names=self._names, policies=policies, crowded=self._crowded)
 
-    def _inherit_access(self, name: str, primary: Document | None) -> None:
+    def _inherit_access(self, name: str, primary: _ActivePolicy) -> None:
         """Recompile the policy `name` of a companion pool, which serves another pool's nodes over gRPC. It inherits the
-        access rules in that other pool's document, `primary`. Does nothing if these rules are unchanged."""
+        access rules of that other pool's policy, `primary`. Does nothing if these rules are unchanged."""
         before = self._active[name]
-        rules = access_rules(primary)
-        if rules == before.inherited:
+        rules = CLOSED if primary.is_closed else access_rules(primary.operator)
+        if before.is_closed or rules == before.inherited:
             return
         kind = before.enforcement.kind
         document = with_inherited(before.operator, rules)
@@ -269,10 +287,10 @@ class Policies(active.Policies):
 
     def _load_first(self, name: str, kind: str, named: Path | None) -> _ActivePolicy:
         """Load a policy when the first pool needs it, from the file `named` or else the kind's default file. If that is
-        invalid, the shipped policy is used, which is usually stricter, and always better than none."""
+        invalid, the policy is closed: the shipped one would lack the operator's restrictions."""
         path = named or self._file(kind)
         try:
-            operator = load(path) if path.exists() else None
+            operator = load(path) if named or path.exists() else None
             if named is None and operator is not None and not operator.text:
                 raise BadDocument.at(str(path), "the file has lost its content; apply the policy again")
             loaded = load_policy(kind, operator)
@@ -282,18 +300,10 @@ class Policies(active.Policies):
             enforcement = self._compile(loaded, name, operator)
             return _ActivePolicy(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:
-            self._faults[name] = f"the policy in {path} is not active: {error}"
-            log.error("%s; using the shipped policy of %s", self._faults[name], kind)
-        try:
-            loaded = load_policy(kind)
-            enforcement = self._compile(loaded, name, None)
-        except BadDocument as error:
-            self._faults[name] = (
-                f"the shipped policy of {kind} cannot be used, nearly all is refused: {error}"
-            )
+            self._faults[name] = f"the policy in {path} cannot be loaded, so its pools are closed: {error}"
             log.error("%s", self._faults[name])
-            loaded, enforcement = self._closed(name, kind)
-        return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement)
+        loaded, enforcement = self._closed(name, kind)
+        return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement, is_closed=True)
 
 
 def _read_identities(file: Path) -> dict[str, str]:

@@ -56,6 +56,7 @@ class Watch:
                 self._chart_snapshot(self.context.clock.now())
             if are_facts_due:
                 await self.update_facts()
+            await self.policies.close_keyless_streams()
             count += 1
             await asyncio.sleep(until_tick(CHART_INTERVAL))
 

@@ -249,6 +249,8 @@ class _LaneRules:
             yield NO_DELAY
         if self.streams and self.policy is not None:
             yield from api_keys.stream_lines()
+        elif self.policy is None and self.gateway.policies:
+            yield from api_keys.stream_lines(*cond("req.hdr(upgrade)", "-m", "found"), has_keys=False)
 
     def _retries(self) -> Iterator[Words]:
         yield words("retries", self.retries)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX
 from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
-from nodegate.haproxy.config.firewall.counters import STREAMED, TRACK_STREAMED, TRACK_TUNNEL, TUNNELS
+from nodegate.haproxy.config.firewall.counters import KEYLESS, STREAMED, TRACK_STREAMED, TRACK_TUNNEL, TUNNELS
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -32,6 +32,8 @@ from nodegate.haproxy.contract.headers import CHARGED, RULE
 from nodegate.haproxy.contract.variables import Var
 
 HEADER = "X-Api-Key"
+
+_RELAY_FRONTENDS = ("reads", "evidence", "calls", "grpc")
 
 MIN_TARGET_WITH_KEY = len("/?apikey=")
 """Bytes of the shortest path and query that can contain an API key, as in the guard's `credentials.splitTarget`.
@@ -95,12 +97,17 @@ def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield words("http-request", "del-header", HEADER, "if", *if_found(Var.TUNNEL))
 
 
-def stream_lines(*when: str) -> Iterator[Words]:
+def stream_lines(*when: str, has_keys: bool = True) -> Iterator[Words]:
     """Yield the rules that record a WebSocket or event stream in a stick table, so that the daemon can close it if its
     API key is revoked. The entry names the key and HAProxy's stream id. The TCP connection would not do, because a
-    proxy may send the streams of many keys over one."""
-    keyed = ("!", *cond(from_guard("api_key"), "-m", "str", "--", "-"))
-    yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%rt", *when, *keyed)
+    proxy may send the streams of many keys over one.
+
+    A client's stream without a key is recorded under its pool, so that it can be closed once keys are required."""
+    is_client = ("!", *cond("fe_name", "-m", "str", *_RELAY_FRONTENDS))
+    yield set_var_fmt(Var.TUNNEL, f"{KEYLESS}%[var({Var.POOL})]|%rt", *when, *is_client)
+    if has_keys:
+        keyed = ("!", *cond(from_guard("api_key"), "-m", "str", "--", "-"))
+        yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%rt", *when, *keyed)
     tracked = if_found(Var.TUNNEL)
     yield words(
         "http-request", f"track-sc{TRACK_TUNNEL}", f"var({Var.TUNNEL})", "table", TUNNELS, "if", *tracked

@@ -75,6 +75,9 @@ BANS = "st_bans"
 KEY_BANS = "st_key_bans"
 FIRST = "st_first"
 BACKLOGS = "st_backlogs"
+KEYLESS = "-"
+"""With a pool's name appended, this stands in `TUNNELS` for the key of a stream that has none."""
+
 TUNNELS = "st_tunnels"
 STREAMED = "st_streamed"
 

@@ -18,6 +18,7 @@ from nodegate.haproxy.config.firewall import bans, uploads
 from nodegate.haproxy.config.firewall.counters import TRACK_METHOD
 from nodegate.haproxy.config.firewall.policies import limit
 from nodegate.haproxy.config.frontend.client_address import UNMAPPED
+from nodegate.haproxy.config.firewall import api_keys
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     IS_GRPC_POOL,
@@ -248,6 +249,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
             words(
                 "http-request", "set-header", CLIENT_NETWORK, client_id, "if", *if_guard(Part.KEY_CLIENT_ID)
             ),
+            *api_keys.stream_lines(),
         )
     needed = relay_backend(BACKEND, gateway, headers, *lines)
     if not _sharing_pools(gateway):

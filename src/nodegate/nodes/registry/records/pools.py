@@ -11,7 +11,7 @@ from nodegate.common.addresses import url_host_port, url_path
 from nodegate.common.errors import Fault
 from nodegate.common.model import Intent, Inventory, Node, Source, Status
 from nodegate.common.settings import Settings, routes_of
-from nodegate.common.settings.companions import serving_pool
+from nodegate.common.settings.companions import name_fault, serving_pool
 
 _FILE_NODE_VOTES = 1_000_000
 """A pool's default path is the one that most of its nodes have. In that count, a node from nodegate.toml counts as this
@@ -50,6 +50,8 @@ def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str
     known = next((other for other in inventory.nodes if other.id == node.id), None)
     if known is not None and (known.pool, known.kind, known.url) == (node.pool, node.kind, node.url):
         return None
+    if fault := name_fault(settings, node.pool):
+        return _fault(file, "pool", fault)
     node = replace(node, pool=serving_pool(settings, node.pool, node.kind))
     pool = settings.pool(node.pool)
     kinds = Counter(other.kind for other in others if other.pool == node.pool)
