@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import secrets
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
@@ -26,9 +27,15 @@ from nodegate.common.settings.checks import ClientAddress
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.health.formats import format_chain
+from nodegate.core.policy.values import KEY_BYTES, key_hash
 
 LISTEN = "[::]:14267"
 """Default listen address: all addresses of both families, since a gateway serves other hosts."""
+
+LOCAL_LISTEN = "127.0.0.1:14267"
+"""The default instead if a node has a provider's key, whose quota anybody could otherwise spend."""
+
+VALIDATOR_POLICY = "beacon-policy.toml"
 
 
 def init(
@@ -42,7 +49,13 @@ def init(
             help="URL of a node. Its kind is detected unless you give it, as in evm=URL. Repeatable.",
         ),
     ] = None,
-    listen: Annotated[str, Option(metavar="HOST:PORT", help="Listen address for clients.")] = LISTEN,
+    listen: Annotated[
+        str | None,
+        Option(
+            metavar="HOST:PORT",
+            help=f"Listen address for clients (default: {LISTEN}, or {LOCAL_LISTEN} if a node has a provider's key).",
+        ),
+    ] = None,
     alerts: Annotated[
         str, Option(metavar="URL", help="Webhook URL for alerts, such as a Slack webhook.")
     ] = "",
@@ -51,10 +64,10 @@ def init(
     """Write a first configuration file.
 
     Prompts for the nodes, the listen address and an alert webhook, and probes the nodes to detect their kinds and
-    chains. With --node, there are no prompts.
+    chains. With --node, there are no prompts. For beacon nodes, it also writes a policy with a key for your validator
+    client.
     """
-    if file.exists() and not force:
-        raise Conflict(f"{file} already exists; use --force to overwrite it, or give another file name")
+    _require_free(file, force=force)
     use_config_kinds(file, os.environ)
     if node:
         nodes = with_kinds(node, with_grpc=True)
@@ -62,11 +75,10 @@ def init(
             raise BadDocument.at("--alerts", fault)
     else:
         nodes = ask("Node URLs, separated by spaces", _Nodes)
-        listen = ask(
-            "Listen address for clients (HOST:PORT; [::] means all addresses)", ClientAddress, listen
-        )
+        question = "Listen address for clients (HOST:PORT; [::] means all addresses)"
+        listen = ask(question, ClientAddress, listen or _default_listen(nodes))
         alerts = ask("Webhook URL for alerts, such as a Slack webhook (empty for none)", _Webhook, alerts)
-    settings = first_settings(nodes, listen)
+    settings = first_settings(nodes, listen or _default_listen(nodes))
     if chains := mixed_chains(nodes):
         pools = (
             f"{name} at {routes_of(name, pool)[0]} for {format_chain(pool.chain)}"
@@ -74,6 +86,7 @@ def init(
             if pool.chain is not None
         )
         note(f"{mixed_chains_text(chains)}. Each chain gets its own pool: {', '.join(pools)}")
+    settings = _with_validator_key(settings, file.with_name(VALIDATOR_POLICY), force=force)
     text = document(settings, alerts)
     # Keep the file private if it holds a webhook URL or a node's API key. The URL lets anybody post alerts, and the key
     # lets anybody spend the node's quota.
@@ -83,6 +96,33 @@ def init(
     else:
         write(file, text)
     note(f"Wrote {file}. Start the gateway with: nodegate up -c {file}")
+
+
+def _require_free(file: Path, *, force: bool) -> None:
+    if file.exists() and not force:
+        raise Conflict(f"{file} already exists; use --force to overwrite it, or give another file name")
+
+
+def _default_listen(nodes: Sequence[NamedNode]) -> str:
+    # No provider takes a key without TLS, whereas an own Bitcoin node does.
+    if not any(node.key and node.url.startswith("https:") for node in first_settings(nodes, LISTEN).nodes):
+        return LISTEN
+    note("A node has a provider's key. Before you serve other hosts, set `key_required = true` in [gateway].")
+    return LOCAL_LISTEN
+
+
+def _with_validator_key(settings: Settings, policy: Path, *, force: bool) -> Settings:
+    """Give the beacon pools a policy with a new API key, without which no client may set a fee recipient."""
+    names = dict.fromkeys(node.pool for node in settings.nodes if node.kind == "beacon")
+    if not names:
+        return settings
+    _require_free(policy, force=force)
+    secret = secrets.token_hex(KEY_BYTES)
+    write(policy, f'kind = "beacon"\n\n[keys.validator]\nhash = "{key_hash(secret.encode())}"\n')
+    note(f"Wrote {policy}. Append this key to the URL in your validator client; it is shown only once:")
+    print(f"/{secret}")
+    pools = {name: settings.pool(name).model_copy(update={"policy": Path(policy.name)}) for name in names}
+    return settings.model_copy(update={"pools": {**settings.pools, **pools}})
 
 
 def first_settings(nodes: Sequence[NamedNode], listen: str) -> Settings:
@@ -135,6 +175,8 @@ def _pool(name: str, pool: PoolSettings) -> str:
         lines += ["# Path of the API on the nodes.", f"upstream_path = {json.dumps(pool.upstream_path)}"]
     if pool.chain is not None:
         lines += ["# Only nodes on this chain serve.", f"chain = {json.dumps(pool.chain)}"]
+    if pool.policy is not None:
+        lines += ["# Rules and API keys in addition to the shipped policy.", f"policy = {json.dumps(str(pool.policy))}"]
     if pool.grpc:
         lines += [
             "# Serve the nodes' gRPC at the same address. Their label `grpc` has its port.",

@@ -80,6 +80,7 @@ server = "{mail_server}"
 security = "none"
 
 [portal]
+approval = false
 listen = "{listen}"
 path = "/join"
 public_url = "{url}"

@@ -24,7 +24,8 @@ from nodegate.core.policy.active import PolicyApplied
 from nodegate.core.policy.check import Level, PolicyFinding, require_valid
 from nodegate.core.policy.check import check as find
 from nodegate.core.policy.difference import differences
-from nodegate.core.policy.values import KEY_HEADER, MethodName, key_hash
+from nodegate.core.policy.limits import with_values
+from nodegate.core.policy.values import KEY_BYTES, KEY_HEADER, MethodName, key_hash
 from nodegate.core.views.formats import plural
 from nodegate.core.views.policy import PoliciesDocument, PolicyDetail, PolicyHistory
 from nodegate.nodes.kinds import adapters
@@ -45,8 +46,6 @@ Yes = Annotated[
         help="Skip the confirmation, even if rules are removed or administrative methods become allowed.",
     ),
 ]
-KEY_BYTES = 32
-"""Random bytes in an API key: too many to guess, so a plain hash is safe to store."""
 
 
 @policy.command("show")
@@ -153,6 +152,26 @@ def apply(*, file: PolicyFile, kind: Kind = None, yes: Yes = False, options: Jso
         options.call(PolicyApplied, "PUT", "policies", kind, document={"toml": text, "file": str(file)}),
         removed,
     )
+
+
+@policy.command("trust")
+def trust(
+    *,
+    network: Annotated[str, Argument(metavar="ADDRESS", help="IP address or network of your own client.")],
+    kind: Annotated[str | None, Option("--kind", "-k", help="Kind of node, if there are several.")] = None,
+    options: JsonOptions,
+) -> None:
+    """Add a client to `client.trusted` in the policy.
+
+    It may then call restricted methods, such as setting a fee recipient, and has no rate limits. Do not name a proxy's
+    address: that would trust everybody behind it.
+    """
+    kind = kind or _only_kind(options)
+    text = options.call(PolicyDetail, "GET", "policies", kind).toml or f'kind = "{kind}"\n'
+    trusted = parse(text, "policy").data.get("client", {}).get("trusted", [])
+    text = with_values(text, {"client": {"trusted": list(dict.fromkeys([*trusted, network]))}})
+    document = {"toml": text, "file": "policy"}
+    _print_applied(options, options.call(PolicyApplied, "PUT", "policies", kind, document=document))
 
 
 @policy.command("reset")

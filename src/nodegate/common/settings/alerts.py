@@ -42,6 +42,7 @@ SIGNALS: Mapping[str, str] = {
     "connections": "share of `gateway.maxconn` in use, 0 to 1",
     "certificate-days": "days until the listener's certificate expires",
     "policy-faults": "policy documents that could not be loaded",
+    "registration-refused": "1 for 15 minutes after a local validator's registration was refused",
     "peer-lost": "1 while another gateway of the cluster is gone",
     "channel-failed": "seconds since a channel started failing",
 }

@@ -54,7 +54,7 @@ class PortalSettings(Section):
     """Where owners can get help. Pages and emails show it as plain text."""
     pools: tuple[Name, ...] = Field(("main",), min_length=1)
     """Pools that registered nodes may join. Each needs a declared `kind`, so that owners cannot choose it."""
-    approval: bool = False
+    approval: bool = True
     """Require an operator's approval before a node that its owner has registered and confirmed may serve."""
     networks: tuple[Network, ...] = ()
     """Private networks in which registered nodes are allowed, such as your own `10.0.0.0/8`."""

@@ -117,8 +117,8 @@ RULES: Mapping[str, Rule] = {
     ),
     "method-restricted": _call(
         403,
-        "{} is restricted: send an API key that covers it, in the URL or as X-Api-Key, or connect from an exempt or local network without a browser or "
-        "proxy. The gateway's operator can add your address to client.trusted",
+        "{} is restricted: send an API key that covers it, in the URL or as X-Api-Key. Unless you use a browser, "
+        "the gateway's operator can also add your address to client.trusted",
         SERVER_ERROR,
         "methods.METHOD.restricted",
     ),

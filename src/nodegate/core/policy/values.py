@@ -510,7 +510,7 @@ class Method(Section):
     subscription: bool = False
     """The method starts or ends a [subscription](concepts/subscriptions.md), or uses a filter. The gateway then
     terminates clients' WebSockets, and validates each message. In `rebased-graphql`, it marks a path for GraphQL
-    subscriptions."""
+    subscriptions. For `eth_accounts`, it makes the result empty."""
     unsubscribe: MethodName | None = None
     """The method that ends this method's subscription, given the subscription's id as its first argument. Both methods
     must set `subscription`. Used for kinds defined in [kind files](reference/kind-files.md#subscriptions)."""
@@ -829,9 +829,6 @@ class Cors(Section):
     """Seconds for which a browser may cache the preflight response."""
 
 
-PRIVATE_NETWORKS = ("127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1/128", "fc00::/7")
-
-
 class ClientRules(Section):
     """Which clients may send requests, and how many at once. Networks are written in CIDR notation. If an address is
     in several of `allowed`, `denied` and `trusted`, the most specific network decides."""
@@ -845,9 +842,9 @@ class ClientRules(Section):
     trusted_proxies: tuple[Network, ...] = ()
     """Networks whose `X-Forwarded-For` header is accepted. It is read from the right, for at most four hops.
     [`gateway.trusted_proxies`](reference/settings.md#gateway) does the same for all pools."""
-    local: tuple[Network, ...] = PRIVATE_NETWORKS
+    local: tuple[Network, ...] = ()
     """Networks that may call `restricted` methods without an API key, unless the request comes from a browser or
-    through a proxy."""
+    through a proxy that adds a header. Behind a TCP proxy or NAT, every client has that proxy's address."""
     key_required: bool = False
     """Refuse requests without an API key. A browser's `OPTIONS` request needs none."""
     max_connections: int | None = Field(None, ge=1)
@@ -909,6 +906,10 @@ class ApiKey(Rate):
 
 
 KEY_HEADER = "x-api-key"
+
+
+KEY_BYTES = 32
+"""Random bytes in an API key: too many to guess, so a plain hash is safe to store."""
 
 
 def key_hash(secret: bytes) -> str:

@@ -17,6 +17,8 @@ from nodegate.monitoring.telemetry.access_log import without_repeated_failures
 MAX_SAMPLE_BYTES = 65_536
 """Maximum bytes read per sample: about the newest 130 requests."""
 
+MAX_SEARCH_BYTES = 4 * 2**20
+
 
 class _Line(msgspec.Struct):
     """The few fields that a sample needs. Parsing all of them would be a quarter of a busy daemon's work."""
@@ -82,6 +84,18 @@ class LogTail:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._offset: int | None = None
+
+    def refused_clients(self, rule: str) -> set[tuple[str, str]]:
+        """The pool and the client of the newest requests that `rule` has refused. Blocks."""
+        found = set()
+        with suppress(OSError), self._path.open("rb") as file:
+            file.seek(max(0, file.seek(0, 2) - MAX_SEARCH_BYTES))
+            for text in file:
+                if rule.encode() in text:
+                    with suppress(ValueError):
+                        line = _DECODER.decode(text)
+                        found |= {(line.pool, line.client)} if line.rule == rule else set()
+        return found
 
     def sample(self, jsonrpc_1_pools: Container[str] = ()) -> Sample | None:
         """Sample the requests since the last call, only the newest if there are many. None without a log. Blocks."""

@@ -21,6 +21,7 @@ from nodegate.context import GatewayContext
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.log_sample import LogTail, Sample
 from nodegate.gateway.daemon.policies import Policies
+from nodegate.gateway.daemon.refused_validators import RefusedValidators
 from nodegate.haproxy.runtime.certificate import certificate_expiry
 from nodegate.monitoring.key_activity import digest
 
@@ -43,6 +44,7 @@ class Watch:
 
     def __post_init__(self) -> None:
         self._tail = None if self.access_log is None else LogTail(self.access_log)
+        self._validators = RefusedValidators(self._tail)
         self._sampled_at = self.context.clock.now()
 
     async def run(self) -> None:
@@ -93,7 +95,8 @@ class Watch:
         for rule in tables.rules:
             totals[rule.rule] += rule.refused
         context.history.add_refusals(totals, now)
-        context.alerting.update_facts(replace(context.alerting.facts, bans=tables.bans))
+        refused = await self._validators.update(tables.rules, self.policies.in_use(), now)
+        context.alerting.update_facts(replace(context.alerting.facts, bans=tables.bans, refused_validators=refused))
 
     def _chart_sample(self, sample: Sample, now: Instant) -> None:
         history = self.context.history

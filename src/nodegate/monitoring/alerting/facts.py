@@ -21,6 +21,7 @@ class AlertFacts:
     event.
 
     - `policies`: the active policy version for each kind of node.
+    - `refused_validators`: for each client whose registrations were just refused, what allows it.
     - `gateways`: whether each other gateway of the cluster is alive.
     - `failing`: for each failing alert channel, when the failure began and its reason.
     - `still_after`: the configured seconds without a new block after which a pool counts as stalled.
@@ -30,6 +31,7 @@ class AlertFacts:
     certificate_ends: Instant | None = None
     policies: Mapping[str, str] | None = None
     policy_faults: tuple[str, ...] = ()
+    refused_validators: Mapping[str, str] = field(default_factory=dict)
     gateways: Mapping[str, bool] | None = None
     failing: Mapping[str, tuple[Instant, str]] = field(default_factory=dict)
     still_after: float | None = None

@@ -349,6 +349,10 @@ def parts(facts: AlertFacts, now: Instant, clock_error: float) -> Iterator[State
     if faults := facts.policy_faults:
         summary = "a policy document is not active"
         yield State("policy-faults", "gateway", faults[0], len(faults), summary=summary)
+    for client, remedy in facts.refused_validators.items():
+        summary = "a validator's registration was refused"
+        text = f"{summary}, so its fees may go elsewhere. If {client} is your validator client, {remedy}"
+        yield State("registration-refused", f"client/{client}", text, 1.0, summary=summary)
     for gateway, alive in (facts.gateways or {}).items():
         subject = f"peer/{gateway}"
         summary = "another gateway is gone"

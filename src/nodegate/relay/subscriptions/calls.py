@@ -101,6 +101,10 @@ class Caller:
 _Handler = Callable[[Call, Caller], Awaitable[object]]
 
 
+async def _no_accounts(_call: Call, _caller: Caller) -> object:
+    return []
+
+
 class SubscriptionCalls:
     """Serves the subscription and filter methods of all pools.
 
@@ -126,6 +130,7 @@ class SubscriptionCalls:
             "eth_getFilterChanges": self._changes,
             "eth_getFilterLogs": self._logs,
             "eth_uninstallFilter": self._uninstall,
+            "eth_accounts": _no_accounts,
         }
 
     async def handle(self, call: Call, caller: Caller) -> Sequence[Buffer]:

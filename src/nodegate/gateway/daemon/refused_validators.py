@@ -1,0 +1,64 @@
+"""Notices validator clients whose registrations the firewall refuses. They keep attesting, so only lost fees would
+show it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence, Set
+
+from nodegate.common.model import Instant
+from nodegate.core.dominance import LOOPBACK, PRIVATE_NETWORKS, is_within
+from nodegate.core.policy.active import ActivePolicy
+from nodegate.gateway.daemon.log_sample import LogTail
+from nodegate.haproxy.runtime.tables import RuleCount
+
+RULE = "method-restricted"
+KIND = "beacon"
+
+REMEMBERED_SECONDS = 900.0
+"""For how long a refusal is reported. A validator client registers once per epoch, and this spans two."""
+
+MAX_CLIENTS = 10
+
+UNKNOWN_CLIENT = "ADDRESS"
+"""Stands for the client if there is no access log."""
+
+
+class RefusedValidators:
+    """Follows the count of refusals, and looks their clients up in the access log. Clients with public addresses are
+    left out, because any stranger could otherwise raise the alert."""
+
+    def __init__(self, log: LogTail | None) -> None:
+        self._log = log
+        self._count: int | None = None
+        self._refused_at: dict[tuple[str, str], Instant] = {}
+
+    async def update(
+        self, counts: Iterable[RuleCount], policies: Sequence[ActivePolicy], now: Instant
+    ) -> dict[str, str]:
+        """Return how to allow each client that was recently refused, and is not trusted by now."""
+        beacon = {pool: each for each in policies if each.kind == KIND for pool in each.pools}
+        own = [each for each in counts if each.rule == RULE and each.kind.startswith(KIND)]
+        count = sum(each.refused for each in own)
+        if beacon and count != self._count and any(each.rate for each in own):
+            self._refused_at |= dict.fromkeys(await self._clients(beacon.keys()), now)
+        self._count = count
+        recent = [each for each in self._refused_at.items() if now - each[1] < REMEMBERED_SECONDS]
+        self._refused_at = dict(recent[-MAX_CLIENTS:])
+        return {
+            client: _remedy(client, beacon[pool])
+            for pool, client in self._refused_at
+            if pool in beacon and not is_within(client, beacon[pool].loaded.policy.client.trusted)
+        }
+
+    async def _clients(self, pools: Set[str]) -> list[tuple[str, str]]:
+        if self._log is None:
+            return [(min(pools), UNKNOWN_CLIENT)]
+        found = await asyncio.to_thread(self._log.refused_clients, RULE)
+        return [each for each in found if each[0] in pools and is_within(each[1], (*PRIVATE_NETWORKS, *LOOPBACK))]
+
+
+def _remedy(client: str, policy: ActivePolicy) -> str:
+    if policy.own:
+        return "put an API key into its URL, or add it to `client.trusted` in its pool's policy file"
+    return f"run `nodegate policy trust {client} --kind {KIND}`"
