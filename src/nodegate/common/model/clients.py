@@ -9,6 +9,10 @@ CREDENTIAL_WORDS = ("cookie", "auth", "key", "token", "secret", "session", "jwt"
 """Substrings that identify a header with credentials by its name, including headers that a proxy in front of the
 gateway adds."""
 
+ADDRESS_HEADERS = "(^cf-.*|ip|ipv[46]|addr|address|forwarded-for)$"
+"""A regular expression for the headers in which proxies report the client's address, such as `True-Client-IP`.
+Cloudflare's also reveal its country."""
+
 KEY_CLIENT_PREFIX = "key:"
 
 ALL_POLICIES = "*"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -13,6 +14,10 @@ from nodegate.common.routes import Route
 from nodegate.common.spelling import says_no, says_third_party
 
 Scalar = str | int | float | bool
+
+_PUBLIC_URL = re.compile(
+    r"https://[^/:?]+\.(?!(?:local|localhost|internal|lan|home|arpa|svc|consul|test)\b)[a-z]+(?::443)?(?:[/?]|$)"
+)
 
 FEATURES_OPTION = "features"
 """The node option that declares features which a node does not report. Every kind accepts it."""
@@ -156,6 +161,13 @@ class Node:
         if self.ownership in {Ownership.OWN, Ownership.PROVIDER}:
             return self.ownership is Ownership.PROVIDER
         return self.key is not None or self.provider is not None
+
+    @property
+    def is_external(self) -> bool:
+        """Whether the node may be a stranger's service, which must not learn clients' addresses or credentials. That
+        is a provider, or a node at a public name with HTTPS whose ownership the operator has not stated."""
+        is_unstated = self.ownership is None and self.source is not Source.SERVICE and not self.is_third_party
+        return self.is_provider or (is_unstated and self.kind != "http" and bool(_PUBLIC_URL.match(self.url)))
 
     @property
     def is_third_party(self) -> bool:

@@ -97,7 +97,7 @@ def _is_rewritten(node: Node, url: str, path: str | None) -> bool:
     - `path`: the request path that the pool's nodes get without rewriting, with no trailing slash. With None, the URL's
       path is ignored.
     """
-    special = node.is_provider or node.key is not None or bool(node.headers) or node.provider is not None
+    special = node.is_external or node.key is not None or bool(node.headers) or node.provider is not None
     special = special or "?" in url or WEBSOCKET_URL in node.options
     return special or (path is not None and (url_path(url) != path or has_final_slash(url)))
 
@@ -258,7 +258,7 @@ def _with_address(paths: str, node: Node, server: Server, facts: ReconcileFacts,
         host,
         target.sni or NO_NAME,
         paths,
-        int(node.is_provider),
+        int(node.is_external),
         websocket_port(node, facts) or server.port,
     ]
     return "|".join(map(str, fields))

@@ -299,6 +299,8 @@ class _LaneRules:
             yield trace_line(self.gateway)
         yield from _request_id(self.options)
         yield from _forwarding(self.gateway, self.pool, self.traffic)
+        if not self.is_trusted:
+            yield from screening.pseudonym_lines(self.gateway, self.name)
         if self.options.trusted_proxies:
             reported = f"%[var({Var.REPORTED_PROTO})]"
             is_reported = if_found(Var.REPORTED_PROTO)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from nodegate.common.model.clients import CREDENTIAL_WORDS
+from nodegate.common.model.clients import ADDRESS_HEADERS, CREDENTIAL_WORDS
 from nodegate.common.model.responses import ERROR_STATUSES, ERROR_TYPES
 from nodegate.common.model.runtime_maps import SECRETS, UNSCREENED, VOLUNTEER
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -33,17 +33,23 @@ _CORS_HEADERS = tuple(
 """The CORS headers that a third party may set in a pool without a policy, where the gateway sets none itself. None of
 them allows credentials."""
 
+_PSEUDONYM_KEY = "proc.pseudonym_key"
+"""A random value of each HAProxy process. Without it, a node could find a client's address by hashing all of them."""
+
 SNIFFED_BYTES = 32
 """Bytes of a third party's response body that HAProxy waits for if the content type is unexpected. They suffice to
 distinguish mislabelled JSON from an error page."""
 
 
 def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Return the `global` line that loads screening.lua, which validates third parties' responses, if any pool needs
-    it. It is separate from the guard's Lua program, because pools without a policy need it too."""
+    """Return the `global` lines for pools with third parties. screening.lua validates their responses. It is
+    separate from the guard's Lua program, because pools without a policy need it too."""
     if not gateway.screened:
         return ()
-    return (words("lua-load-per-thread", gateway.paths.directory / PROGRAM.file_name),)
+    return (
+        words("lua-load-per-thread", gateway.paths.directory / PROGRAM.file_name),
+        words("set-var", _PSEUDONYM_KEY, "uuid"),
+    )
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
@@ -83,6 +89,21 @@ def request_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     if gateway.traffic_of(pool).method_key is not None:
         yield words("http-request", "del-header", "Accept")
     yield words("http-request", "replace-value", "Accept-Encoding", "(?i)^(?!gzip|identity).+", "identity")
+
+
+def pseudonym_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
+    """Replace the client's address by a pseudonym that changes daily. These rules must follow those that set the
+    forwarding headers.
+
+    A node's own rate limits need an IP address, and may count a whole /64 as one client. So the pseudonym is such a
+    network from the range for documentation, which no node trusts."""
+    if pool not in gateway.screened:
+        return
+    has_any = cond("req.hdr_names", "-m", "sub", "ip", "addr", "cf-", "forwarded")
+    yield words("http-request", "del-header", "X-Forwarded-For")
+    yield words("http-request", "del-header", f"^forwarded$|{ADDRESS_HEADERS}", "-m", "reg", "if", *has_any)
+    digest = f"date,div(86400),concat(|,{_PSEUDONYM_KEY}),concat(|,{gateway.client_network}),sha1"
+    yield words("http-request", "set-header", "X-Forwarded-For", f"2001:db8:%[{digest},bytes(0,4),be2hex(:,2)]::1")
 
 
 def inspection_lines(gateway: GatewaySpec, pool: str, lane: str, *, has_delay: bool) -> Iterator[Words]:

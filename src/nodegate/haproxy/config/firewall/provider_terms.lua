@@ -6,6 +6,7 @@
 --                                  in txn.terms that they violate, and txn.called to the method counts, such as
 --                                  `eth_call*2,eth_chainId`
 --   lua.nodegate_throttled         a sample: present if the pool's error table says that the provider is throttling
+--   lua.nodegate_denied            a sample: present if the provider has refused the gateway's account
 --   lua.nodegate_provider_refusal  the response to a request that was not sent to the node
 
 local TERMS = "^([^|]*)|([^|]*)|[^|]*|([^|]*)|([^|]*)|(.*)$"
@@ -16,6 +17,7 @@ local ERRORS = {
   ["provider-quota"] = { -32005, "no node can take the request now: a provider's quota is exhausted" },
   ["provider-rate"] = { -32005, "no node can take the request now: a provider's rate limit is reached" },
   ["provider-rests"] = { -32005, "no node can take the request now: a provider is throttling requests" },
+  ["provider-denied"] = { -32603, "no node can take the request now: a provider has refused it" },
   ["provider-page"] = { -32603, "no node can take the request now: a provider returned an HTML page" },
 }
 -- The size limit for a batch's list of method counts, such as `eth_call*2,eth_chainId`. The list becomes part of a
@@ -107,6 +109,15 @@ core.register_fetches("nodegate_throttled", function(txn)
   local _, is_throttling = guard.error_class(txn:get_var(Var.POOL), txn.f:status(), txn.f:res_body() or "")
   -- If the provider is not throttling, return no value at all: HAProxy would treat even nil as a present sample.
   if is_throttling then return "yes" end
+end)
+
+-- Errors of these classes are about the call, whatever their status, and the gateway or the client acts on them.
+local ABOUT_CALL = { client = true, pruned = true, unsupported = true, ["range-limit"] = true, ["result-limit"] = true }
+
+core.register_fetches("nodegate_denied", function(txn)
+  local status = txn.f:status()
+  local class = guard.error_class(txn:get_var(Var.POOL), status, txn.f:res_body() or "")
+  if class == "plan" or class == "rate-limit" or (status >= 401 and status <= 403 and not ABOUT_CALL[class]) then return "yes" end
 end)
 
 core.register_fetches("nodegate_provider_refusal", function(txn)

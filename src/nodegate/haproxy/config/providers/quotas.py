@@ -60,6 +60,8 @@ PAUSING_PAGE_STATUSES = (200, 401, 404, 503)
 the node no requests for a while. Other statuses are left out because a client could provoke them to pause the node: a
 firewall's 403, 413 for a large body, or 504 for a heavy call."""
 
+DENIED_STATUSES = (401, 402, 403)
+
 _CALL_RULES = (
     "method-", "arg-", "range-", "batch-", "body-", "cost", "head", "url-size", "path-unknown", "query", "upgrade",
     "user-agent", "json-depth", "json-values", "key-method", "rate-overall", "concurrent", "budget-", "no-node",
@@ -218,7 +220,7 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
             "at-least",
             ERROR_SCAN_BYTES,
             "if",
-            *cond("status", 200, 429),
+            *cond("status", 200, 429, *DENIED_STATUSES),
             *json,
         ),
         *(
@@ -260,6 +262,12 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
         words("http-response", "sc-set-gpt0(0)", f"var({Var.UNTIL})", "if", *over),
         # Refund the calls to the quota, because providers do not count what they refuse.
         words("http-response", "sc-add-gpc(1,1)", f"var({Var.COUNTED})", "if", *over, *if_found(Var.METER)),
+        # A provider's refusal can name the operator's account, so no client gets it. It starts no cooldown, because a
+        # client may have provoked it.
+        *(
+            words("http-response", f"set-var({Var.REFUSAL})", "str(provider-denied)", "if", *each, *external, "!", *over, "!", *IF_VOLUNTEER)
+            for each in _denial_conditions(has_lua=has_lua)
+        ),
         *_responses("http-response", over, has_lua=has_lua),
         words(
             "http-response",
@@ -325,6 +333,16 @@ def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Ite
             patterns = [phrase_regex(f'"{each}"') for each in entry.messages]
             has_message = has_field("message", patterns) if patterns else ()
             yield (*no_table, *cond("status", 200), *has_code(entry.codes), *has_message)
+
+
+def _denial_conditions(*, has_lua: bool) -> Iterator[Words]:
+    """Conditions on a provider's response, any of which means that it has refused the gateway's account."""
+    is_denied = cond("status", *DENIED_STATUSES)
+    yield (*is_denied, *unless_found(Var.POOL))
+    if has_lua:
+        by_table = (*if_found(Var.POOL), *cond("lua.nodegate_denied", "-m", "found"))
+        yield (*is_denied, *by_table)
+        yield (*cond(f"res.body,bytes(0,{ERROR_SCAN_BYTES})", "-m", "sub", '"error"'), *by_table)
 
 
 def pool_lines() -> tuple[Words, ...]:

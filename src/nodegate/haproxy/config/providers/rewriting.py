@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from enum import IntEnum
 from itertools import product
 
+from nodegate.common.model.clients import ADDRESS_HEADERS
 from nodegate.common.model.runtime_maps import (
     HOST_ONLY,
     MAX_PATH_SEGMENTS,
@@ -51,10 +52,6 @@ _PRIVATE_HEADERS = "^(authorization|cookie|forwarded|traceparent|tracestate|x-ap
 """A regular expression for the headers that are removed from requests to providers, because they are meant only for
 this gateway and its own nodes."""
 
-_ADDRESS_HEADERS = "(^cf-.*|ip|ipv[46]|addr|address|forwarded-for)$"
-"""Headers in which proxies report the client's address, such as `True-Client-IP`. Cloudflare's also reveal its
-country."""
-
 _VOLUNTEER = ".volunteer"
 """The name suffix of the backends that lead to volunteers' gateways. These backends also mask keys in responses."""
 
@@ -83,7 +80,7 @@ class Upstream(IntEnum):
     For example, with 1 and the node's path `/v2/KEY`, `/rpc/status` becomes `/v2/KEY/status`. The value `HOST_ONLY`
     means that only the Host header is rewritten."""
     EXTERNAL = 9
-    """1 for a provider's node, which must not learn the client's identity."""
+    """1 for a provider's node or a public endpoint, which must not learn the client's identity."""
     SOCKET_PORT = 10
     """The node's port for WebSockets."""
     QUERY = 11
@@ -137,7 +134,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
             words(
                 "http-request",
                 "del-header",
-                f"{_PRIVATE_HEADERS}|{_ADDRESS_HEADERS}",
+                f"{_PRIVATE_HEADERS}|{ADDRESS_HEADERS}",
                 "-m",
                 "reg",
                 "if",
