@@ -101,7 +101,7 @@ format: .venv/.ready-check ## put the code into its form, the references into th
 	@$(VENV)/python -m ziglang fmt $(GUARD)
 	@$(VENV)/python scripts/reference.py
 	@$(VENV)/python scripts/contract.py
-	@$(VENV)/nodegate render grafana --output deploy/chart > /dev/null 2>&1 && rm -r deploy/chart/provisioning
+	@$(VENV)/nodegate render grafana --output deploy/chart > /dev/null 2>&1 && rm -rf deploy/chart/provisioning deploy/chart/*/*.kept-*
 
 docs: .venv/.ready-docs ## the manual as a site with search, in build/site
 	@$(VENV)/python scripts/site/build.py && echo "Open $(CURDIR)/build/site/index.html"

@@ -18,6 +18,7 @@ from nodegate.common.settings import load_settings
 from nodegate.common.settings.checks import checked_address
 from nodegate.common.systemfile.private import write_private
 from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.tools.host.copies import keep_copy
 from nodegate.tools.host.services import CONFIG, closed_to, own_program, uses_jit
 from nodegate.tools.render import Rendered
 from nodegate.tools.render.consul import ConsulHost, render_consul
@@ -34,7 +35,8 @@ Output = Annotated[
 
 
 def deliver(files: Iterable[Rendered], output: Path | None) -> None:
-    """Write or print the files, with the install path of each. Raises Unavailable if a write fails."""
+    """Write or print the files, with the install path of each. A file with other content is kept as a copy, because
+    it may be the operator's own, or have their edits. Raises Unavailable if a write fails."""
     for file in files:
         if output is None:
             print(f"# ---- {file.install} (mode {file.mode:04o})")
@@ -43,6 +45,8 @@ def deliver(files: Iterable[Rendered], output: Path | None) -> None:
         path = output / file.path
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
+            if path.is_file() and path.read_bytes() != file.text.encode():
+                typer.echo(f"the former {path} is kept as {keep_copy(path)}", err=True)
             write_private(path, file.text)  # a secret must never be readable by others, even briefly
             path.chmod(file.mode)
         except OSError as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -15,6 +16,19 @@ from nodegate.common.systemfile.reserve import NO_SPACE
 
 SERVICE_STATE = Path("/var/lib/nodegate")
 """The state directory of the gateway that `nodegate install` or `provision` sets up."""
+
+OWN_ENTRIES = re.compile(
+    r"""\.?(
+        (api-keys|events|gateways|key-usage|policy-history|portal|(backup-|shared-)?registry|suspensions|validators)
+            \.db(-wal|-shm|-journal)?
+      | (audit-.*\.v1|bans|chains|cluster(-sync)?|consensus|histories|(.*-)?inventory|pending-bans|provider-usage|scaling)
+            \.json
+      | access\.log(\.[0-9]+)? | cluster\.secret | portal\.key | (metrics-)?token | admin | config | lock | passwords
+      | cache | haproxy | keys | policies | reserve | restored-config | sources | copied-from
+    )(\.damaged-[0-9]+)? | \.[a-z.-]+\.[a-z0-9_]{8} | \.replaced-.*""",
+    re.VERBOSE,
+)
+"""Matches the names that a gateway writes into its state directory, with their temporary and damaged forms."""
 
 
 def default_state_dir(environ: Mapping[str, str]) -> Path:

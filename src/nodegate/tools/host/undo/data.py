@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from nodegate.gateway.daemon.state import SERVICE_STATE
+from nodegate.gateway.daemon.state import OWN_ENTRIES, SERVICE_STATE
 from nodegate.tools.host import certificate
 from nodegate.tools.host.commands import run
 from nodegate.tools.host.copies import copies_of
@@ -82,7 +82,8 @@ def _own_state() -> list[Path]:
     if not is_gateway_state(SERVICE_STATE):
         return []
     adopted = {ADOPTED, *text_of(SERVICE_STATE / ADOPTED).split("\0")}
-    own = (path for path in _entries(SERVICE_STATE) if path.name not in adopted and not path.is_mount())
+    known = (path for path in _entries(SERVICE_STATE) if OWN_ENTRIES.fullmatch(path.name))
+    own = (path for path in known if path.name not in adopted and not path.is_mount())
     return sorted(own, key=lambda path: path.name in STATE_FILES)
 
 
