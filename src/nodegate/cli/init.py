@@ -176,7 +176,10 @@ def _pool(name: str, pool: PoolSettings) -> str:
     if pool.chain is not None:
         lines += ["# Only nodes on this chain serve.", f"chain = {json.dumps(pool.chain)}"]
     if pool.policy is not None:
-        lines += ["# Rules and API keys in addition to the shipped policy.", f"policy = {json.dumps(str(pool.policy))}"]
+        lines += [
+            "# Rules and API keys in addition to the shipped policy.",
+            f"policy = {json.dumps(str(pool.policy))}",
+        ]
     if pool.grpc:
         lines += [
             "# Serve the nodes' gRPC at the same address. Their label `grpc` has its port.",

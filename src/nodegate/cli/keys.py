@@ -18,10 +18,11 @@ from nodegate.cli.common.key_limits import (
 )
 from nodegate.cli.common.options import JsonOptions, parse_span, span_seconds
 from nodegate.cli.key_usage import key_name, usage
-from nodegate.common.errors import BadDocument
+from nodegate.common.errors import BadDocument, Unavailable
 from nodegate.common.model.api_keys import POOL_KEY_PREFIX
 from nodegate.core.key_limits import LIMITS, WORDINGS, limit_facts
 from nodegate.core.views import api_keys as views
+from nodegate.core.views.cluster import UNCONFIRMED
 
 keys = typer.Typer(
     no_args_is_help=True,
@@ -256,7 +257,9 @@ def revoke(*, name: Name, options: JsonOptions) -> None:
     daemon = options.client()
     row = daemon.call(views.KeyRow, "DELETE", *_path(name))
     if UNCONFIRMED in daemon.last_warning:
-        raise Unavailable(f"the revocation is stored, but {name} may still work there; repeat this to check again")
+        raise Unavailable(
+            f"the revocation is stored, but {name} may still work there; repeat this to check again"
+        )
     options.report(row, f"{name} is revoked")
 
 

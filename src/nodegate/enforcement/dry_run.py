@@ -64,7 +64,7 @@ class RequestFacts:
     cost: int
     idempotent: bool
     timeout: float
-    cache: int
+    cache: float
     rate: Rate
     rate_overall: Rate
 

@@ -8,9 +8,9 @@ version. Patterns and messages are hex-encoded, so that no entry needs escaping.
 
 from __future__ import annotations
 
-import math
 import hashlib
 import json
+import math
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any

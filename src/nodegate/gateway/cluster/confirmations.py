@@ -18,8 +18,8 @@ from pydantic import BaseModel, ValidationError
 from nodegate.common.errors import NodegateError, NotFound
 from nodegate.common.model import Seconds
 from nodegate.common.ports import KeyValues
-from nodegate.gateway.cluster.bans import ROUNDING
 from nodegate.core.views.cluster import UNCONFIRMED
+from nodegate.gateway.cluster.bans import ROUNDING
 from nodegate.gateway.cluster.members import Member
 
 PREFIX = "nodegate/confirmations/"

@@ -55,7 +55,9 @@ class RefusedValidators:
         if self._log is None:
             return [(min(pools), UNKNOWN_CLIENT)]
         found = await asyncio.to_thread(self._log.refused_clients, RULE)
-        return [each for each in found if each[0] in pools and is_within(each[1], (*PRIVATE_NETWORKS, *LOOPBACK))]
+        return [
+            each for each in found if each[0] in pools and is_within(each[1], (*PRIVATE_NETWORKS, *LOOPBACK))
+        ]
 
 
 def _remedy(client: str, policy: ActivePolicy) -> str:

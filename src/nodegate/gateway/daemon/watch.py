@@ -96,7 +96,9 @@ class Watch:
             totals[rule.rule] += rule.refused
         context.history.add_refusals(totals, now)
         refused = await self._validators.update(tables.rules, self.policies.in_use(), now)
-        context.alerting.update_facts(replace(context.alerting.facts, bans=tables.bans, refused_validators=refused))
+        context.alerting.update_facts(
+            replace(context.alerting.facts, bans=tables.bans, refused_validators=refused)
+        )
 
     def _chart_sample(self, sample: Sample, now: Instant) -> None:
         history = self.context.history

@@ -81,7 +81,13 @@ def test_the_owners_files_among_the_settings_stay_and_are_named(root: Path) -> N
 
 
 def test_the_owners_files_in_the_state_directory_stay_and_are_named(root: Path) -> None:
-    own = {"state/notes.txt", "state/backup.tar", "state/registry.db.old", "state/mainnet/blocks.db", "state/.bashrc"}
+    own = {
+        "state/notes.txt",
+        "state/backup.tar",
+        "state/registry.db.old",
+        "state/mainnet/blocks.db",
+        "state/.bashrc",
+    }
     put(root, *GATEWAYS, *own)
     assert "state/notes.txt" in plan(root)
     assert purged(root) == own

@@ -265,7 +265,18 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
         # A provider's refusal can name the operator's account, so no client gets it. It starts no cooldown, because a
         # client may have provoked it.
         *(
-            words("http-response", f"set-var({Var.REFUSAL})", "str(provider-denied)", "if", *each, *external, "!", *over, "!", *IF_VOLUNTEER)
+            words(
+                "http-response",
+                f"set-var({Var.REFUSAL})",
+                "str(provider-denied)",
+                "if",
+                *each,
+                *external,
+                "!",
+                *over,
+                "!",
+                *IF_VOLUNTEER,
+            )
             for each in _denial_conditions(has_lua=has_lua)
         ),
         *_responses("http-response", over, has_lua=has_lua),

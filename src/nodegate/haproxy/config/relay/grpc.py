@@ -14,11 +14,10 @@ from collections.abc import Iterator
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.model.runtime_maps import HAS_HISTORY
 from nodegate.haproxy.config.backend.error_responses import http_errors
-from nodegate.haproxy.config.firewall import bans, uploads
+from nodegate.haproxy.config.firewall import api_keys, bans, uploads
 from nodegate.haproxy.config.firewall.counters import TRACK_METHOD
 from nodegate.haproxy.config.firewall.policies import limit
 from nodegate.haproxy.config.frontend.client_address import UNMAPPED
-from nodegate.haproxy.config.firewall import api_keys
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     IS_GRPC_POOL,

@@ -9,6 +9,7 @@ from collections.abc import Awaitable
 from contextlib import ExitStack
 from http import HTTPStatus
 
+from nodegate.common.model.clients import CREDENTIAL_WORDS
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.cache import backlog, logs
@@ -38,7 +39,6 @@ from nodegate.relay.requests.caching.coalescing import Coalescer
 from nodegate.relay.requests.caching.hits import charge_hits
 from nodegate.relay.requests.caching.logs import CachingRangeSender, read_segments
 from nodegate.relay.requests.calls.range_splitting import BlockRanges, RangeSender
-from nodegate.common.model.clients import CREDENTIAL_WORDS
 from nodegate.relay.requests.messages.bodies import HttpResponse, read_ahead
 from nodegate.relay.requests.messages.parsed import ParsedRequest
 from nodegate.relay.requests.sending.batch_parts import BatchWriter, NodePart, Part
