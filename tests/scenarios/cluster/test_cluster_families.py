@@ -45,6 +45,7 @@ security = "none"
 
 [portal]
 listen = "[::]:9790"
+approval = false
 path = "/join"
 public_url = "{page}"
 networks = ["10.0.0.0/8", "2001:db8::/32"]

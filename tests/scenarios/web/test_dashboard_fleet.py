@@ -89,7 +89,7 @@ async def stage() -> AsyncIterator[Stage]:
         service = f"gw{free_port()}"
         gateways = []
         alert_log = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ngalert-"))) / "alerts"
-        portal = portal_toml(mails.port, listen, more="approval = true") + ALERTS.format(alert_log=alert_log)
+        portal = portal_toml(mails.port, listen, approval=True) + ALERTS.format(alert_log=alert_log)
         for name, more in (("east", portal), ("west", "")):
             cluster = CLUSTER.format(consul=consul.url, name=name, service=service, peers=free_port())
             toml = cluster + QUICK.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n') + more

@@ -131,7 +131,7 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
     public = f"127.0.0.1:{free_port()}"
     base = f"http://{public}/join"
     toml = KIND + portal_toml(
-        mails.port, listen, public_url=base, more='path = "/join"\napproval = true\nprobation = 0.0'
+        mails.port, listen, public_url=base, approval=True, more='path = "/join"\nprobation = 0.0'
     )
     gateway = Gateway(toml=toml, start=False)
     gateway.listen = public

@@ -52,6 +52,7 @@ class Rig:
             "listen": "127.0.0.1:9790",
             "public_url": BASE,
             "networks": ["127.0.0.0/8"],
+            "approval": False,
             "client_checks": 100,
             "nodes_per_address": 5,
         }

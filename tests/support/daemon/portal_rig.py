@@ -147,7 +147,9 @@ async def press(page: Page, button: str) -> None:
         await page.get_by_role("button", name=button).click()
 
 
-def portal_toml(mail_port: int, listen: str, *, public_url: str = "", more: str = "") -> str:
+def portal_toml(
+    mail_port: int, listen: str, *, public_url: str = "", approval: bool = False, more: str = ""
+) -> str:
     """`[mail]` and `[portal]` for a test: nodes on the loopback may register, and limits do not bite."""
     return f"""
 [mail]
@@ -158,6 +160,7 @@ sender = "nodes@fleet.example"
 [portal]
 listen = "{listen}"
 public_url = "{public_url or f"http://{listen}"}"
+approval = {str(approval).lower()}
 title = "Lab fleet"
 contact = "operator@fleet.example"
 networks = ["127.0.0.0/8"]

@@ -164,6 +164,9 @@ $ nodegate policy try --kind evm \
 # Undo the last change
 $ nodegate policy rollback
 
+# Let your validator client set its fee recipient without a key
+$ nodegate policy trust 192.0.2.7 --kind beacon
+
 # Create a key with a monthly quota
 $ nodegate keys add acme --per-month 1000000 --note "Acme Ltd"
 

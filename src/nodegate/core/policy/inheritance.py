@@ -29,8 +29,9 @@ _FORMAT_HEADERS = ("accept", "content-")
 
 
 def access_rules(document: Document | None) -> dict[str, Any]:
-    """Extract the rules on who may send how many and which requests from an operator's valid policy document, for the pool's gRPC API to
-    inherit. API keys that are limited to certain methods are left out, because those methods belong to one API."""
+    """Extract the rules that a pool's gRPC API inherits from an operator's valid policy document: who may send
+    requests, how many, and whether payments are allowed. API keys that are limited to certain methods are left out,
+    because those methods belong to one API."""
     data = document.data if document else {}
     rules = {
         table: {name: data[table][name] for name in names if name in data.get(table, {})}
