@@ -168,7 +168,7 @@ def trust(
     """
     kind = kind or _only_kind(options)
     text = options.call(PolicyDetail, "GET", "policies", kind).toml or f'kind = "{kind}"\n'
-    trusted = parse(text, "policy").data.get("client", {}).get("trusted", [])
+    trusted = parse(text, file="policy").data.get("client", {}).get("trusted", [])
     text = with_values(text, {"client": {"trusted": list(dict.fromkeys([*trusted, network]))}})
     document = {"toml": text, "file": "policy"}
     _print_applied(options, options.call(PolicyApplied, "PUT", "policies", kind, document=document))
