@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from nodegate.common.documents import Document
+from nodegate.core.policy.values import Policy
 
 _ACCESS_RULES = {
     "client": ("allowed", "denied", "trusted", "trusted_proxies", "key_required"),
@@ -61,17 +62,30 @@ def access_rules(document: Document | None) -> dict[str, Any]:
     return {table: values for table, values in rules.items() if values}
 
 
-def with_inherited(own: Document | None, rules: Mapping[str, Any]) -> Document | None:
+def with_inherited(own: Document | None, rules: Mapping[str, Any], policy: Policy) -> Document | None:
     """Return the operator's policy document for a derived gRPC pool (`own`), extended by the inherited access `rules`
-    that it does not set itself."""
+    that it does not set itself. `policy` is the result of `own` alone."""
     if not rules:
         return own
+    rules = {**rules, "methods": _with_affordable_costs(rules, policy)}
     if own is None:
         return Document(file="inherited rules", data=dict(rules), lines={})
     tables = {table: {**values, **own.data.get(table, {})} for table, values in rules.items()}
-    for name, limits in rules.get("methods", {}).items():
+    for name, limits in rules["methods"].items():
         tables["methods"][name] = {**limits, **tables["methods"][name]}
     return replace(own, data={**own.data, **tables})
+
+
+def _with_affordable_costs(rules: Mapping[str, Any], policy: Policy) -> dict[str, Any]:
+    """Return the inherited methods' tables. A method that costs more than the inherited budget costs all of it instead,
+    because it would otherwise never be allowed."""
+    methods = dict(rules.get("methods", {}))
+    budget = {**rules.get("budget", {}), **policy.budget.model_dump(exclude_unset=True)}
+    limit = min((budget[window] for window in ("per_10s", "per_1m") if budget.get(window)), default=None)
+    for name, method in policy.methods.items():
+        if limit is not None and method.cost.base > limit:
+            methods[name] = {**methods.get(name, {}), "cost": limit}
+    return methods
 
 
 def _tables(data: Mapping[str, Any], key: str) -> list[tuple[str, Mapping[str, Any]]]:

@@ -219,7 +219,7 @@ class Policies(active.Policies):
         if before.is_closed or rules == before.inherited:
             return
         kind = before.enforcement.kind
-        document = with_inherited(before.operator, rules)
+        document = with_inherited(before.operator, rules, load_policy(kind, before.operator).policy)
         try:
             loaded = load_policy(kind, document)
             require_valid(loaded)
