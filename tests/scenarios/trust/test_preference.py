@@ -174,7 +174,13 @@ async def test_impatient_clients_are_served_once_a_hang_has_put_the_node_in_doub
 async def test_a_senders_reads_return_to_its_own_node_if_the_trusted_one_fails_them(state: str) -> None:
     async with one_pool(EXECUTION_CALL, ailing="iotax_getBalance") as (_, pool):
         sender, read = pool.other_clients[0], rpc("iotax_getBalance", RECIPIENT)
+        before, _ = await pool.post(sender, read)
         assert await pool.error_of(sender) == ""
+
+        async def is_paid() -> bool:
+            return (await pool.post(sender, read))[0] != before
+
+        await until(is_paid)
         balance, node = await pool.post(sender, read)
         assert node == pool.own.id
         await pool.own.enter(state)
