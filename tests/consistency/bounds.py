@@ -37,6 +37,9 @@ DISTANT_NODES: Bounds = {**ONE_GATEWAY, Harm.AVOIDABLE_ERROR: 25, Harm.LOST_WITH
 """For about 22,000 calls. They take longer, so more are in flight when the relay is killed. Five seeds kill it, and each
 time a WebSocket may have a batch of up to 27 calls."""
 
+LAST_GOOD_NODE: Bounds = {**ONE_GATEWAY, Harm.WRONG_TO_OWN: 800, ERRORS: 10_000}
+"""For about 42,000 calls. In each seed, no node may serve for up to ten seconds."""
+
 
 def exceeded(results: Sequence[Result], bounds: Bounds) -> list[str]:
     """The rows of the checker's table that are above their bounds."""

@@ -12,6 +12,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import product
 
 from consistency.history import Ejection, Exemption, Guarantee, Harm, HealthEvent, Operation, Read, Violation
 from consistency.truth import FOREVER, Condition, NodeFault, Truth
@@ -386,6 +387,37 @@ def check_ejections(
             outcome = f"{min(times):7.3f} s  it is out" if times else "it is never taken out"
             lines = (f"{fault.start:7.3f} s  {fault.node} begins to return wrong data: {fault.name}", outcome)
             yield Violation(Guarantee.EJECTION, "wrong node stayed in service", lines)
+
+
+def check_judged(
+    history: Sequence[Operation], ejections: Sequence[Ejection], truth: Truth
+) -> Iterator[Violation]:
+    """A node that the gateway has found to be wrong or behind serves nothing until it has recovered, also while no other
+    node does."""
+    for ejection, fault in product(ejections, truth.faults):
+        if fault.node != ejection.node or not fault.start <= ejection.at <= fault.end:
+            continue
+        if not (ejection.for_wrong_data or (ejection.for_lag and fault.condition is Condition.UNAVAILABLE)):
+            continue
+        for operation in history:
+            is_later = ejection.at + UNOBSERVED_SECONDS <= operation.invoked and operation.completed < fault.end
+            if is_later and operation.error is None and _is_from_judged(operation, ejection, truth):
+                lines = (f"{ejection.at:7.3f} s  {fault.node} is out: {ejection.reason}", describe(operation, truth))
+                yield Violation(Guarantee.JUDGED, "its result reached a client", lines, operation=operation)
+
+
+def _is_from_judged(operation: Operation, ejection: Ejection, truth: Truth) -> bool:
+    """Responses over a WebSocket name no node, so the result itself must show that too."""
+    is_named = ejection.node in operation.via.split()
+    if ejection.for_wrong_data:
+        block = operation.defect.block if operation.defect else operation.missing
+        is_wrong = truth.has_wrong_response(block or "", operation.invoked, operation.completed)
+        return is_named or (is_wrong and truth.wrong_nodes == {ejection.node})
+    version = truth.node_versions(ejection.at)[ejection.node]
+    if truth.node_versions(operation.completed)[ejection.node] != version:
+        return False
+    is_head = operation.read is Read.HEAD and (operation.block is not None or operation.height is not None)
+    return is_named or (is_head and _version(operation, version + 1, truth) == FOREVER)
 
 
 def delayed_ejections(events: Iterable[HealthEvent]) -> Iterator[tuple[str, float]]:

@@ -14,6 +14,7 @@ class Guarantee(StrEnum):
     COMPLETE = "Complete or an error"
     CONTAINED = "Contained"
     EJECTION = "Ejection needs proof"
+    JUDGED = "A node that is known to be wrong or behind does not serve"
 
 
 class Harm(StrEnum):
@@ -114,6 +115,7 @@ class Ejection:
     at: float
     reason: str
     for_wrong_data: bool
+    for_lag: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from consistency.checks import (
     UNOBSERVED_SECONDS,
     Limits,
     check_ejections,
+    check_judged,
     check_reads,
     count_exempt,
     turn_seconds,
@@ -85,6 +86,7 @@ async def run_seed(seed: int, options: Options) -> Result:
     run = Run(seed, options.operations, options.duration, is_http_only=options.is_http_only)
     workload = options.workload(run)
     target = options.target(run)
+    run.drained = target.drained
     of_target = list(target.faults())
     if workload.fork is not None:
         of_target += target.fork_faults(partial(_run_on_fork, seed, workload.fork))
@@ -118,6 +120,7 @@ async def run_seed(seed: int, options: Options) -> Result:
         limits = replace(options.limits, ejection=options.limits.ejection + turn_seconds(len(pool.nodes)))
         found += check_ejections(ejections, run.truth, limits, end=end)
         exempt += count_exempt(partial(check_ejections, ejections, limits=limits, end=end), run.truth)
+        found += check_judged(history, ejections, run.truth)
         _record_ejected_suspects(run, ejections)
         _record_late_ejections(run, ejections)
     found += check_reads(history, run.truth, options.limits)

@@ -30,6 +30,8 @@ class Fault:
     """Faults that never occur in the same run."""
     is_certain: bool = False
     """Every seed has it."""
+    is_optional: bool = False
+    """No seed has it, unless it is asked for by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,7 @@ class Episode:
 def choose(faults: Sequence[Fault], seed: int) -> list[Fault]:
     """The faults of a seed. Those with wrong data take turns, one in a run."""
     random = Random(f"faults {seed}")
+    faults = [fault for fault in faults if not fault.is_optional]
     wrong = [fault for fault in faults if fault.wrong_data]
     chosen = []
     if wrong and seed % WRONG_DATA_EVERY == 0:

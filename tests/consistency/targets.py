@@ -11,7 +11,7 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -41,6 +41,8 @@ _HEALTH_EVENTS = ("node-up", "node-degraded", "node-down", "withheld", "released
 
 _WRONG_DATA = re.compile(r"fork|wrong (?!chain)|missing|incomplete")
 """Matches the reasons for which comparisons eject a node."""
+
+_LAG = re.compile(r"behind|stalled")
 
 RunOnFork = Callable[[Callable[[Run], "Target"]], Awaitable[object]]
 """Runs clients against a target in front of a fork of the run's chain."""
@@ -75,6 +77,10 @@ class Target(ABC):
     async def delayed_ejections(self) -> Sequence[tuple[str, float]]:
         """See `Truth.delayed_ejections`."""
         return ()
+
+    def drained(self, node: str) -> AbstractAsyncContextManager[object]:
+        """See `Run.drained`."""
+        return nullcontext()
 
 
 class Direct(Target):
@@ -142,6 +148,7 @@ class Nodegate(Target):
                 at=datetime.fromisoformat(event["at"]).timestamp() - origin,
                 reason=event["text"],
                 for_wrong_data=_WRONG_DATA.search(event["text"]) is not None,
+                for_lag=_LAG.search(event["text"]) is not None,
             )
             for event in document["events"]
         ]
@@ -157,6 +164,12 @@ class Nodegate(Target):
             for event in document["events"]
         )
         return list(delayed_ejections(events))
+
+    @asynccontextmanager
+    async def drained(self, node: str) -> AsyncIterator[None]:
+        await self._request("PATCH", f"/api/v1/nodes/{node}", {"intent": "drain"})
+        yield
+        await self._request("PATCH", f"/api/v1/nodes/{node}", {"intent": "serve"})
 
     def _write_settings(self) -> None:
         lines = ["[pools.main]", self._pool.settings]

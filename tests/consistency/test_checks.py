@@ -11,6 +11,7 @@ import pytest
 from consistency.checks import (
     Limits,
     check_ejections,
+    check_judged,
     check_reads,
     count_exempt,
     delayed_ejections,
@@ -363,3 +364,22 @@ def test_a_node_with_wrong_data_excuses_no_other_violation(truth: Truth) -> None
     assert broken(truth, head(4, "3"), head(5, "2")) == [Guarantee.MONOTONIC]
     assert broken(truth, head(4, "3"), call(5, "bob", missing="3")) == [Guarantee.SHARED]
     assert broken(truth, call(5, missing_write="transfer")) == [Guarantee.READ_YOUR_WRITES]
+
+
+def test_a_node_that_was_found_to_be_behind_serves_nothing_until_it_moves(truth: Truth) -> None:
+    truth.faults.append(NodeFault("slow", "stalled", Condition.UNAVAILABLE, 1, 30))
+    truth.move_node("slow", 3, 20)
+    ejections = [Ejection("slow", 4, "2 blocks behind", for_wrong_data=False, for_lag=True)]
+    for operation in (head(6, "1"), call(6, via="slow miss")):
+        assert guarantees(check_judged([operation], ejections, truth)) == [Guarantee.JUDGED]
+    allowed = [head(4.5, "1"), head(6, "3"), call(6, via="slow", error="no-node"), call(21, via="slow")]
+    assert list(check_judged(allowed, ejections, truth)) == []
+
+
+def test_a_node_that_was_found_to_be_wrong_serves_nothing_until_it_is_right(truth: Truth) -> None:
+    truth.faults.append(NodeFault("slow", "wrong state", Condition.WRONG, 1, 9))
+    truth.record_wrong_response("slow", "1", 6.05)
+    ejections = [Ejection("slow", 4, "wrong state", for_wrong_data=True)]
+    wrong = call(6, defect=Defect(Guarantee.VALID, "a false balance", "1"))
+    assert guarantees(check_judged([wrong], ejections, truth)) == [Guarantee.JUDGED]
+    assert list(check_judged([head(6, "3"), call(10, via="slow")], ejections, truth)) == []

@@ -1,13 +1,14 @@
-"""Real gateways under the fault schedules of fixed seeds. That takes about 22 minutes, and needs two idle cores."""
+"""Real gateways under the fault schedules of fixed seeds. That takes about 26 minutes, and needs two idle cores."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 
-from consistency.bounds import DISTANT_NODES, ONE_GATEWAY, THREE_GATEWAYS, Bounds, exceeded, format_bounds
+from consistency.bounds import DISTANT_NODES, LAST_GOOD_NODE, ONE_GATEWAY, THREE_GATEWAYS, Bounds, exceeded, format_bounds
 from consistency.checks import Limits
 from consistency.cluster import Cluster, RollingUpgrade
 from consistency.evm.workload import EvmWorkload
@@ -40,6 +41,8 @@ EVM_SEEDS = (1, 2, 5, 7, 6, 9, 18, 24)
 CLUSTER_SEEDS = range(1, 11)
 UPGRADE_SEEDS = (1, 2)
 DISTANT_SEEDS = range(1, 11)
+LOSS_SEEDS = range(1, 11)
+LOSSES = ("last-node-dies", "last-node-drained", "last-node-restarts")
 
 SEEDS_BY_WORKLOAD = {
     RebasedWorkload: 108,
@@ -101,6 +104,15 @@ def test_three_gateways_are_within_the_bounds(capsys: pytest.CaptureFixture[str]
     results = list(run_seeds([(seed, options) for seed in CLUSTER_SEEDS], jobs=1))
     check_bounds(results, THREE_GATEWAYS, capsys)
     check_error_shares(results)
+
+
+def test_no_judged_node_serves_when_the_last_good_one_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
+    options = Options(workload=EvmWorkload, target=Nodegate, operations=4000, duration=34.0, limits=LIMITS)
+    cases = [(seed, replace(options, faults=[LOSSES[seed % len(LOSSES)]])) for seed in LOSS_SEEDS]
+    results = list(run_seeds(cases, JOBS))
+    check_bounds(results, LAST_GOOD_NODE, capsys)
+    for result in results:
+        assert any(each.for_lag or each.for_wrong_data for each in result.ejections), format_seed(result)
 
 
 @pytest.mark.parametrize("workload", [EvmWorkload, RebasedWorkload])

@@ -6,7 +6,7 @@ import asyncio
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from random import Random
@@ -58,6 +58,8 @@ class Run:
         self.clients_running = asyncio.Event()
         self.clients_by_address: dict[str, str] = {}
         """Their names. A workload that leaves them out gets no excuse for a gateway's death."""
+        self.drained: Callable[[str], AbstractAsyncContextManager[object]] = nullcontext
+        """The target keeps clients off a node inside this context, if it can."""
         self._goal = operations
         self._duration = duration
         self._clock = clock

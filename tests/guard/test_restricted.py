@@ -14,6 +14,7 @@ DOCUMENT = f"""
 [client]
 trusted = ["198.51.100.0/24"]
 trusted_proxies = ["10.9.0.0/16"]
+local = ["127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1/128", "fc00::/7"]
 [keys.validator]
 hash = "{key_hash(b"secret")}"
 """
@@ -56,10 +57,10 @@ def test_a_restricted_method_needs_a_key_or_a_trusted_or_local_client(
     ("document", "peer", "allowed"),
     [
         ("[methods.validator_writes]\nrestricted = false", "192.0.2.1", True),
-        ("[client]\nlocal = []", "127.0.0.1", False),
+        *(("", peer, False) for peer in ("127.0.0.1", "::1", "10.0.0.1", "192.168.0.1", "fd00::1")),
     ],
 )
-def test_an_operator_opens_a_route_or_distrusts_private_networks(
+def test_no_network_is_trusted_by_default_and_an_operator_can_open_a_route(
     document: str, peer: str, allowed: bool
 ) -> None:
     policy = load_policy("beacon", parse(document, file="x")).policy

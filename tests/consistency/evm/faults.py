@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 from random import Random
 from typing import Any
@@ -17,6 +17,9 @@ from consistency.schedule import Fault
 from consistency.truth import FOREVER, Condition
 
 IN_USE_SECONDS = 3.0
+
+JUDGING_SECONDS = 17.0
+"""How long a gateway may take to find that nodes have stalled, or have wrong data."""
 
 LOG_CAP = 30
 OLD_BLOCKS = range(400, 1000)
@@ -43,6 +46,8 @@ def all_faults(network: Network) -> list[Fault]:
         "wrong_data": True,
         "excludes": (*_NO_MAJORITY, *_LATE_INDEXES),
     }
+    # These cause more errors than all others together, and would hide avoidable ones.
+    outage = {"seconds": (JUDGING_SECONDS + 8.0, JUDGING_SECONDS + 10.0), "is_optional": True}
     return [
         fault("lag", _lag, seconds=(3.0, 8.0), episodes=3),
         fault("stalled-node", _stalled_node, seconds=(3.0, 12.0)),
@@ -74,6 +79,9 @@ def all_faults(network: Network) -> list[Fault]:
         fault("ignored-block-parameter", _ignored_block_parameter, **hidden),
         fault("missing-logs", _missing_logs, **evident),
         fault("latest-state-only", _latest_state_only, **hidden),
+        fault("last-node-dies", partial(_last_good_node, loss=_dead), **outage),
+        fault("last-node-drained", partial(_last_good_node, loss=_drained), **outage),
+        fault("last-node-restarts", partial(_last_good_node, loss=_restarted), **outage),
     ]
 
 
@@ -126,9 +134,12 @@ async def _lag(network: Network, random: Random) -> AsyncIterator[None]:
     network.lag[node] = usual
 
 
+def _stalled_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
+    return _stalled(network, _victim(network, random))
+
+
 @asynccontextmanager
-async def _stalled_node(network: Network, random: Random) -> AsyncIterator[None]:
-    node = _victim(network, random)
+async def _stalled(network: Network, node: Node) -> AsyncIterator[None]:
     with network.run.node_fault(node.name, "stalled", Condition.UNAVAILABLE):
         network.stalled.add(node)
         yield
@@ -136,13 +147,54 @@ async def _stalled_node(network: Network, random: Random) -> AsyncIterator[None]
         network.catch_up(node)
 
 
+def _dying_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
+    return _dead(network, _victim(network, random))
+
+
 @asynccontextmanager
-async def _dying_node(network: Network, random: Random) -> AsyncIterator[None]:
-    node = _victim(network, random)
+async def _dead(network: Network, node: Node) -> AsyncIterator[None]:
     with network.run.node_fault(node.name, "dead", Condition.UNAVAILABLE):
         await network.servers[node].kill()
         yield
         await network.servers[node].start()
+
+
+@asynccontextmanager
+async def _drained(network: Network, node: Node) -> AsyncIterator[None]:
+    with network.run.node_fault(node.name, "drained", Condition.UNAVAILABLE):
+        async with network.run.drained(node.name):
+            yield
+
+
+@asynccontextmanager
+async def _restarted(network: Network, node: Node) -> AsyncIterator[None]:
+    async with _dead(network, node):
+        await asyncio.sleep(4.0)
+    yield
+
+
+@asynccontextmanager
+async def _last_good_node(
+    network: Network, random: Random, *, loss: Callable[[Network, Node], AbstractAsyncContextManager[None]]
+) -> AsyncIterator[None]:
+    """All nodes but one stall, or one has wrong data. Once a gateway can know that, the good nodes suffer the `loss`."""
+    odd, *others = random.sample(network.nodes, len(network.nodes))
+    wrong = random.choice((None, None, {"has_wrong_state": True}, {"missing_logs": range(FOREVER)}))
+    good = others if wrong else [odd]
+    faults = [_stalled(network, node) for node in others]
+    if wrong:
+        faults = [_misbehaving(network, [odd], Condition.WRONG, **wrong)]
+    async with AsyncExitStack() as stack:
+        for fault in faults:
+            await stack.enter_async_context(fault)
+
+        async def lose() -> None:
+            await asyncio.sleep(JUDGING_SECONDS)
+            await asyncio.gather(*(stack.enter_async_context(loss(network, node)) for node in good))
+
+        losing = asyncio.create_task(lose())
+        yield
+        await losing
 
 
 def _slow_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:

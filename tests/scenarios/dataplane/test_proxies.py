@@ -68,7 +68,7 @@ async def test_a_ban_hits_one_client_and_never_the_proxy() -> None:
 
 
 async def test_no_client_behind_a_trusted_proxy_is_local_and_the_relay_knows_its_address() -> None:
-    policy = "[methods.eth_call]\nrestricted = true\n"
+    policy = '[client]\nlocal = ["127.0.0.0/8", "10.0.0.0/8"]\n[methods.eth_call]\nrestricted = true\n'
     request = {"jsonrpc": "2.0", "id": 1, "method": "eth_call", "params": [{"data": "0x"}]}
     async with (
         PolicyRig(policy, kind="evm", gateway=PROXY | {"client_header": "Fly-Client-IP"}) as rig,
@@ -203,7 +203,7 @@ async def test_a_private_address_with_all_traffic_is_reported_and_is_not_banned(
     toml = '[gateway]\nproxy_protocol = ["127.0.0.1"]\n[pools.main]\nkind = "beacon"\n'
     bridge = version_1("10.244.0.1")
     validators = json.dumps([]).encode()
-    async with Gateway(toml=toml, policy=f'kind = "beacon"\n{QUICK_BAN}') as gateway:
+    async with Gateway(toml=toml, policy=f'kind = "beacon"\nclient.local = ["10.0.0.0/8"]\n{QUICK_BAN}') as gateway:
         port = int(gateway.listen.rpartition(":")[2])
 
         async def rule_of(header: bytes, path: str = FEE_RECIPIENTS) -> str:

@@ -14,7 +14,7 @@ from support.dataplane.policy_rig import PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 
-KEY = f'[keys.validator]\nhash = "{key_hash(b"secret")}"\n'
+KEY = f'[client]\nlocal = ["127.0.0.0/8"]\n[keys.validator]\nhash = "{key_hash(b"secret")}"\n'
 PAGE = {"Origin": "https://example.org"}
 ALLOWED = ({}, {"Sec-Fetch-Mode": "cors"}, {**PAGE, "X-Api-Key": "secret"})
 REFUSED = (

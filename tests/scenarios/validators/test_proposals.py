@@ -17,6 +17,7 @@ from aiohttp import ClientError, ClientSession, TCPConnector
 from nodegate.tools.lab.beacon.node import EVENTS_PATH
 from nodegate.tools.lab.beacon.validators import PROPOSERS, SLOTS_PER_EPOCH
 from nodegate.tools.lab.lab import Lab
+from nodegate.common.model.api_keys import KEY_PREFIX
 from support import running, until
 from support.clients.validator_client import ValidatorClient, fee_recipient
 from support.gateway import Gateway, ids, quick_lab
@@ -133,7 +134,7 @@ async def test_no_duty_is_missed_and_no_fee_is_lost_while_one_healthy_node_remai
         nodes = await lab.start(3, "beacon")
         first = nodes[0].simulated.height(lab.now()) // SLOTS_PER_EPOCH * SLOTS_PER_EPOCH
         slots = range(first, first + EPOCHS * SLOTS_PER_EPOCH)
-        async with Gateway(nodes) as gateway:
+        async with Gateway(nodes, trusted=True) as gateway:
             await gateway.until_serving(*ids(nodes))
             client = ValidatorClient(session, gateway.url)
             disruptor = Disruptor(lab, gateway, seed)
@@ -170,17 +171,27 @@ async def test_the_guide_for_stakers_works_as_written() -> None:
         urls = ("http://192.0.2.1:5052", "http://192.0.2.2:5051", "http://192.0.2.3:3500")
         addresses = {url: node.url for url, node in zip(urls, nodes, strict=True)}
         page = Page.read("guides/validators.md").replace(addresses | {"198.51.100.7": "127.0.0.1"})
-        config, policy = page.blocks("toml")
-        apply, show, drain, serve = page.commands()
+        (config,) = page.blocks("toml")
+        add_key, trust, show, drain, serve = page.commands()
         (expected,) = re.findall(r"current \(.*\)", page.text)
         async with Gateway(toml=f"[probe]\ninterval = 0.25\ntimeout = 5.0\n{config}") as gateway:
             operator = Operator(gateway)
             await gateway.until_serving("lighthouse", "teku", "prysm")
-            operator.write("policy.toml", policy)
-            await operator.run(apply)
+            refused = ValidatorClient(session, gateway.url)
+            await refused.run_slot(0)
+            assert refused.failures
+            await operator.until_output("nodegate status", "127.0.0.1")
+
+            (key,) = set(re.findall(rf"{KEY_PREFIX}\w+", await operator.run(add_key)))
+            keyed = ValidatorClient(session, f"{gateway.url}/{key}")
+            await keyed.run_slot(0)
+            assert keyed.failures == {}
+
+            await operator.run(trust)
             client = ValidatorClient(session, gateway.url)
             await client.run_slot(0)
             assert client.failures == {}
+            await gateway.until_status(lambda status: not status["faults"], "the refusal is forgotten")
             await operator.until_output(show, expected)
 
             await operator.run(drain)

@@ -105,7 +105,7 @@ async def until_state(gateway: Gateway, node_id: str, state: str, detail: str = 
 async def three_nodes() -> AsyncIterator[tuple[Lab, Gateway, Client]]:
     async with ClientSession() as session, quick_lab() as lab:
         nodes = await lab.start(3, "beacon")
-        async with Gateway(nodes) as gateway:
+        async with Gateway(nodes, trusted=True) as gateway:
             await gateway.until_serving(*ids(nodes))
             yield lab, gateway, Client(session, gateway)
 
@@ -265,7 +265,7 @@ async def test_a_gateway_proposes_for_a_client_that_registered_through_another_o
         gateways = []
         for name in ("east", "west"):
             toml = f'[registry]\nurl = "{consul.url}"\n[cluster]\nname = "{name}"\nservice = "{service}"\n{QUICK}'
-            gateways.append(await stack.enter_async_context(Gateway(nodes, toml=toml)))
+            gateways.append(await stack.enter_async_context(Gateway(nodes, toml=toml, trusted=True)))
             await gateways[-1].until_serving(*ids(nodes))
         east, west = (Client(session, gateway) for gateway in gateways)
 
