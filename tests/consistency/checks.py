@@ -400,9 +400,14 @@ def check_judged(
         if not (ejection.for_wrong_data or (ejection.for_lag and fault.condition is Condition.UNAVAILABLE)):
             continue
         for operation in history:
-            is_later = ejection.at + UNOBSERVED_SECONDS <= operation.invoked and operation.completed < fault.end
+            is_later = (
+                ejection.at + UNOBSERVED_SECONDS <= operation.invoked and operation.completed < fault.end
+            )
             if is_later and operation.error is None and _is_from_judged(operation, ejection, truth):
-                lines = (f"{ejection.at:7.3f} s  {fault.node} is out: {ejection.reason}", describe(operation, truth))
+                lines = (
+                    f"{ejection.at:7.3f} s  {fault.node} is out: {ejection.reason}",
+                    describe(operation, truth),
+                )
                 yield Violation(Guarantee.JUDGED, "its result reached a client", lines, operation=operation)
 
 

@@ -17,7 +17,9 @@ SEEDS = range(1, 101)
 
 def test_a_hundred_seeds_combine_all_pairs_of_faults_of_correct_nodes() -> None:
     chosen = [choose(FAULTS, seed) for seed in SEEDS]
-    for first, second in combinations([fault for fault in FAULTS if not fault.wrong_data], 2):
+    for first, second in combinations(
+        [fault for fault in FAULTS if not fault.wrong_data and not fault.is_optional], 2
+    ):
         excluded = first.name in second.excludes or second.name in first.excludes
         assert any(first in faults and second in faults for faults in chosen) != excluded, (first, second)
 

@@ -8,7 +8,15 @@ from dataclasses import replace
 
 import pytest
 
-from consistency.bounds import DISTANT_NODES, LAST_GOOD_NODE, ONE_GATEWAY, THREE_GATEWAYS, Bounds, exceeded, format_bounds
+from consistency.bounds import (
+    DISTANT_NODES,
+    LAST_GOOD_NODE,
+    ONE_GATEWAY,
+    THREE_GATEWAYS,
+    Bounds,
+    exceeded,
+    format_bounds,
+)
 from consistency.checks import Limits
 from consistency.cluster import Cluster, RollingUpgrade
 from consistency.evm.workload import EvmWorkload

@@ -29,8 +29,8 @@ def grow(cache: ResponseCache, height: int) -> None:
     cache.report(height)
 
 
-def ask(cache: ResponseCache, method: str, **options: str) -> Lookup:
-    return cache.ask(json.dumps({"jsonrpc": "2.0", "id": 1, "method": method}).encode(), **options)
+def ask(cache: ResponseCache, method: str, near: str = "1", **options: str) -> Lookup:
+    return cache.ask(json.dumps({"jsonrpc": "2.0", "id": 1, "method": method}).encode(), near=near, **options)
 
 
 def respond(cache: ResponseCache, miss: Lookup, value: str = "a", node: str = "1") -> None:
@@ -38,12 +38,16 @@ def respond(cache: ResponseCache, miss: Lookup, value: str = "a", node: str = "1
 
 
 @pytest.mark.parametrize("method", [PRICE, STATE])
-def test_an_entry_serves_the_clients_of_all_nodes_at_later_checkpoints(method: str) -> None:
+def test_an_entry_serves_only_its_own_nodes_clients_at_later_checkpoints(method: str) -> None:
     cache = new_cache()
     respond(cache, ask(cache, method))
     cache.now += 3000
     grow(cache, 115)
-    assert [ask(cache, method, near=near, client="192.0.2.9").word for near in "012"] == ["hit"] * 3
+    assert [ask(cache, method, near=near, client="192.0.2.9").word for near in "012"] == [
+        "first",
+        "hit",
+        "first",
+    ]
 
 
 @pytest.mark.parametrize("method", [PRICE, STATE])
@@ -83,10 +87,10 @@ def test_an_epoch_that_ends_early_takes_its_entries_and_its_late_responses_along
 def test_the_result_of_a_node_that_is_not_yet_in_the_epoch_is_not_stored() -> None:
     cache = new_cache()
     cache.report(89, node="2")
-    respond(cache, ask(cache, PRICE), "old", node="2")
+    respond(cache, ask(cache, PRICE, "2"), "old", node="2")
     cache.report(90, node="2")
-    respond(cache, ask(cache, PRICE), "new", node="2")
-    assert ask(cache, PRICE).json["result"] == "new"
+    respond(cache, ask(cache, PRICE, "2"), "new", node="2")
+    assert ask(cache, PRICE, "2").json["result"] == "new"
 
 
 def test_changing_results_need_the_setting_and_are_not_for_a_client_that_has_sent_a_transaction() -> None:
@@ -102,19 +106,19 @@ def test_changing_results_need_the_setting_and_are_not_for_a_client_that_has_sen
 def test_five_seconds_include_the_requests_duration_and_the_nodes_lag() -> None:
     cache = new_cache()
     cache.report(100 - 1000 // CHECKPOINT_MS, node="2")
-    miss = ask(cache, STATE)
+    miss = ask(cache, STATE, "2")
     cache.now += 2000
     respond(cache, miss, node="2")
     cache.now += 1999
-    assert [ask(cache, STATE).word for _ in range(2)] == ["first", "stale"]
+    assert [ask(cache, STATE, "2").word for _ in range(2)] == ["first", "stale"]
     cache.now += 1
-    assert ask(cache, STATE).word == "later"
+    assert ask(cache, STATE, "2").word == "later"
 
 
-def test_a_call_waits_only_a_second_for_another_clients_node() -> None:
+def test_a_call_waits_only_a_second_for_an_identical_call() -> None:
     cache = new_cache()
     assert ask(cache, PRICE, near="1").word == "first"
-    waiting = ask(cache, PRICE, near="2")
+    waiting = ask(cache, PRICE, client="192.0.2.9")
     cache.now += 1000
     assert cache.again(waiting).word == "later"
     cache.now += 1

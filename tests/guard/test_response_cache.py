@@ -298,8 +298,13 @@ PRICE = rpc("eth_call", {"to": "0x" + "a" * 40, "data": "0x50d25bcd"}, "latest")
 
 def test_a_state_read_lasts_as_long_as_the_head_except_for_a_client_that_sent_a_transaction() -> None:
     cache = new_cache()
+    cache.probe(5)
+    cache.keep(cache.ask(rpc("eth_blockNumber")), result("0x5"))
+    cache.now += 10
     cache.keep(cache.ask(PRICE), result("0x1"))
     cache.now += 11_000
+    cache.keep(cache.ask(rpc("eth_blockNumber")), result("0x5"))
+    cache.now += 100
     cache.write("writer")
     assert [cache.ask(PRICE).word, cache.ask(PRICE, client="writer").word] == ["hit", "alone"]
     receipt = {"transactionHash": HASH, "blockNumber": "0x6"}
@@ -307,17 +312,35 @@ def test_a_state_read_lasts_as_long_as_the_head_except_for_a_client_that_sent_a_
     assert cache.ask(PRICE).word == "first"
 
 
-def test_new_clients_share_the_head_as_soon_as_responses_show_that_all_nodes_have_it() -> None:
+def test_a_state_read_is_at_most_half_a_second_behind_its_node() -> None:
+    cache = new_cache()
+    cache.probe(5)
+    cache.now += 10
+    cache.keep(cache.ask(PRICE), result("0x1"))
+    cache.now += 499
+    assert cache.ask(PRICE).word == "hit"
+    cache.now += 1
+    assert cache.ask(PRICE).word == "first"
+
+
+@pytest.mark.parametrize(("heights", "word"), [((5,), "hit"), ((5, 5), "first")])
+def test_clients_without_a_node_share_entries_only_in_a_pool_of_one(
+    heights: tuple[int, ...], word: str
+) -> None:
+    cache = new_cache()
+    cache.see(5, affine=True)
+    cache.probe(*heights)
+    cache.keep(cache.ask(rpc("eth_blockNumber"), client="a"), result("0x5"))
+    assert cache.ask(rpc("eth_blockNumber"), client="b").word == word
+
+
+@pytest.mark.parametrize("name", ["authorization", "cookie", "x-auth-token", "apikey", "x-client-secret"])
+def test_a_header_that_looks_like_a_credential_bypasses_the_cache(name: str) -> None:
     cache = new_cache()
     number = rpc("eth_blockNumber")
-    cache.see(5, level=False, affine=True)
-    cache.probe(5, 4)
-    words = []
-    for client, node in zip("abcd", "1211", strict=True):
-        lookup = cache.ask(number, client=client)
-        words.append(lookup.word)
-        cache.keep(lookup, result("0x6"), node=node)
-    assert words == ["first", "first", "first", "hit"]
+    cache.keep(cache.ask(number), result("0x5"))
+    assert cache.ask(number, headers=f"x-note: {name}\r\nx-api-key: 1\r\n".encode()).word == "hit"
+    assert cache.ask(number, headers=f"accept: */*\r\n{name}: 1\r\n".encode()).word == "own"
 
 
 def test_a_state_read_is_cached_only_from_a_node_that_had_the_head_when_it_arrived() -> None:
@@ -523,22 +546,12 @@ def test_a_batch_is_split_for_its_cache_hits_where_calls_are_paid_for() -> None:
     assert cache.divide(batch(chain, balance), mixed=True, client="192.0.2.2") == "10"
 
 
-def test_clients_get_their_own_nodes_head_and_new_clients_the_head_that_all_nodes_have() -> None:
+def test_clients_get_only_their_own_nodes_head() -> None:
     cache = new_cache()
     number = rpc("eth_blockNumber")
     cache.see(5, affine=True)
     cache.keep(cache.ask(number, near="0"), result("0x5"), node="2")
-    assert [cache.ask(number, near=near).word for near in ("0", "2", "3")] == ["hit", "hit", "first"]
-    cache.write("w")
-    cache.keep(
-        cache.ask(number, near="0", client="w"), result("0x6"), node="2"
-    )  # not all nodes know that block yet
-    assert [cache.ask(number, near=near).word for near in ("2", "0")] == ["hit", "first"]
-    cache.see(6, level=False, affine=True)
-    mine = cache.ask(number, near="0", client="a")
-    cache.keep(mine, result("0x6"), node="3")
-    assert [cache.ask(number, near="0", client=who).word for who in ("a", "b")] == ["hit", "first"]
-    assert cache.ask(number, near="3").word == "hit"
+    assert [cache.ask(number, near=near).word for near in ("0", "2", "3")] == ["first", "hit", "first"]
 
 
 def test_an_entry_expires_by_time_or_block_and_is_served_stale_during_revalidation() -> None:

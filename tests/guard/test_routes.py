@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from guard.engines import HONEST
-from guard.policies import shipped
 from nodegate.common.documents import parse
 from nodegate.common.model import Heights
 from nodegate.enforcement.program import program_parts
@@ -71,7 +70,10 @@ def test_a_json_rpc_request_gets_its_route(body: object, outcome: Outcome, route
     ],
 )
 def test_a_rest_request_gets_its_route(verb: str, path: bytes, route: Route) -> None:
-    guard = Guard("beacon", program_parts(shipped("beacon")))
+    guard = Guard(
+        "beacon",
+        program_parts(load_policy("beacon", parse('client.trusted = ["127.0.0.1"]', file="x")).policy),
+    )
     body = b"[]" if verb == "POST" else b""
     headers = [*HONEST, ("content-type", b"application/json")]
     decision = guard.validate(verb, path, headers, body, heights=HEIGHTS, peer="127.0.0.1")

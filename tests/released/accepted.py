@@ -8,6 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 
+OF_ALL_RELEASES = {
+    r"^(beacon|bitcoin), .*, from 10\.0\.0\.1: .* was allow.*, is \d+ method-restricted$": (
+        "Security: behind a TCP proxy, every client has a private address."
+    ),
+}
+
 VERDICTS = {
     "0.3.0": {
         r"^beacon, shipped, from 192\.0\.2\.1: POST /eth/v./validator/.* is 403 method-restricted$": (

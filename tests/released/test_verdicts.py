@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from released import verdicts
-from released.accepted import VERDICTS, unexplained
+from released.accepted import OF_ALL_RELEASES, VERDICTS, unexplained
 from released.corpus import Request
 from released.records import of_each_release_with, read_json
 
@@ -31,5 +31,5 @@ def changes(entry: dict[str, Any]) -> Iterator[str]:
 @of_each_release_with("verdicts.json.xz")
 def test_verdicts_differ_only_where_that_is_accepted(release: Path) -> None:
     found = [line for entry in read_json(release / "verdicts.json.xz") for line in changes(entry)]
-    problems = unexplained(found, VERDICTS.get(release.name, {}))
+    problems = unexplained(found, OF_ALL_RELEASES | VERDICTS.get(release.name, {}))
     assert not problems, "\n".join(problems)

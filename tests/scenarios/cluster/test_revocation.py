@@ -86,7 +86,7 @@ async def until_confirmed(gateway: Gateway, *command: str) -> None:
 
     async def is_confirmed() -> bool:
         result = await gateway.cli(*command)
-        assert result.code == 0, result.err
+        assert result.code == 0 or WARNING in result.err, result.err
         return WARNING not in result.err
 
     await until(is_confirmed, what=f"{command} is confirmed")
@@ -126,11 +126,12 @@ async def test_a_restriction_is_enforced_on_every_gateway_that_its_command_does_
             names_b(
                 ("keys", "rotate", "acme"),
                 ("keys", "set", "acme", "--per-day", "5"),
-                ("keys", "revoke", "acme"),
             ),
             names_b(("clients", "ban", "192.0.2.9")),
             names_b(("policy", "reset", "evm"), ("policy", "rollback", "evm")),
         )
+        revoked = await a.cli("keys", "revoke", "acme")
+        assert (revoked.code, "gateway b " in revoked.err) == (4, True)
         assert (
             "key/acme was changed, but gateway b"
             in (await a.cli("events", "--kind", "change-at-risk", "--json")).out

@@ -203,7 +203,9 @@ async def test_a_private_address_with_all_traffic_is_reported_and_is_not_banned(
     toml = '[gateway]\nproxy_protocol = ["127.0.0.1"]\n[pools.main]\nkind = "beacon"\n'
     bridge = version_1("10.244.0.1")
     validators = json.dumps([]).encode()
-    async with Gateway(toml=toml, policy=f'kind = "beacon"\nclient.local = ["10.0.0.0/8"]\n{QUICK_BAN}') as gateway:
+    async with Gateway(
+        toml=toml, policy=f'kind = "beacon"\nclient.local = ["10.0.0.0/8"]\n{QUICK_BAN}'
+    ) as gateway:
         port = int(gateway.listen.rpartition(":")[2])
 
         async def rule_of(header: bytes, path: str = FEE_RECIPIENTS) -> str:

@@ -127,18 +127,18 @@ async def _check_dry_runs(gateway: Gateway, secret: str) -> None:
     assert await rule_of("--pool", "own", "--path", f"/{secret}") is None
 
 
-async def test_a_websocket_that_was_opened_without_a_key_gets_no_result_after_the_reload() -> None:
+@pytest.mark.parametrize("policy", ["", 'policy = "off"\n'])
+async def test_a_websocket_that_was_opened_without_a_key_is_closed_by_the_reload(policy: str) -> None:
     async with quick_lab() as lab, aiohttp.ClientSession() as session:
         (node,) = await lab.start(1, "evm")
-        async with Gateway([node]) as gateway:
+        async with Gateway([node], toml=QUICK + policy) as gateway:
             await gateway.until_serving(node.id)
             async with session.ws_connect(gateway.url) as websocket:
                 gateway.config.write_text("[gateway]\nkey_required = true\n" + gateway.config.read_text())
                 await gateway.api("POST", "/api/v1/reload")
                 await until(lambda: _is_refused(session, gateway.url))
-                await websocket.send_json(NONCE)
-                message = await asyncio.wait_for(websocket.receive(), TEST_TIMEOUT)
-                assert message.type is aiohttp.WSMsgType.CLOSE or "key-required" in message.data
+                await asyncio.wait_for(websocket.receive(), TEST_TIMEOUT)
+                assert websocket.closed
 
 
 async def test_a_pool_of_another_kind_with_an_invalid_policy_is_closed_to_grpc_too() -> None:

@@ -61,7 +61,12 @@ async def test_only_throttling_pauses_a_provider(policy: str) -> None:
         error(-32005, "query timeout exceeded"),
         error(-32017, "sender is over rate limit", 429),
         reply(result={"calls": [{"error": {"code": -32005, "message": limit}}]}),
-        *map(page, (403, 413, 504)),
+        *map(page, (413, 504)),
+    ]
+    denied = [
+        page(403),
+        error(-32002, "the account acme has no credit", 402),
+        reply(401, error="acme is unknown"),
     ]
     toml = (
         ROUND_ROBIN.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\n')
@@ -90,6 +95,9 @@ async def test_only_throttling_pauses_a_provider(policy: str) -> None:
             for response in provoked:
                 assert (await send(call, response))[0] == ""
                 assert provider.script == []
+            for response in denied:
+                rule, body = await send(call, response)
+                assert (rule, b"acme" in body, provider.script) == ("provider-denied", False, [])
 
             if policy == "on":
                 transaction = rpc("eth_sendRawTransaction", MARK)

@@ -32,6 +32,17 @@ async def test_a_request_with_credentials_goes_to_own_nodes_in_every_form() -> N
         assert pool.seen == ({True}, set())
 
 
+@pytest.mark.parametrize("toml", ["", 'policy = "off"\n'])
+async def test_a_volunteer_gets_one_pseudonym_for_each_client_and_no_address(toml: str) -> None:
+    async with mixed_pool(toml=toml) as pool:
+        for body in FORMS.values():
+            await pool.served({"True-Client-IP": "192.0.2.99", "Forwarded": "for=192.0.2.99"}, body)
+        assert 1 < len(pool.volunteer.addresses) <= len(CLIENTS)
+        assert all(each.startswith("2001:db8:") for each in pool.volunteer.addresses), (
+            pool.volunteer.addresses
+        )
+
+
 async def test_the_gateways_own_api_key_is_no_credential_for_nodes() -> None:
     origin = "https://dapp.example"  # the clients of such a key are spread by their addresses
     async with mixed_pool() as pool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
@@ -38,6 +39,8 @@ class Recorder(Volunteer):
     """Records for each request of a client whether it has credentials, and fails them while `is_failing`."""
 
     seen: list[bool] = field(default_factory=list)
+    addresses: set[str] = field(default_factory=set)
+    """The IP addresses in their headers, apart from `Host`."""
     is_failing: bool = False
     transactions: int = 0
     """Including the copies of broadcasts."""
@@ -47,6 +50,8 @@ class Recorder(Volunteer):
         has_credentials = "letmein" in str(request.headers)
         if has_credentials or request.headers.get("User-Agent") == CLIENT["User-Agent"]:
             self.seen.append(has_credentials)
+            values = " ".join(value for name, value in request.headers.items() if name.lower() != "host")
+            self.addresses.update(re.findall(r"\d+\.\d+\.\d+\.\d+|2001:db8:[\w:]+", values))
             if self.is_failing:
                 return web.Response(status=502)
         return await super().handle(request)

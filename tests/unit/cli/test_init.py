@@ -6,7 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from nodegate.common.documents import load
 from nodegate.common.settings import load_settings
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
+from nodegate.nodes.kinds.policies import load_policy
 from support import TEST_TIMEOUT
 from support.daemon.daemon_double import Command
 
@@ -74,10 +77,36 @@ def test_a_wrong_option_writes_nothing(command: Command, file: Path) -> None:
     assert not file.exists()
 
 
-def test_only_a_pool_of_iota_rebased_gets_the_setting_for_its_system_state(
-    command: Command, file: Path
-) -> None:
+def test_no_pool_is_asked_to_cache_changing_state(command: Command, file: Path) -> None:
     nodes = ("--node", "evm=http://192.0.2.1:8545", "--node", "rebased=http://192.0.2.2:9000")
     assert command("init", str(file), *nodes).code == 0
     settings = load_settings(file, {})
     assert [settings.pool(node.pool).cache_changing_state for node in settings.nodes] == [False, False]
+
+
+@pytest.mark.parametrize(
+    ("node", "listen"),
+    [
+        ("evm=https://a.example/v3/0123456789abcdef0123456789abcdef", "127.0.0.1:14267"),
+        ("evm=https://a.example", "[::]:14267"),
+        ("bitcoin=http://user:pass@192.0.2.1:8332", "[::]:14267"),
+    ],
+)
+def test_a_providers_key_is_not_offered_to_other_hosts(
+    node: str, listen: str, command: Command, file: Path
+) -> None:
+    assert command("init", str(file), "--node", node).code == 0
+    assert load_settings(file, {}).gateway.listen == (listen,)
+
+
+def test_a_validator_gets_a_key_that_may_set_fee_recipients(command: Command, file: Path) -> None:
+    done = command("init", str(file), "--node", "beacon=http://192.0.2.1:5052")
+    path = load_settings(file, {}).pool("main").policy
+    assert path is not None
+    assert done.out.strip("/\n") not in path.read_text()
+    policy = load_policy("beacon", load(path)).policy
+    for prefix, rule in (("", "method-restricted"), (done.out.strip(), "")):
+        target = f"{prefix}/eth/v1/validator/prepare_beacon_proposer".encode()
+        assert (
+            validate_request(policy, GuardRequest(target=target, body=b"[]", peer="127.0.0.1")).rule == rule
+        )

@@ -30,6 +30,13 @@ def test_files_are_written_whole_with_their_mode_and_nothing_beside_them(command
     assert command(*CONSUL, "-o", str(tmp_path / "file")).code == 4
 
 
+def test_a_file_with_other_content_is_kept(command: Command, tmp_path: Path):
+    (tmp_path / "prometheus.yml").write_text("my own jobs")
+    for _ in range(2):
+        assert command("render", "prometheus", "-o", str(tmp_path)).code == 0
+    assert [file.read_text() for file in tmp_path.rglob("*.kept-*")] == ["my own jobs"]
+
+
 def test_all_hosts_of_a_cluster_can_have_the_first_ones_key(command: Command, tmp_path: Path):
     def key(*options: str) -> str:
         lines = command(*CONSUL, *options).out.splitlines()

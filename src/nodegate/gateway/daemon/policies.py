@@ -300,7 +300,7 @@ class Policies(active.Policies):
             enforcement = self._compile(loaded, name, operator)
             return _ActivePolicy(path=path, loaded=loaded, operator=operator, enforcement=enforcement)
         except (BadDocument, Unavailable, OSError) as error:
-            self._faults[name] = f"the policy in {path} cannot be loaded, so its pools are closed: {error}"
+            self._faults[name] = f"the policy of {name} cannot be loaded, so its pools are closed: {error}"
             log.error("%s", self._faults[name])
         loaded, enforcement = self._closed(name, kind)
         return _ActivePolicy(path=path, loaded=loaded, operator=None, enforcement=enforcement, is_closed=True)

@@ -112,7 +112,7 @@ def test_only_nodes_that_differ_are_rewritten() -> None:
         ),
         (
             a_node(url="https://h.example/v2"), Traffic(upstream_path="/api/v1"), {"tls_ca": "/ca.pem"},
-            "verified:main|h.example|h.example|/v2||2|0",
+            "verified:main|h.example|h.example|/v2||2|1",
         ),
     ],
 )  # fmt: skip

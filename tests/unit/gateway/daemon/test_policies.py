@@ -23,7 +23,7 @@ from nodegate.haproxy.contract.paths import GUARD
 from nodegate.nodes import kinds as protocols
 from nodegate.nodes.kinds.http import Http
 from nodegate.nodes.kinds.iri import Iri
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.nodes.kinds.policies import closed_policy, load_policy
 
 
 class Obedient:
@@ -78,12 +78,23 @@ def test_the_document_of_the_state_directory_lies_over_the_shipped_one(tmp_path:
     assert found.faults == ()
 
 
-def test_an_invalid_document_is_a_fault_and_the_default_policy_applies(tmp_path: Path) -> None:
+def test_grpc_inherits_the_rate_limit_and_denied_payments(tmp_path: Path) -> None:
+    (tmp_path / "policies").mkdir()
+    document = 'kind = "rebased"\nbudget.per_10s = 100\nmethods.iota_executeTransactionBlock.deny = true\n'
+    (tmp_path / "policies" / "rebased.toml").write_text(document)
+    found = policies(tmp_path, main={"kind": "rebased", "grpc": True})
+    found.guarded({"main": "rebased", "main.grpc": "rebased-grpc"})
+    policy = found.loaded("rebased-grpc").policy
+    assert (found.faults, policy.budget.per_10s, policy.methods["execute"].deny) == ((), 100, True)
+    assert policy.methods["stream-checkpoints"].cost.base == 100
+
+
+def test_an_invalid_document_is_a_fault_and_closes_its_pools(tmp_path: Path) -> None:
     (tmp_path / "policies").mkdir()
     (tmp_path / "policies" / "iri.toml").write_text('kind = "iri"\nnonsense = 1\n')
     found = policies(tmp_path, main={"kind": "iri"})
     assert "nonsense" in found.faults[0]
-    assert found.version("iri") == compile_policy(load_policy("iri").policy).version
+    assert found.loaded("iri").policy == closed_policy("iri").policy
 
 
 @pytest.mark.parametrize(
@@ -96,7 +107,7 @@ def test_a_kind_whose_package_has_no_good_policy_is_closed_and_the_others_go_on(
     monkeypatch.setattr(protocols, "adapters", lambda: {"iri": Iri(), "odd": odd()})
     found = policies(tmp_path, main={"kind": "iri"}, odd={"kind": "odd"})
     (fault,) = found.faults
-    assert fault.startswith("the shipped policy of odd cannot be used, nearly all is refused: ")
+    assert fault.startswith("the policy of odd cannot be loaded, so its pools are closed: ")
     assert found.loaded("odd").policy.default == "deny"
     assert found.kinds() == ("iri", "odd")
 

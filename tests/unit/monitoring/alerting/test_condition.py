@@ -153,6 +153,7 @@ WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
     "certificate": (UP, AlertFacts(certificate_ends=Instant(NOW + 13 * DAY))),
     "certificate-critical": (UP, AlertFacts(certificate_ends=Instant(NOW + 2 * DAY))),
     "policy-faults": (UP, AlertFacts(policy_faults=("iri.toml:3: no such key",))),
+    "registration-refused": (UP, AlertFacts(refused_validators={"10.0.0.7": "trust it"})),
     "peer-lost": (UP, AlertFacts(gateways={"gw2": False})),
     "channel-failed": (UP, AlertFacts(failing={"ops": (T0, "connection refused")})),
 }  # fmt: skip
