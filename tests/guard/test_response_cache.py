@@ -551,7 +551,8 @@ def test_clients_get_only_their_own_nodes_head() -> None:
     number = rpc("eth_blockNumber")
     cache.see(5, affine=True)
     cache.keep(cache.ask(number, near="0"), result("0x5"), node="2")
-    assert [cache.ask(number, near=near).word for near in ("0", "2", "3")] == ["first", "hit", "first"]
+    assert [cache.ask(number, near=near).word for near in ("0", "2", "3")] == ["hit", "hit", "first"]
+    assert cache.ask(number, near="0", client="192.0.2.2").word == "first"
 
 
 def test_an_entry_expires_by_time_or_block_and_is_served_stale_during_revalidation() -> None:

@@ -297,7 +297,7 @@ async def test_a_transactions_sender_gets_a_head_as_new_as_its_receipt_and_then_
             assert [hex(height) in each.body.decode() for each in found] == [False, True, True, True]
 
 
-async def test_clients_get_their_own_nodes_head_and_new_clients_the_head_that_all_nodes_have() -> None:
+async def test_clients_get_only_their_own_nodes_head() -> None:
     async with PolicyRig(BEHIND + kept("eth_blockNumber"), kind="evm") as rig:
         ahead = await rig.serve("ahead", result(lambda _: "0x7"))
         late = await rig.serve("late", result(lambda _: "0x6"))
@@ -310,12 +310,12 @@ async def test_clients_get_their_own_nodes_head_and_new_clients_the_head_that_al
                 seen.setdefault(client, set()).add(response.json["result"])
         assert {len(each) for each in seen.values()} == {1}
         # The newest head that any client has seen applies to all, so the lagging node is queried each time.
-        assert len(ahead.requests) < 15
+        assert len(ahead.requests) <= sum(each == {"0x7"} for each in seen.values()) + 1
         await see(rig, 7)
         asked = len(ahead.requests) + len(late.requests)
         for client in (f"198.51.100.{host}" for host in range(20)):
             assert (await rig.ask(number, client)).json["result"] in {"0x6", "0x7"}
-        assert len(ahead.requests) + len(late.requests) < asked + 10
+        assert len(ahead.requests) + len(late.requests) == asked + 20, "a client without a node shares no entry"
 
 
 async def test_the_cached_head_is_never_older_than_one_that_any_client_has_seen() -> None:
@@ -328,8 +328,8 @@ async def test_the_cached_head_is_never_older_than_one_that_any_client_has_seen(
         async def head(client: str, **headers: str) -> int:
             return int((await rig.ask(number, client, **headers)).json["result"], 16)
 
-        assert [await head("192.0.2.1"), await head("192.0.2.2")] == [6, 6]
-        assert len(node.requests) == 1
+        assert [await head(client) for client in ("192.0.2.1", "192.0.2.2") * 2] == [6] * 4
+        assert len(node.requests) == 2
         height = 7
         assert await head("192.0.2.1") == 6  # nobody has heard of the new one
         assert await head("192.0.2.3", cache_control="no-cache") == 7

@@ -436,7 +436,7 @@ async def test_finalized_beacon_data_is_cached_in_each_format() -> None:
             (f"{blocks}0x{'ff' * 32}", "application/json", 2),
             (f"{blocks}{FINALIZED + 1}", "application/json", 2),
             (f"{blocks}finalized", "application/json", 2),
-            ("/eth/v1/beacon/blobs/100", "application/json", 2),
+            ("/eth/v1/beacon/blobs/100", "application/json", 4),  # the gateway counts them in the block
         ):
             node.requests.clear()
             first, second = [await rig.fetch(path, Accept=accept) for _ in range(2)]

@@ -58,7 +58,7 @@ async def test_blobs_come_from_the_one_node_that_has_them_and_the_others_stay_up
 ) -> None:
     async with Lab(LabOptions()) as lab:
         *lacking, complete = await lab.start(5, "beacon")
-        serve_blobs(complete, 200, {"data": ["0x00"]})
+        serve_blobs(complete, 200, {"data": ["0x00"] * 9})
         for node in lacking:
             serve_blobs(node, status, {"code": status, "message": message})
         async with Gateway(lab.nodes) as gateway:

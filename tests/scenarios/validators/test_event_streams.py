@@ -97,9 +97,8 @@ async def test_a_stream_leaves_drained_dead_and_failing_nodes_and_is_billed_once
         assert await until(lambda: calls_by_method(gateway)) == {"events": 1}
 
 
-async def test_a_stream_of_more_than_heads_survives_a_drain_but_ends_with_a_failed_node() -> None:
+async def test_a_stream_of_more_than_heads_ends_with_a_failed_node() -> None:
     async with fleet() as (lab, gateway, _), aiohttp.request("GET", f"{gateway.url}{HEADS},block") as stream:
-        await gateway.intend(await next_node(stream), "drain")
         await lab.fault(await next_node(stream), "refuse")
         with pytest.raises(aiohttp.ClientPayloadError):
             await stream.content.read()

@@ -83,7 +83,7 @@ from nodegate.nodes.kinds import adapters
 from nodegate.nodes.probe.target import upstreams_of
 from nodegate.nodes.probe.worker import Prober
 from nodegate.nodes.registry.records.companions import with_companions
-from nodegate.nodes.registry.records.pools import enforce_pool_kinds
+from nodegate.nodes.registry.records.pools import enforce_pool_kinds, without_reserved_pools
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -484,8 +484,9 @@ class Reconciler:
 
     def _on_inventory(self, inventory: Inventory) -> None:
         before = self.snapshot
+        inventory = with_companions(without_reserved_pools(inventory, self._settings), self._settings)
         inventory, self._pool_kinds = enforce_pool_kinds(
-            with_companions(inventory, self._settings), self._settings, self._pool_kinds, adapters()
+            inventory, self._settings, self._pool_kinds, adapters()
         )
         for fault in inventory.faults:
             if before.inventory is None or fault not in before.inventory.faults:

@@ -85,29 +85,26 @@ async def _check_short_list(ctx: RoutingContext) -> Instruction | None:
     if commitments is None:
         is_short = _is_empty(ctx)
     else:
-        expected = _count_requested(commitments, ctx.referral.target)
-        is_short = expected > 0 and (count := await _count_returned(ctx)) is not None and count < expected
+        is_short = await _has_fewer(ctx, _count_requested(commitments, ctx.referral.target))
     if not is_short:
         return None
     if instruction := await _retry(ctx, _BLOBS, RetryReason.ELSEWHERE, NO_BLOBS):
         return instruction
-    # A name such as `head` may have moved to another block between the two calls.
-    is_proven = commitments is not None and not _block_name(ctx).isalpha()
-    if is_proven or _is_kept_elsewhere(ctx, _BLOBS):
+    if commitments is not None or _is_kept_elsewhere(ctx, _BLOBS):
         raise Unavailable(NO_BLOBS)
     return None
 
 
-async def _count_returned(ctx: RoutingContext) -> int | None:
-    """Count the blobs in the node's response. If its beginning does not tell, fetch the list again."""
+async def _has_fewer(ctx: RoutingContext, expected: int) -> bool:
+    """Whether the node's response has fewer blobs than `expected`. The list is fetched again if its beginning does not
+    tell, or if a name such as `head` may have moved to another block since."""
     referral = ctx.referral
-    if _is_empty(ctx):
-        return 0
-    if (count := count_blobs(referral.text, referral.length)) is not None:
-        return count
-    response = await _get(ctx, referral.target)
-    is_list = response is not None and response.status == HTTPStatus.OK
-    return count_blobs(response.start, len(response.start)) if response and is_list else None
+    count = 0 if _is_empty(ctx) else count_blobs(referral.text, referral.length)
+    if (count or 0) < expected and (count is None or _block_name(ctx).isalpha()):
+        response = await _get(ctx, referral.target)
+        if response is not None and response.status == HTTPStatus.OK:
+            count = count_blobs(response.start, len(response.start))
+    return count is not None and count < expected
 
 
 async def _retry(

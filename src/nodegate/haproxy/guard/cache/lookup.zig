@@ -37,6 +37,8 @@ const assert = @import("../assertions.zig").assert;
 const verify = @import("../assertions.zig").verify;
 const eql = std.mem.eql;
 
+/// For how long, in ms, a response serves the calls that its client has sent before it had a node.
+const new_client_ms = 500;
 const max_request_bytes = 8 * 1024;
 /// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
 pub const max_response_bytes = 8 << 20;
@@ -645,6 +647,11 @@ pub const Cache = struct {
         // A new cache entry must be valid at the head that the pool had when the request arrived.
         verify(validity.head >= miss.head);
         try store.put(limits, try keyOf(miss, call, if (miss.scope.len == 0) "" else node.id), blob, validity);
+        // The responding node has just become that of a client that had none, whose identical calls may be waiting.
+        if (std.mem.findNone(u8, miss.scope, "0123456789") == null) return;
+        validity.fresh_until = @min(validity.fresh_until, self.now + new_client_ms);
+        validity.stale_until = validity.fresh_until;
+        try store.put(limits, try keyOf(miss, call, miss.scope), blob, validity);
     }
 
     /// Limit the lifetime of a new cache entry to its TTL and to the chain's current epoch. Return false if the entry

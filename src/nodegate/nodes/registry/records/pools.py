@@ -115,6 +115,16 @@ def upstream_paths(nodes: Iterable[Node], before: Mapping[str, str]) -> dict[str
     return chosen
 
 
+def without_reserved_pools(inventory: Inventory, settings: Settings) -> Inventory:
+    """Drop the nodes that a registry or source lists in a pool with a reserved name, adding an error for each pool."""
+    faults = {pool: name_fault(settings, pool) for pool in {node.pool for node in inventory.nodes}}
+    if not any(faults.values()):
+        return inventory
+    nodes = tuple(node for node in inventory.nodes if not faults[node.pool] or node.intent is Intent.REMOVE)
+    found = sorted(f"{fault}. Its nodes are ignored" for fault in faults.values() if fault)
+    return replace(inventory, nodes=nodes, faults=(*inventory.faults, *found))
+
+
 def enforce_pool_kinds(
     inventory: Inventory, settings: Settings, before: Mapping[str, str], known: Container[str]
 ) -> tuple[Inventory, dict[str, str]]:

@@ -12,6 +12,7 @@ from nodegate.common.model import Instant, Intent, Inventory, Node, Provider
 from nodegate.common.model.trust import owner_of
 from nodegate.common.settings import Settings, load_settings, routes_of
 from nodegate.nodes.registry.records.companions import with_companions
+from nodegate.nodes.registry.records.pools import without_reserved_pools
 
 GRPC = 'grpc = true\nkind = "rebased"\n'
 BOTH = "[pools.main]\n" + GRPC
@@ -95,6 +96,7 @@ def test_the_companion_pool_inherits_what_its_own_table_does_not_set(tmp_path: P
     ("text", "line", "message"),
     [
         (BOTH.replace("rebased", "evm"), 2, "is only for rebased nodes"),
+        ('[pools."main.grpc"]\n', 1, "is reserved"),
         ("[pools.main]\ngrpc = true\n", 2, 'set kind = "rebased" too'),
         (f"{BOTH}[pools.test]\n{GRPC}", 5, "already leads to pool 'main.grpc'"),
         (f'{BOTH}[pools.test]\n{GRPC}hosts = ["test.example.org"]\npolicy = "p.toml"\n', 5, "another policy"),
@@ -106,3 +108,9 @@ def test_contradicting_settings_are_errors_at_their_line(
     with pytest.raises(BadDocument) as error:
         settings_of(tmp_path, text)
     assert {(fault.line, message in fault.message) for fault in error.value.faults} == {(line, True)}
+
+
+def test_a_discovered_node_cannot_found_a_pool_with_a_companions_name(tmp_path: Path) -> None:
+    nodes = tuple(Node(id=pool, url="http://192.0.2.1", kind="evm", pool=pool) for pool in ("a", "a.grpc"))
+    found = without_reserved_pools(Inventory(nodes=nodes, index=1, read_at=Instant(0)), settings_of(tmp_path, ""))
+    assert ([node.id for node in found.nodes], len(found.faults)) == (["a"], 1)
