@@ -202,7 +202,7 @@ class Gateway:
         if self._trusted and not self.state.exists():
             policies = self.state / "policies"
             policies.mkdir(parents=True, mode=0o700)
-            for kind in ("iri", "evm", "hornet", "rebased"):
+            for kind in ("iri", "evm", "hornet", "rebased", "beacon"):
                 (policies / f"{kind}.toml").write_text(TRUSTING.format(kind=kind))
         command = (*self.command, "--verbose")  # tests look for changes to HAProxy in the log
         is_clustered = self.config.exists() and b"[registry]" in self.config.read_bytes()

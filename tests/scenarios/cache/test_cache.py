@@ -315,7 +315,9 @@ async def test_clients_get_only_their_own_nodes_head() -> None:
         asked = len(ahead.requests) + len(late.requests)
         for client in (f"198.51.100.{host}" for host in range(20)):
             assert (await rig.ask(number, client)).json["result"] in {"0x6", "0x7"}
-        assert len(ahead.requests) + len(late.requests) == asked + 20, "a client without a node shares no entry"
+        assert len(ahead.requests) + len(late.requests) == asked + 20, (
+            "a client without a node shares no entry"
+        )
 
 
 async def test_the_cached_head_is_never_older_than_one_that_any_client_has_seen() -> None:

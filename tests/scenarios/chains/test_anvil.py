@@ -65,6 +65,8 @@ kind = "evm"
 class = "write"
 deny = false
 unknown_args = "allow"
+[methods.eth_accounts]
+subscription = false
 """
 """anvil signs for its own accounts, which no public node does and no shipped policy opens."""
 

@@ -101,7 +101,7 @@ async def test_real_nodes_that_lag_fork_or_die_are_taken_out_and_no_call_fails()
         await miner.mine(110)
         await second.sync_with(miner)
         await third.sync_with(miner)
-        async with Gateway(nodes) as gateway:
+        async with Gateway(nodes, policy='kind = "bitcoin"\nclient.local = ["127.0.0.1"]\n') as gateway:
             await gateway.until_serving(*ids(nodes))
             await check_litecoin_cli(gateway, miner)
 

@@ -64,6 +64,7 @@ async def test_only_throttling_pauses_a_provider(policy: str) -> None:
         *map(page, (413, 504)),
     ]
     denied = [
+        error(-32600, "the app acme is inactive", 403),
         page(403),
         error(-32002, "the account acme has no credit", 402),
         reply(401, error="acme is unknown"),

@@ -82,7 +82,7 @@ async def test_the_second_tier_serves_only_while_own_nodes_cannot_and_no_request
 async def test_a_provider_gets_the_same_request_as_other_nodes_but_not_the_clients_address() -> None:
     sold = await Node(name="sold").start()
     place = "203.0.113.77"
-    address_headers = (
+    private_headers = (
         "CF-Connecting-IP",
         "CF-Connecting-IPv6",
         "True-Client-IP",
@@ -93,6 +93,10 @@ async def test_a_provider_gets_the_same_request_as_other_nodes_but_not_the_clien
         "X-Forwarded-For",
         "X-Real-IP",
         "Forwarded",
+        "X-Forwarded",
+        "Referer",
+        "Proxy-Authorization",
+        "X-Auth-Token",
     )
     try:
         async with Gateway() as gateway:
@@ -104,7 +108,7 @@ async def test_a_provider_gets_the_same_request_as_other_nodes_but_not_the_clien
             paths = ("/", "/blocks", "/blocks/", "/?full=1")
             async with Client(int(gateway.listen.rpartition(":")[2])) as client:
                 for path in paths:
-                    headers = {**dict.fromkeys(address_headers, place), "X-Asked": "yes"}
+                    headers = {**dict.fromkeys(private_headers, place), "X-Asked": "yes"}
                     assert (await client.send(path=path, headers=headers)).status == 200
             asked = [request for request in sold.requests if "x-asked" in request.headers]
     finally:

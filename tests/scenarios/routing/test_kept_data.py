@@ -503,7 +503,8 @@ async def test_a_list_that_lacks_one_blob_is_retried_or_refused(accept: str) -> 
 
             return set(await asyncio.gather(*map(get, clients)))
 
-        async with serving(nodes, "first_blob") as (gateway, clients):
+        async with Gateway(nodes) as gateway, clients_of(gateway) as clients:
+            await gateway.until_serving(*ids(nodes))
             for route in ("blobs", "blob_sidecars"):
                 (size,) = await sizes(route)
                 assert size >= 6 * BLOB_BYTES
@@ -527,7 +528,7 @@ async def test_a_lagging_node_serves_the_blobs_that_only_it_has_and_delays_no_ot
                 async with client.get("/eth/v1/beacon/headers/head") as response:
                     assert response.ok
             assert await blobs(clients, f"blobs/{slot}?indices=0") == {True}
-            assert await blobs(clients, f"blobs/{slot - 1}?indices=0") == {False}
+            assert await blobs(clients, f"blobs/{slot - 1}?indices=0") == {503}
 
 
 async def test_a_declared_volunteer_serves_the_blobs_that_no_trusted_node_has() -> None:

@@ -19,7 +19,7 @@ BLOCK = "/eth/v3/validator/blocks/20000000?randao_reveal=0xc0"
 async def test_a_backup_with_a_password_builds_blocks_until_it_is_declared_a_provider() -> None:
     async with ClientSession() as session, quick_lab() as lab:
         local, remote = await lab.start(2, "beacon")
-        async with Gateway([local]) as gateway:
+        async with Gateway([local], trusted=True) as gateway:
 
             async def is_excluded() -> bool:
                 shown = (await gateway.api("GET", "/api/v1/nodes/remote"))["validator_registrations"]

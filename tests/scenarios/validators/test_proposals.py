@@ -134,7 +134,7 @@ async def test_no_duty_is_missed_and_no_fee_is_lost_while_one_healthy_node_remai
         nodes = await lab.start(3, "beacon")
         first = nodes[0].simulated.height(lab.now()) // SLOTS_PER_EPOCH * SLOTS_PER_EPOCH
         slots = range(first, first + EPOCHS * SLOTS_PER_EPOCH)
-        async with Gateway(nodes, trusted=True) as gateway:
+        async with Gateway(nodes, policy='kind = "beacon"\nclient.local = ["127.0.0.0/8"]\n') as gateway:
             await gateway.until_serving(*ids(nodes))
             client = ValidatorClient(session, gateway.url)
             disruptor = Disruptor(lab, gateway, seed)
@@ -180,7 +180,7 @@ async def test_the_guide_for_stakers_works_as_written() -> None:
             refused = ValidatorClient(session, gateway.url)
             await refused.run_slot(0)
             assert refused.failures
-            await operator.until_output("nodegate status", "127.0.0.1")
+            await operator.until_output("nodegate status", trust.removeprefix("nodegate "), may_fail=True)
 
             (key,) = set(re.findall(rf"{KEY_PREFIX}\w+", await operator.run(add_key)))
             keyed = ValidatorClient(session, f"{gateway.url}/{key}")

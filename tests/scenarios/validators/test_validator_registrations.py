@@ -265,7 +265,8 @@ async def test_a_gateway_proposes_for_a_client_that_registered_through_another_o
         gateways = []
         for name in ("east", "west"):
             toml = f'[registry]\nurl = "{consul.url}"\n[cluster]\nname = "{name}"\nservice = "{service}"\n{QUICK}'
-            gateways.append(await stack.enter_async_context(Gateway(nodes, toml=toml, trusted=True)))
+            policy = 'kind = "beacon"\nclient.local = ["127.0.0.1"]\n'
+            gateways.append(await stack.enter_async_context(Gateway(nodes, toml=toml, policy=policy)))
             await gateways[-1].until_serving(*ids(nodes))
         east, west = (Client(session, gateway) for gateway in gateways)
 

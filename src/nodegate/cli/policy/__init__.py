@@ -19,7 +19,7 @@ from nodegate.cli.policy import tables, trial
 from nodegate.cli.policy.confirmation import confirm_replacement
 from nodegate.cli.policy.sources import ResolvedPolicy, load_file, resolve_policy
 from nodegate.common.documents import load, parse
-from nodegate.common.errors import BadDocument, Malformed, NotFound
+from nodegate.common.errors import BadDocument, Conflict, Malformed, NotFound
 from nodegate.core.policy.active import PolicyApplied
 from nodegate.core.policy.check import Level, PolicyFinding, require_valid
 from nodegate.core.policy.check import check as find
@@ -167,6 +167,9 @@ def trust(
     address: that would trust everybody behind it.
     """
     kind = kind or _only_kind(options)
+    if faults := options.call(PoliciesDocument, "GET", "policies").faults:
+        # The gateway has no document to add to, and a new one would lack the operator's restrictions.
+        raise Conflict(f"mend this first: {faults[0]}")
     text = options.call(PolicyDetail, "GET", "policies", kind).toml or f'kind = "{kind}"\n'
     trusted = parse(text, file="policy").data.get("client", {}).get("trusted", [])
     text = with_values(text, {"client": {"trusted": list(dict.fromkeys([*trusted, network]))}})

@@ -9,7 +9,7 @@ CREDENTIAL_WORDS = ("cookie", "auth", "key", "token", "secret", "session", "jwt"
 """Substrings that identify a header with credentials by its name, including headers that a proxy in front of the
 gateway adds."""
 
-ADDRESS_HEADERS = "(^cf-.*|ip|ipv[46]|addr|address|forwarded-for)$"
+ADDRESS_HEADERS = "(^cf-.*|ip|ipv[46]|addr|address|forwarded|forwarded-for)$"
 """A regular expression for the headers in which proxies report the client's address, such as `True-Client-IP`.
 Cloudflare's also reveal its country."""
 

@@ -31,6 +31,7 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.settings import SafetySettings
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health.rules import HEAD_AGE
 from nodegate.core.planner.plan import Key, pool_of
 
 PANIC = "panic threshold"
@@ -268,10 +269,16 @@ def _choose_kept(
     return dict.fromkeys(chosen, objection)
 
 
-def _badness(server: Server, health: NodeHealth) -> tuple[bool, bool, str]:
-    """Return a sort key that puts nodes that respond to probes first. To prevent flapping, a server that is already
-    serving wins ties."""
-    return not _responds(health), server.state is not ServerState.READY, server.name
+def _badness(server: Server, health: NodeHealth) -> tuple[bool, int, bool, str]:
+    """Return a sort key that puts nodes that respond to probes first, and on a halted chain the highest of them. To
+    prevent flapping, a server that is already serving wins ties."""
+    is_halted = HEAD_AGE in health.rules and not health.keeps_pace
+    return (
+        not _responds(health),
+        -(health.height or 0) if is_halted else 0,
+        server.state is not ServerState.READY,
+        server.name,
+    )
 
 
 def _key(change: Change) -> Key:

@@ -1,7 +1,6 @@
-"""Stores how much history each node keeps, across restarts.
+"""Stores across restarts how much history each node keeps, and which nodes are behind.
 
-After a power cut, the gateway is usually back before its archive node. It must still know that the other nodes lack old
-data."""
+After a power cut, the gateway is usually back before its best node. It must still know what the other nodes lack."""
 
 from __future__ import annotations
 
@@ -10,13 +9,14 @@ import logging
 import math
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Node, Reading, Routing
+from nodegate.common.model import Instant, Node, NodeHealth, Reading, Routing, Status
 from nodegate.common.model.lanes import HISTORY_FEATURES, HISTORY_LANE, Lanes, backend_name
 from nodegate.common.model.reach import Reach
 from nodegate.common.model.runtime_maps import HOLDINGS
@@ -67,9 +67,17 @@ class _Record(msgspec.Struct, frozen=True):
     history: _History
 
 
-class _Document(msgspec.Struct):
+class _Lag(msgspec.Struct, frozen=True):
+    """A node's `NodeHealth.missed`."""
+
+    url_digest: str
+    missed: float
+
+
+class _Document(msgspec.Struct, omit_defaults=True):
     version: Literal[1]
     nodes: dict[str, _Record]
+    lags: dict[str, _Lag] = {}
 
 
 def _lacks_blobs(reading: Reading | None) -> bool:
@@ -83,6 +91,8 @@ class HistoryMemory:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._records: dict[str, _Record] = {}
+        self._lags: dict[str, _Lag] = {}
+        self._unclaimed_lags: dict[str, _Lag] = {}  # those of nodes that have not been listed since the start
         self._awaited: set[str] = set()
         self._saved_at = -math.inf
         self.faults: tuple[str, ...] = ()
@@ -91,13 +101,37 @@ class HistoryMemory:
         """Read from disk how much old data each node keeps; blocks. An unreadable file is renamed and ignored."""
         try:
             if (text := read_private(self._file)) is not None:
-                self._records = msgspec.json.decode(text, type=_Document).nodes
+                document = msgspec.json.decode(text, type=_Document)
+                self._records, self._lags, self._unclaimed_lags = (
+                    document.nodes,
+                    document.lags,
+                    dict(document.lags),
+                )
         except (Unavailable, ValueError) as error:
             log.error(
                 "%s cannot be read (%s); what a node keeps is unknown until it responds", self._file, error
             )
             with suppress(OSError):
                 set_aside(self._file)
+
+    def with_lags(self, facts: ReconcileFacts) -> ReconcileFacts:
+        """Give each node that was behind before the start a first health that says so."""
+        behind = {
+            node.id: NodeHealth(
+                node_id=node.id,
+                status=Status.UNKNOWN,
+                since=facts.now,
+                reasons=("not probed yet",),
+                missed=Instant(lag.missed),
+            )
+            for node in (facts.inventory.nodes if self._unclaimed_lags else ())
+            if (lag := self._unclaimed_lags.pop(node.id, None)) and lag.url_digest == url_digest(node)
+        }
+        return (
+            replace(facts, health=replace(facts.health, nodes={**behind, **facts.health.nodes}))
+            if behind
+            else facts
+        )
 
     def recall(self, facts: ReconcileFacts) -> Mapping[str, Reading]:
         """Stand-in probe results that say how much old data a node keeps, by node id. They are the saved ones, for the
@@ -133,10 +167,22 @@ class HistoryMemory:
                 known = self._records.get(node.id)
                 if is_due or known is None or known.history.outline != history.outline:
                     changed[node.id] = _Record(url_digest(node), history)
-        if changed:
-            await self._write(dict(list((self._records | changed).items())[-MAX_NODES:]))
-            if is_due and not self.faults:
+        lags = self._unclaimed_lags | dict(self._current_lags(facts))
+        if changed or lags != self._lags:
+            await self._write(dict(list((self._records | changed).items())[-MAX_NODES:]), lags)
+            if changed and is_due and not self.faults:
                 self._saved_at = facts.now
+
+    def _current_lags(self, facts: ReconcileFacts) -> Iterator[tuple[str, _Lag]]:
+        """Yield the nodes that are behind. A saved record stays until its node has passed it, which saves a write for
+        each new block."""
+        for node in facts.inventory.nodes:
+            if (health := facts.health.nodes.get(node.id)) and health.missed is not None:
+                saved = self._lags.get(node.id)
+                holds = (
+                    saved and saved.missed > (health.head_time or 0) and saved.url_digest == url_digest(node)
+                )
+                yield node.id, saved if saved and holds else _Lag(url_digest(node), health.missed)
 
     def _nodes_to_store(self, facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> Iterator[Node]:
         """Yield the nodes whose extent of old data must be saved: those in pools whose nodes keep different amounts,
@@ -155,11 +201,13 @@ class HistoryMemory:
                 is_unequal = is_unequal or any(_lacks_blobs(facts.reading_of(node.id)) for node in nodes)
                 yield from (node for node in nodes if is_unequal or node.id in self._records)
 
-    async def _write(self, records: dict[str, _Record]) -> None:
+    async def _write(self, records: dict[str, _Record], lags: dict[str, _Lag]) -> None:
         try:
-            await asyncio.to_thread(write_private, self._file, msgspec.json.encode(_Document(1, records)))
+            await asyncio.to_thread(
+                write_private, self._file, msgspec.json.encode(_Document(1, records, lags))
+            )
         except Unavailable as error:
             self.faults = (str(error),)
         else:
-            self._records = records
+            self._records, self._lags = records, lags
             self.faults = ()

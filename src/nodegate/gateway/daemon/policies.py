@@ -168,6 +168,10 @@ class Policies(active.Policies):
                     log.error("the policy of %s could not be rolled back immediately: %s", kind, error)
                 raise
             self._faults.pop(kind, None)
+            if before.is_closed and old_text:
+                # No revision in the policy's history has this document.
+                with suppress(Unavailable):
+                    await asyncio.to_thread(_write, file.with_suffix(".replaced"), old_text)
             if revoked := _revoked_keys(before.loaded.policy, after.loaded.policy):
                 # Close the streams of API keys that have lost access. If HAProxy does not respond, the reconciler
                 # replaces it, which closes them too.

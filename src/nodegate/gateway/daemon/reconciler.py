@@ -347,7 +347,7 @@ class Reconciler:
             distant=distant_nodes(self._nearness),
             may_elect=self.chains.peers() is not None,
         )
-        facts = evaluate_health(facts)
+        facts = evaluate_health(self.histories.with_lags(facts))
         self.chains.learn(facts, kinds)
         if self._restored_statuses:
             facts = replace(facts, health=restore_since(facts.health, self._restored_statuses))

@@ -4,10 +4,11 @@ show it."""
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Iterable, Sequence, Set
 
 from nodegate.common.model import Instant
-from nodegate.core.dominance import LOOPBACK, PRIVATE_NETWORKS, is_within
+from nodegate.core.dominance import PRIVATE_NETWORKS, is_within
 from nodegate.core.policy.active import ActivePolicy
 from nodegate.gateway.daemon.log_sample import LogTail
 from nodegate.haproxy.runtime.tables import RuleCount
@@ -20,6 +21,8 @@ REMEMBERED_SECONDS = 900.0
 
 MAX_CLIENTS = 10
 
+_NEARBY = (*PRIVATE_NETWORKS, "127.0.0.0/8", "::1")
+
 UNKNOWN_CLIENT = "ADDRESS"
 """Stands for the client if there is no access log."""
 
@@ -30,7 +33,7 @@ class RefusedValidators:
 
     def __init__(self, log: LogTail | None) -> None:
         self._log = log
-        self._count: int | None = None
+        self._counts: deque[int] = deque([0], maxlen=3)
         self._refused_at: dict[tuple[str, str], Instant] = {}
 
     async def update(
@@ -39,25 +42,28 @@ class RefusedValidators:
         """Return how to allow each client that was recently refused, and is not trusted by now."""
         beacon = {pool: each for each in policies if each.kind == KIND for pool in each.pools}
         own = [each for each in counts if each.rule == RULE and each.kind.startswith(KIND)]
-        count = sum(each.refused for each in own)
-        if beacon and count != self._count and any(each.rate for each in own):
+        # Each change is looked up twice, because the access log may be later than the count.
+        self._counts.append(sum(each.refused for each in own))
+        if beacon and len(set(self._counts)) > 1 and any(each.rate for each in own):
             self._refused_at |= dict.fromkeys(await self._clients(beacon.keys()), now)
-        self._count = count
         recent = [each for each in self._refused_at.items() if now - each[1] < REMEMBERED_SECONDS]
         self._refused_at = dict(recent[-MAX_CLIENTS:])
         return {
             client: _remedy(client, beacon[pool])
             for pool, client in self._refused_at
-            if pool in beacon and not is_within(client, beacon[pool].loaded.policy.client.trusted)
+            if pool in beacon and not _is_allowed(client, beacon[pool])
         }
 
     async def _clients(self, pools: Set[str]) -> list[tuple[str, str]]:
         if self._log is None:
             return [(min(pools), UNKNOWN_CLIENT)]
         found = await asyncio.to_thread(self._log.refused_clients, RULE)
-        return [
-            each for each in found if each[0] in pools and is_within(each[1], (*PRIVATE_NETWORKS, *LOOPBACK))
-        ]
+        return [each for each in found if each[0] in pools and is_within(each[1], _NEARBY)]
+
+
+def _is_allowed(client: str, policy: ActivePolicy) -> bool:
+    rules = policy.loaded.policy.client
+    return is_within(client, (*rules.trusted, *rules.local))
 
 
 def _remedy(client: str, policy: ActivePolicy) -> str:

@@ -7,7 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.model import Instant, Node, Observation, Reading, Routing, Seconds
+from nodegate.common.model import (
+    FleetHealth,
+    Instant,
+    Node,
+    NodeHealth,
+    Observation,
+    Reading,
+    Routing,
+    Seconds,
+    Status,
+)
 from nodegate.common.model.lanes import LONGEST_HISTORY, LaneConfig
 from nodegate.common.model.runtime_maps import HOLDINGS, SERVED
 from nodegate.gateway.daemon.histories import SAVE_INTERVAL, HistoryMemory
@@ -57,3 +67,18 @@ def test_only_the_first_nodes_of_a_pool_are_awaited_until_their_probes_end(tmp_p
     seen = Observation(node_id="a", at=Instant(0), duration=Seconds(0), outcome=Reading())
     later = replace(facts_of([*first, replace(NODE, id="new")], UNEQUAL), observations={"a": seen})
     assert memory.recall(later) == {"distant": Reading(history_failed=True)}
+
+
+async def test_a_lag_is_known_after_a_restart_until_the_node_has_caught_up(tmp_path: Path) -> None:
+    file = tmp_path / "histories.json"
+    memory = HistoryMemory(file)
+    facts = replace(facts_of([NODE], UNEQUAL), health=FleetHealth())
+    for head_time, missed, stored in ((0, 100, 100), (50, 150, 100), (100, 200, 200), (300, None, None)):
+        health = NodeHealth(
+            node_id="a", status=Status.DOWN, since=Instant(0), head_time=head_time, missed=missed
+        )
+        await memory.save(replace(facts, health=FleetHealth(nodes={"a": health})), {}, UNEQUAL)
+        restarted = HistoryMemory(file)
+        restarted.load()
+        first = restarted.with_lags(facts).health.nodes.get("a")
+        assert (first and first.missed) == stored

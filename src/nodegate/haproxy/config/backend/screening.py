@@ -101,7 +101,7 @@ def pseudonym_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
         return
     has_any = cond("req.hdr_names", "-m", "sub", "ip", "addr", "cf-", "forwarded")
     yield words("http-request", "del-header", "X-Forwarded-For")
-    yield words("http-request", "del-header", f"^forwarded$|{ADDRESS_HEADERS}", "-m", "reg", "if", *has_any)
+    yield words("http-request", "del-header", ADDRESS_HEADERS, "-m", "reg", "if", *has_any)
     digest = f"date,div(86400),concat(|,{_PSEUDONYM_KEY}),concat(|,{gateway.client_network}),sha1"
     yield words(
         "http-request", "set-header", "X-Forwarded-For", f"2001:db8:%[{digest},bytes(0,4),be2hex(:,2)]::1"

@@ -111,8 +111,8 @@ core.register_fetches("nodegate_throttled", function(txn)
   if is_throttling then return "yes" end
 end)
 
--- Errors of these classes are about the call, whatever their status, and the gateway or the client acts on them.
-local ABOUT_CALL = { client = true, pruned = true, unsupported = true, ["range-limit"] = true, ["result-limit"] = true }
+-- Errors of these classes are about the call, whatever their status, and the gateway acts on them.
+local ABOUT_CALL = { pruned = true, unsupported = true, ["range-limit"] = true, ["result-limit"] = true }
 
 core.register_fetches("nodegate_denied", function(txn)
   local status = txn.f:status()

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from enum import IntEnum
 from itertools import product
 
-from nodegate.common.model.clients import ADDRESS_HEADERS
+from nodegate.common.model.clients import ADDRESS_HEADERS, CREDENTIAL_WORDS
 from nodegate.common.model.runtime_maps import (
     HOST_ONLY,
     MAX_PATH_SEGMENTS,
@@ -48,7 +48,9 @@ that send each node its own Host header."""
 DEFAULT_HEADERS = ("authorization", "x-api-key")
 """The headers whose value can be configured for a node without a reload, because their rules always exist."""
 
-_PRIVATE_HEADERS = "^(authorization|cookie|forwarded|traceparent|tracestate|x-api-key)$"
+_PRIVATE_HEADERS = (
+    f"^(referer|traceparent|tracestate)$|^(?!sec-websocket-key$|x-nodegate-).*({'|'.join(CREDENTIAL_WORDS)})"
+)
 """A regular expression for the headers that are removed from requests to providers, because they are meant only for
 this gateway and its own nodes."""
 

@@ -150,21 +150,30 @@ do
     return is_batch and "[" .. errors .. "]" or errors, 200
   end
 
-  -- Return the name of the method for logs, such as eth_getLogs, if the request may read logs so recent that some nodes
-  -- have not indexed them; otherwise nil or false. A batch always counts as recent, because only the relay works out
-  -- which blocks its calls read.
-  local function checked_logs_method(txn)
-    if not txn:get_var(Var.READS_LOGS) then return end
-    local pool, decision = txn:get_var(Var.POOL), txn:get_var(Var.DECISION)
+  -- The depth of the last block that the request reads, and whether that block is final. A batch always has depth 0,
+  -- because only the relay works out which blocks its calls read.
+  local function depth_of(txn)
+    local decision = txn:get_var(Var.DECISION)
     local block = guard.cut(decision, "id") ~= BATCH_ID and guard.required_block(decision)
-    local is_old = block and block <= tonumber(match(guard.get_heights(pool), "^%-?%d+")) - MAX_INDEXING_BLOCKS
-    return not is_old and guard.logs_method(pool)
+    if not block then return 0 end
+    local head, final = match(guard.get_heights(txn:get_var(Var.POOL)), "^(%-?%d+)" .. ("|%d+"):rep(6) .. "|(%-?%d+)")
+    return tonumber(head) - block, block <= tonumber(final)
+  end
+
+  -- Return the name of the method for logs, such as eth_getLogs, if the request may read logs so recent that some nodes
+  -- have not indexed them; otherwise nil or false.
+  local function checked_logs_method(txn)
+    return txn:get_var(Var.READS_LOGS) and depth_of(txn) < MAX_INDEXING_BLOCKS and guard.logs_method(txn:get_var(Var.POOL))
   end
 
   -- Choose the request's node while the relay is unavailable, and return the choice in the form of the relay's reply. A
   -- wrong guess is safe, because HAProxy still checks the response for staleness and missing blocks.
   local function select_without_relay(txn, logs_method)
-    if logs_method then return { refusal = referrals.NOT_INDEXED } end
+    if logs_method then
+      -- Only the relay knows how many final blocks a node may still be indexing. Ethereum's are all deeper than this.
+      local depth, is_final = depth_of(txn)
+      if not (is_final and depth >= MAX_INDEXING_BLOCKS // 2) then return { refusal = referrals.NOT_INDEXED } end
+    end
     failover.close_lost_reads(txn)
     for _, oldest in ipairs(txn:get_var(Var.MAY_HIDE_GAP) and servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":history") or {}) do
       if servers.is_up(txn.f, txn.f:be_name(), oldest.name) then return { ahead = oldest.name } end

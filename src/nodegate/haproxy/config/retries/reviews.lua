@@ -246,7 +246,9 @@ do
     local is_unconfirmed_miss = is_miss and untried and #attempts.of(txn) < lane.retries
     -- A transaction's response is never refused as stale, so its error reaches the client even from a lagging node.
     local is_stale = cause == "older" and not txn:get_var(Var.TRANSACTION)
-    local may_be_wrong = is_stale or cause == "range" or is_unconfirmed_miss
+    -- Only the relay can count a list of blobs.
+    local is_uncounted = referral.fault == "elsewhere" and txn.f:status() == 200
+    local may_be_wrong = is_stale or cause == "range" or is_unconfirmed_miss or is_uncounted
     if not may_be_wrong then return { action = "proceed" } end
     return { action = "repeat", refusal = referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE }
   end

@@ -81,10 +81,11 @@ pub const Floor = struct {
         }
     }
 
-    /// True if the client has certainly been shown this height, and nothing has discredited it since. A height with
-    /// neither a node nor a hash is only an estimate, or is left from an ejected fork.
+    /// True if the client has certainly been shown this height, and nothing has discredited it since. A height
+    /// without a node may be an estimate, or be left from an ejected fork.
     fn isFirm(self: Floor, pool: *Pool, available: u64, now: i64) bool {
-        const is_shown = self.node != 0 or (self.block.hash != 0 and self.block.hash != either_branch);
+        const head = if (pool.byId(self.node)) |node| node.history.headAfter(self.at, false) else null;
+        const is_shown = self.node != 0 and (head == null or head.?.block.height >= self.block.height);
         const is_believable = self.block.height <= @max(available, pool.height orelse 0) +| pool.maxLead();
         return is_shown and is_believable and self.at > pool.rewound_at and self.isConfirmed(pool, now);
     }

@@ -112,5 +112,7 @@ def test_contradicting_settings_are_errors_at_their_line(
 
 def test_a_discovered_node_cannot_found_a_pool_with_a_companions_name(tmp_path: Path) -> None:
     nodes = tuple(Node(id=pool, url="http://192.0.2.1", kind="evm", pool=pool) for pool in ("a", "a.grpc"))
-    found = without_reserved_pools(Inventory(nodes=nodes, index=1, read_at=Instant(0)), settings_of(tmp_path, ""))
+    found = without_reserved_pools(
+        Inventory(nodes=nodes, index=1, read_at=Instant(0)), settings_of(tmp_path, "")
+    )
     assert ([node.id for node in found.nodes], len(found.faults)) == (["a"], 1)
