@@ -64,7 +64,7 @@ def count_calls(nodes: Sequence[NodeServer]) -> Counter[str]:
     return calls
 
 
-async def test_an_entry_serves_everybody_until_its_epoch_is_due() -> None:
+async def test_an_entry_serves_its_nodes_clients_until_its_epoch_is_due() -> None:
     async with still_lab() as lab:
         nodes = await lab.start(3, "rebased")
         start_epochs(nodes[0], 3600)
@@ -72,7 +72,8 @@ async def test_an_entry_serves_everybody_until_its_epoch_is_due() -> None:
         async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             async with clients_of(gateway, nodes) as clients:
-                await until_cached(clients[0], APYS)
+                for client in clients:
+                    await until_cached(client, APYS)
                 calls.clear()
                 for client in clients:
                     extend(nodes[0])

@@ -143,8 +143,8 @@ async def test_removing_a_wrong_majority_brings_the_correct_node_back_but_draini
                 await gateway.intend(node.id, "drain")
                 await gateway.until_node(node.id, lambda row: not row["serving"], "is drained")
             assert (await gateway.nodes())[correct.id]["status"] == "down"
-            for node in wrong:
-                assert (await gateway.cli("nodes", "remove", node.id, "--yes")).code == 0
+            gateway.config.write_text(QUICK + declared([correct]))
+            assert (await gateway.cli("reload")).code == 0
             await gateway.until_serving(correct.id)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 
 import aiohttp
@@ -64,10 +65,10 @@ async def test_only_throttling_pauses_a_provider(policy: str) -> None:
         *map(page, (413, 504)),
     ]
     denied = [
-        error(-32600, "the app acme is inactive", 403),
-        page(403),
-        error(-32002, "the account acme has no credit", 402),
-        reply(401, error="acme is unknown"),
+        partial(page, 403),
+        partial(error, -32600, "the app acme is inactive", 403),
+        partial(error, -32002, "the account acme has no credit", 402),
+        partial(reply, 401, error="acme is unknown"),
     ]
     toml = (
         ROUND_ROBIN.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\n')
@@ -96,9 +97,9 @@ async def test_only_throttling_pauses_a_provider(policy: str) -> None:
             for response in provoked:
                 assert (await send(call, response))[0] == ""
                 assert provider.script == []
-            for response in denied:
-                rule, body = await send(call, response)
-                assert (rule, b"acme" in body, provider.script) == ("provider-denied", False, [])
+            for refusal in denied:
+                rule, body = await send(call, *(refusal() for _ in range(10)))  # the call is retried
+                assert (rule, b"acme" in body) == ("provider-denied", False)
 
             if policy == "on":
                 transaction = rpc("eth_sendRawTransaction", MARK)

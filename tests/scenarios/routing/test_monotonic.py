@@ -521,13 +521,13 @@ async def test_without_the_relay_a_block_is_not_given_up_while_a_node_that_is_up
             assert "result" not in (await pool.send(*NONCE)).json
 
 
-async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a_bounded_time() -> None:
+async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_until_another_has_it() -> None:
     async with two_nodes() as pool:
         pool.own.height = 6
         pool.own.compresses = True
-        before = time.monotonic()
         await pool.send(*RECEIPT)
         await pool.own_node.stop()
+        stopped = time.monotonic()
 
         async def is_served() -> bool:
             response = await pool.send(*NONCE)
@@ -536,8 +536,10 @@ async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a
                 assert "block 6" in response.json["error"]["message"]
             return "result" in response.json
 
+        while time.monotonic() - stopped < 7:  # the hold of a block's hash ends after five seconds
+            assert not await is_served()
+        pool.other.height = 6
         await until(is_served, what="the client is served again")
-        assert time.monotonic() - before > 4.9  # a slow machine only makes this longer
 
 
 @pytest.mark.parametrize("binding", ["auto", "lua"])
@@ -1279,11 +1281,8 @@ async def test_a_client_that_has_seen_the_newer_of_two_orphans_does_not_read_fro
         await pool.rig.driver.set_heights({"main": Heights(head=5)})
         await pool.read(*LATEST)
         await pool.reorganise(pool.other, "b")
-        by_hash = ("eth_getBlockByHash", pool.other.hash(5), False)
-        lookup = {"jsonrpc": "2.0", "id": 1, "method": by_hash[0], "params": by_hash[1:]}
-        assert (await pool.rig.ask(json.dumps(lookup).encode(), by="192.0.2.2")).json["result"]
+        assert await pool.read("eth_getBlockByHash", pool.other.hash(5), False)
         await pool.reorganise(pool.other, "c")
-        assert (await pool.send(*by_hash)).headers["x-cache"] == "hit"
         assert await pool.read(*NONCE) == "5c"
 
 

@@ -93,9 +93,3 @@ def test_only_several_nodes_show_that_the_hosts_clock_is_wrong(fleet, size, is_u
     pool = fleet(size, max_head_age=60)
     run(pool, range(0, 10, 2), **dict.fromkeys(pool.nodes, lambda second: block(second - 3600)))
     assert (pool["a"].status, pool["a"].is_unfit) == (Status.DOWN, is_unfit)
-
-
-def test_the_highest_node_serves_a_halted_chain(fleet):
-    pool = fleet(2, max_lag=10, max_head_age=20)
-    run(pool, range(100), a=frozen_at(7), b=frozen_at(10))
-    assert pool.serving == {"b"}

@@ -58,6 +58,14 @@ def test_beyond_the_threshold_nodes_that_respond_keep_serving_and_the_reason_has
     assert held.change.why == "down: returns errors (ready → maint)"
 
 
+def test_the_highest_node_serves_a_halted_chain(gateway: Build) -> None:
+    gate = gateway(2)
+    for name, height in (("n1", 97), ("n2", 100)):
+        gate.set_health(name, Status.DOWN, "latest block is old", rules=("head age",), height=height)
+    gate.step()
+    assert gate.states() == {"n1": "maint", "n2": "ready"}
+
+
 def test_the_choice_is_stable_from_pass_to_pass(gateway: Build) -> None:
     gate = gateway(6)
     for name in gate.nodes:
