@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from support.gateway import Gateway, flowing, ids, quick_lab, restart_counts, unharmed
+from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, restart_counts, unharmed
+from support.nodes.rebased_pool import still_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -56,6 +57,16 @@ async def test_lagging_nodes_leave_service_however_few_remain() -> None:
                 assert (await stream.wait()).failed == {"status 503": 1}
             await lab.heal("iri-1")
             await gateway.until_serving("iri-1")
+
+
+async def test_a_chain_that_has_halted_before_the_start_is_served() -> None:
+    async with still_lab() as lab:
+        (node,) = await lab.start(1, "rebased")
+        await lab.fault(node.id, "lag", milestones=100)
+        async with Gateway([node], toml=QUICK + "max_head_age = 1\n") as gateway:
+            await gateway.until_node(
+                node.id, lambda row: row["status"] == "down" and row["serving"], "is kept"
+            )
 
 
 async def test_the_operators_drain_of_everything_is_obeyed() -> None:

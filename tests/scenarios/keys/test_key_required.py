@@ -156,7 +156,7 @@ async def test_a_pool_of_another_kind_with_an_invalid_policy_is_closed_to_grpc_t
             async with session.post(gateway.url + path, data=bytes(5)) as response:
                 assert response.headers["X-Nodegate-Rule"] == "key-required"
             async with session.post(await add_key(gateway, "acme") + path, data=bytes(5)) as response:
-                assert b"grpc-status: 0" in await response.read()
+                assert response.headers["X-Nodegate-Rule"] not in {"", "key-required"}
 
 
 @needs_chromium

@@ -154,6 +154,11 @@ async def test_primary_data_that_was_damaged_during_a_stop_is_reported_and_kept(
             await gateway.until_fault(PRIMARY[name])
         for path, content in damaged.items():
             assert content in {each.read_bytes() for each in path.parent.glob(f"{path.name}*")}, path
+        assert await rig.outcome(rig.urls["key-1"]) != "", (
+            "the shipped policy would lack the operator's rules"
+        )
+        assert (await gateway.cli("policy", "trust", "192.0.2.1", "--kind", "evm")).code == 7
+        await gateway.api("PUT", "/api/v1/policies/evm", {"toml": 'kind = "evm"\n'})
         await rig.until_served("key-1")
 
 

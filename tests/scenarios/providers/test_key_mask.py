@@ -48,7 +48,7 @@ class Provider:
     async def handle(self, request: web.Request) -> web.StreamResponse:
         match request.path.rpartition("/")[2]:
             case "encodings":
-                return web.Response(status=401, text=" ".join(self.encodings(request)))
+                return web.Response(status=400, text=" ".join(self.encodings(request)))
             case "redirect":
                 headers = [("Location", request.raw_path), ("X-Seen", "nothing"), ("X-Seen", f"a, {KEY}")]
                 return web.Response(status=301, reason=f"Moved {KEY}", headers=headers)
@@ -106,7 +106,7 @@ async def test_a_key_is_masked_in_headers_and_bodies_that_still_stream() -> None
         await gateway.until_serving("p")
 
         async with client.get("/encodings") as response:
-            assert response.status == 401
+            assert response.status == 400
             assert [set(form) for form in (await response.text()).split()] == [{"*"}] * 7
         async with client.get("/redirect", allow_redirects=False) as response:
             assert response.headers["Location"] == f"/v3/{'*' * (len(KEY) + 2)}/redirect"

@@ -121,7 +121,7 @@ async def test_a_volunteers_client_pays_at_a_trusted_node_and_reads_its_writes(o
             coin = await pool.coin()
             payment = WALLET.pay(coin, RECIPIENT, 5)
             await pool.result(DRY_RUN, payment[0])
-            digest = (await pool.result(EXECUTE, *payment, options))["digest"]
+            digest = (await pool.result(EXECUTE, *payment, options, "WaitForLocalExecution"))["digest"]
             assert (
                 int((await pool.result("iotax_getBalance", RECIPIENT))["totalBalance"]) == before + 5 * count
             )
@@ -288,10 +288,10 @@ async def test_the_volunteer_gets_a_call_only_while_all_trusted_nodes_are_full(
 async def test_a_sender_reads_its_writes_after_its_second_payment_has_overflowed() -> None:
     async with rebased_pool(policy=ONE_SLOT) as pool:
         before = int((await pool.result("iotax_getBalance", RECIPIENT))["totalBalance"])
-        await pool.result(EXECUTE, *await pool.payment())
+        await pool.result(EXECUTE, *await pool.payment(), None, "WaitForLocalExecution")
         pool.make_checkpoint()
         async with occupied(pool, EXECUTE):
-            await pool.result(EXECUTE, *await pool.payment())
+            await pool.result(EXECUTE, *await pool.payment(), None, "WaitForLocalExecution")
             assert pool.node == pool.volunteer.id
             assert int((await pool.result("iotax_getBalance", RECIPIENT))["totalBalance"]) == before + 10
 

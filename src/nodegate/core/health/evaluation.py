@@ -241,9 +241,10 @@ def _after_reading(
     may_be_current = old is not None and old.height is not None and (has_wrong_clock or not catches_up)
     # Without heights, an unexpected response is all that a failed probe can look like.
     excused = HEAD_AGE if may_be_current else EXPECTED if reading.height is None else None
+    is_unfit = target is Status.DOWN and not _has_only(excused, findings)
     # A node's recorded address changes only when a probe at the new address finds the node fit to serve.
     address = old.address if old else None
-    if observation.address and target is not Status.DOWN:
+    if observation.address and (target is not Status.DOWN or (excused == HEAD_AGE and not is_unfit)):
         address = observation.address
     immediate = any(finding.rule == CHAIN for finding in findings)
     count = _count(old, target, context.settings, first=first, immediate=immediate)
@@ -268,7 +269,7 @@ def _after_reading(
         keeps_pace=is_following,
         catches_up=catches_up,
         missed=missed_block(sample, from_pool, quorum, old),
-        is_unfit=target is Status.DOWN and not _has_only(excused, findings),
+        is_unfit=is_unfit,
     )
 
 

@@ -22,6 +22,7 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import BACKEND_PREFIX, MAIN_LANE, Topology, backend_name
 from nodegate.common.settings import PoolSettings
 from nodegate.core.facts import ReconcileFacts
+from nodegate.core.health.rules import HEAD_AGE
 from nodegate.core.planner.upstream import Hosts
 
 DEPRIORITISED_WEIGHT = 1
@@ -98,7 +99,15 @@ class _Pool:
 
 
 _routing_attributes = attrgetter(
-    "status", "failures", "standing", "address", "deprioritised", "ramp", "near_factor", "rests_until"
+    "status",
+    "failures",
+    "standing",
+    "address",
+    "deprioritised",
+    "ramp",
+    "near_factor",
+    "rests_until",
+    "is_unfit",
 )
 """Returns the fields of a node's health that affect its HAProxy server. Other fields change with every probe."""
 
@@ -130,6 +139,7 @@ def desired_routing(
     | on standby              | READY as a backup                           | READY        |
     | healthy only recently   | unchanged                                   | READY        |
     | down                    | MAINT, otherwise unchanged                  | absent       |
+    | down on a halted chain  | MAINT, otherwise unchanged                  | MAINT        |
     | unknown                 | unchanged                                   | absent       |
 
     A node that is down only because its very first probe failed counts as unknown here. Its server dates from before
@@ -234,6 +244,9 @@ def _server(
     if health.status is Status.DOWN:
         if 0 < health.failures < pool.fall:
             return known and pool.hosts.kept(node, known)
+        if current is None and HEAD_AGE in health.rules and not health.is_unfit:
+            # The chain has halted, so the safety checks may need a server to enable.
+            current = _serving(node, health, None, pool)
         return current and _with_state(current, ServerState.MAINT)
     if health.standing is Standing.REPLACED and current is not None:
         return current

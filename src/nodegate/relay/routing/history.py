@@ -23,6 +23,7 @@ from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Flag, Instruction
+from nodegate.nodes.kinds.rebased import state_index
 from nodegate.relay.jsonrpc import is_error
 from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items
@@ -35,7 +36,6 @@ from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
 
 NOT_CAUGHT_UP = "the nodes with the oldest data have not caught up with block {}, try again soon"
-NO_STATE_INDEX = "no node here has a complete index of coins and objects, so the result would be wrong"
 TOO_LARGE = "the response from a node with longer history is too large, request less data at once"
 
 MAX_NAMED = 16
@@ -51,7 +51,7 @@ _LACKING = (RetryReason.BEHIND, RetryReason.PRUNED)
 def require_state_index(ctx: RoutingContext) -> None:
     """Raise Unavailable if the call needs an index of current state that is incomplete on every node."""
     if ctx.rules.state_index and ctx.holdings and all(own.omits_state for own in ctx.holdings.values()):
-        raise Unavailable(NO_STATE_INDEX)
+        raise Unavailable(state_index.REFUSAL)
 
 
 # The following functions review a response that HAProxy suspects of lacking pruned data.

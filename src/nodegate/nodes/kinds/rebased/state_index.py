@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.model import Scalar
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
-from nodegate.nodes.kinds.jsonrpc import Call
-from nodegate.nodes.kinds.rebased.calls import ask, system_state
+from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
+from nodegate.nodes.kinds.rebased.calls import system_state
 
 RELEARN_SECONDS: Final = 3600
 """Seconds after which a node that fails the index test gets a newly chosen object to look up, since it may have moved
@@ -31,6 +32,9 @@ _CHOSEN_AT = "known_rates_at"
 LEARNED: Final = (IS_COMPLETE, _TABLE, _EPOCH, _CHOSEN_AT)
 """The options in which probes remember whether a node's indexes are complete, and which exchange rate they look up to
 test that. Operators cannot set them."""
+
+REFUSAL: Final = "no node here has a complete index of coins and objects, so the result would be wrong"
+"""A gateway's error in place of such a node's result. A pool's probe gets it from a volunteer's gateway."""
 
 _OBJECT_ID: Final = re.compile(r"0x[0-9a-f]{64}")
 
@@ -48,10 +52,12 @@ def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scal
     if _TABLE not in found:
         return found
     name = {"type": "u64", "value": str(found[_EPOCH])}
-    field = yield from ask(Call(method="iotax_getDynamicFieldObject", params=(found[_TABLE], name)))
+    call = Call(method="iotax_getDynamicFieldObject", params=(found[_TABLE], name))
+    (response,) = yield (replace(single(call), optional=True),)
+    field = parse_single(call, response)
     if dig(field.result, "data", "objectId") is not None:
         found[IS_COMPLETE] = True
-    elif dig(field.result, "error", "code") == "dynamicFieldNotFound":
+    elif dig(field.result, "error", "code") == "dynamicFieldNotFound" or REFUSAL in (field.error or ""):
         found[IS_COMPLETE] = False
     return found
 
