@@ -398,10 +398,11 @@ def _refusals() -> Iterator[tuple[str, list[tuple[str, object, int, int, str]]]]
     )
 
     lua = resources.files(firewall).joinpath("provider_terms.lua").read_text("utf-8")
+    statuses = dict.fromkeys(PERMANENT_RULES, 200) | {"provider-denied": 403}
     yield (
         "Provider limits",
         [
-            (name, "", 200 if name in PERMANENT_RULES else 429, int(number), re.sub(" $", " …", text))
+            (name, "", statuses.get(name, 429), int(number), re.sub(" $", " …", text))
             for name, number, text in re.findall(r'\["(provider-[a-z]+)"\] = \{ (-\d+), "(.*)" \}', lua)
         ],
     )

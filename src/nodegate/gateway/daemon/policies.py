@@ -16,7 +16,7 @@ from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFoun
 from nodegate.common.kind_files import active_kind_files
 from nodegate.common.settings import Settings
 from nodegate.common.settings.companions import companion_pools
-from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.common.systemfile.private import write_private
 from nodegate.common.systemfile.reserve import Purpose
 from nodegate.core.policy import active
 from nodegate.core.policy.active import ActivePolicy, PolicyApplied
@@ -142,7 +142,7 @@ class Policies(active.Policies):
             after = _ActivePolicy(
                 path=file, loaded=loaded, operator=document, enforcement=self._compile(loaded, kind, document)
             )
-            old_text = await asyncio.to_thread(read_private, file)
+            old_text = await asyncio.to_thread(_read, file)
             await asyncio.to_thread(_write, file, document.text if document is not None else None)
             # Make the new policy the desired one first, so that a concurrent reconciliation does not revert it in
             # HAProxy.
@@ -329,7 +329,17 @@ def _revoked_keys(before: Policy, after: Policy) -> set[str]:
     return {str(name) for name, *_ in access(before) - access(after)}
 
 
-def _write(file: Path, text: str | None) -> None:
+def _read(file: Path) -> bytes | None:
+    """The file's content, even if it is no text; None if it does not exist."""
+    try:
+        return file.read_bytes()
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise Unavailable(f"{file} cannot be read: {error.strerror}") from error
+
+
+def _write(file: Path, text: str | bytes | None) -> None:
     """Replace or remove the file atomically."""
     try:
         if text is None:

@@ -209,6 +209,7 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
     """
     over = if_found(Var.REFUSAL)
     json = (*cond("res.hdr(content-type)", "-m", "sub", "json"), *external)
+    is_provider = (*external, "!", *IF_VOLUNTEER)
     after = f"var({Var.RETRY})"
     return (
         *_declined_lines(),
@@ -262,24 +263,16 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
         words("http-response", "sc-set-gpt0(0)", f"var({Var.UNTIL})", "if", *over),
         # Refund the calls to the quota, because providers do not count what they refuse.
         words("http-response", "sc-add-gpc(1,1)", f"var({Var.COUNTED})", "if", *over, *if_found(Var.METER)),
-        # A provider's refusal can name the operator's account, so no client gets it. It starts no cooldown, because a
-        # client may have provoked it.
+        *_responses("http-response", over, has_lua=has_lua),
+        # A provider's refusal can name the operator's account, so no client gets it. Status 403 makes the replacement
+        # count against the node like the original. It starts no cooldown, because a client may have provoked it.
         *(
             words(
-                "http-response",
-                f"set-var({Var.REFUSAL})",
-                "str(provider-denied)",
-                "if",
-                *each,
-                *external,
-                "!",
-                *over,
-                "!",
-                *IF_VOLUNTEER,
+                "http-response", f"set-var({Var.REFUSAL})", "str(provider-denied)", "if", *each, *is_provider
             )
             for each in _denial_conditions(has_lua=has_lua)
         ),
-        *_responses("http-response", over, has_lua=has_lua),
+        _response("http-response", 403, over, has_lua=has_lua),
         words(
             "http-response",
             "track-sc2",
@@ -405,15 +398,19 @@ def _term(field: Term) -> str:
 
 
 def _responses(when: str, refused: Words, *, has_lua: bool) -> tuple[Words, ...]:
+    return (
+        _response(when, REFUSED, (*refused, *if_found(Var.TERMS)), has_lua=has_lua),
+        _response(when, 503, refused, has_lua=has_lua),
+    )
+
+
+def _response(when: str, status: int, condition: Words, *, has_lua: bool) -> Words:
     if has_lua:
         kind = "lf-string"
         text = f"%[lua.nodegate_provider_refusal,{ESCAPE_DEL}]"
     else:
         kind = "string"
-        text = body(Style.PLAIN, REFUSED, "the node's provider is throttling requests")
+        text = body(Style.PLAIN, REFUSED, "the node's provider has refused the request")
     wait = retry_after(Style.JSON_RPC, f"%[var({Var.RETRY},1)]")
     headers = {**UNCACHED, "Retry-After": wait, "X-Nodegate-Rule": f"%[var({Var.REFUSAL})]"}
-    return tuple(
-        words(when, *return_action(status, headers, JSON, kind, text), "if", *refused, *these)
-        for status, these in ((REFUSED, if_found(Var.TERMS)), (503, ()))
-    )
+    return words(when, *return_action(status, headers, JSON, kind, text), "if", *condition)
