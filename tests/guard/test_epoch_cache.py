@@ -93,8 +93,28 @@ def test_the_result_of_a_node_that_is_not_yet_in_the_epoch_is_not_stored() -> No
     assert ask(cache, PRICE, "2").json["result"] == "new"
 
 
-def test_changing_results_need_the_setting_and_are_not_for_a_client_that_has_sent_a_transaction() -> None:
-    assert ask(new_cache(changing=False), STATE).word == ""
+def test_by_default_a_changing_result_lasts_half_a_second() -> None:
+    cache = new_cache(changing=False)
+    respond(cache, ask(cache, STATE))
+    cache.now += 300
+    assert ask(cache, STATE, client="192.0.2.9").word == "hit"
+    cache.now += 200
+    assert ask(cache, STATE, client="192.0.2.9").word == "first"
+
+
+@pytest.mark.parametrize(("changing", "word"), [(False, "first"), (True, "hit")])
+def test_only_the_setting_allows_a_result_that_is_older_than_its_client_has_seen(
+    changing: bool, word: str
+) -> None:
+    cache = new_cache(changing=changing, toml="[methods.iota_getLatestCheckpointSequenceNumber]\ncache = 1")
+    respond(cache, ask(cache, STATE, client="192.0.2.9"))
+    cache.now += 10
+    respond(cache, ask(cache, "iota_getLatestCheckpointSequenceNumber"), "101")
+    cache.now += 10
+    assert ask(cache, STATE).word == word
+
+
+def test_changing_results_are_not_for_a_client_that_has_sent_a_transaction() -> None:
     cache = new_cache()
     for method in (PRICE, STATE):
         respond(cache, ask(cache, method))

@@ -80,7 +80,6 @@ async def test_an_entry_serves_its_nodes_clients_until_its_epoch_is_due() -> Non
                     await client.send(rpc("iota_getLatestCheckpointSequenceNumber"))
                     assert await client.send(APYS) == directly(nodes[0], APYS)
                     assert await client.send([APYS]) == [directly(nodes[0], APYS)]
-                    assert not await is_hit(client, STATE)  # an existing file lacks the setting
                 assert calls[APYS["method"]] == 2 * len(clients)  # those of `directly`
 
                 # The validators may also end an epoch early.

@@ -96,8 +96,8 @@ class PoolSettings(Section):
     takes about three calls per node and block, so if unset it is on, except for providers that count calls."""
     cache_changing_state: bool = False
     """On IOTA Rebased, serve the system state and coins' metadata [from the
-    cache](concepts/caching.md#results-of-an-epoch), up to five seconds old but never from an earlier epoch. A client
-    that has just sent a transaction bypasses the cache."""
+    cache](concepts/caching.md#results-of-an-epoch), up to five seconds old instead of half a second. They may then be
+    older than what their client has seen, but never from an earlier epoch."""
     grpc: bool = False
     """On IOTA Rebased, also serve the nodes' [gRPC API](guides/iota-grpc.md) at the pool's address. `nodegate init` and
     `nodegate setup` turn this on if the nodes offer gRPC."""

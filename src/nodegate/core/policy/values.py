@@ -380,8 +380,8 @@ class Method(Section):
     """Seconds for which a response may be [served within its epoch](concepts/caching.md#results-of-an-epoch), even if
     the pool's head moves. `cache` and `final` take precedence. Only for the kind `rebased`."""
     changes_in_epoch: bool = False
-    """Set it if the result also changes within an epoch. `epoch_cache` then applies only in pools with
-    `cache_changing_state`, and not to a client that has just sent a transaction."""
+    """Set it if the result also changes within an epoch. It is then cached for half a second, except in pools
+    with `cache_changing_state`, and not for a client that has just sent a transaction."""
     stale: int = Field(0, ge=0, le=86_400)
     """Seconds for which an expired response is still served while it is refreshed (stale-while-revalidate)."""
     height: HeightFields | None = None

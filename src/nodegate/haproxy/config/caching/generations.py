@@ -36,7 +36,7 @@ class PoolSnapshot:
     """Whether the pool has sticky sessions."""
     epoch: Epoch | None = None
     caches_changing_state: bool = False
-    """Whether results that change within an epoch may be cached."""
+    """Whether results that change within an epoch may be cached for longer than half a second."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,12 +29,17 @@ pub const Epoch = extern struct {
     /// The time, in ms, from which the epoch may end. Results that depend on the epoch are then neither cached nor
     /// served from the cache.
     until: i64 = 0,
-    /// The pool's settings allow caching results that change within an epoch.
+    /// The pool's settings allow results that change within an epoch to be older than what their client has seen.
     allows_changing: bool = false,
 
-    /// True if results with this dependence on the epoch may be cached and served now.
-    pub fn covers(self: Epoch, dependence: Dependence, now: i64) bool {
-        return now < self.until and (dependence != .changing or self.allows_changing);
+    /// True if results that depend on the epoch may be cached and served now.
+    pub fn isRunning(self: Epoch, now: i64) bool {
+        return now < self.until;
+    }
+
+    /// True if such results are cached only briefly, and are subject to monotonic reads.
+    pub fn isStrict(self: Epoch, dependence: Dependence) bool {
+        return dependence == .changing and !self.allows_changing;
     }
 
     /// Return the height that the node which served the request `read` had when the request started. Return null if the

@@ -57,6 +57,8 @@ const refresh_divisor = 5;
 /// A result from the first so many ms of an epoch is cached for no longer than that. An IOTA indexer may return the
 /// previous epoch's system packages for ten seconds.
 const epoch_settling_ms = 15_000;
+/// The TTL of a result that changes within an epoch, unless its pool's settings allow more.
+const strict_ttl_ms = 500;
 
 /// The size limit in bytes for a cache lookup's output, which must fit into an HAProxy buffer.
 pub fn outputLimit(policy: *const policies.Policy) usize {
@@ -235,14 +237,14 @@ pub const Cache = struct {
     }
 
     /// True unless the chain's epoch rules out using the cache for this call. Only methods that are cached per epoch
-    /// are affected: the epoch must still be running, and the pool's settings must allow caching the method.
+    /// are affected: the epoch must still be running.
     ///
     /// If the result can also change within an epoch, a client that has just sent a transaction bypasses the cache,
     /// because its transaction may have changed the result.
     fn fitsEpoch(self: *const Cache, pool: *const storage.Pool, requester: *const Requester, call: keys.Call) bool {
         const dependence = call.method.epoch;
         if (dependence == .none) return true;
-        if (!pool.epoch.covers(dependence, self.now)) return false;
+        if (!pool.epoch.isRunning(self.now)) return false;
         return dependence == .constant or !writes.isWriter(requester.pool, requester.client, self.now);
     }
 
@@ -309,14 +311,15 @@ pub const Cache = struct {
 
     fn isFresh(self: *const Cache, store: *storage.Store, miss: *const Miss, call: *const keys.Call) !bool {
         const pool = store.pools.getPtr(miss.pool).?;
-        if (call.method.epoch != .none and !pool.epoch.covers(call.method.epoch, self.now)) return false;
+        if (call.method.epoch != .none and !pool.epoch.isRunning(self.now)) return false;
         const key = try keyOf(miss, call, miss.scope);
         const entry = store.get(key, miss.generation, miss.head) orelse return false;
         if (self.freshUntil(miss, call, &entry.validity) <= self.now) return false;
         // An entry that may be older than data the client has seen must count as uncached when a batch is split. The
         // batch's cached calls are later looked up together, and one refused entry would send them all to a node.
         const started = entry.validity.read.started;
-        return call.method.outlivesHead() or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
+        const is_exempt = call.method.outlivesHead() and !pool.epoch.isStrict(call.method.epoch);
+        return is_exempt or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
     }
 
     /// Return the time until which an entry is fresh. State changes only with its node's head, so the TTL of such an
@@ -486,7 +489,7 @@ pub const Cache = struct {
                 const needs_head = !call.method.outlivesHead();
                 if (needs_head and !node.isUnchangedSince(entry.read, entry.shown, self.now)) return false;
             }
-            if (call.method.outlivesHead()) continue;
+            if (call.method.outlivesHead() and !epoch.isStrict(call.method.epoch)) continue;
             // For monotonic reads, a cache entry is refused if the client has received a possibly newer response since
             // the entry was fetched. This does not apply if the request has been waiting for that fetch: the two
             // responses were then concurrent, and may arrive in either order.
@@ -495,7 +498,7 @@ pub const Cache = struct {
             if (!client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
         }
         for (request.calls, entries) |call, entry| {
-            if (entry.ends_with_epoch) {
+            if (entry.ends_with_epoch and !epoch.isStrict(call.method.epoch)) {
                 // The cached result belongs to the chain's current epoch. So the epoch's first block is recorded as
                 // seen by the client, which keeps nodes in the previous epoch from serving that client. A third party's
                 // entry needs no such record, because the clients that get it stay with that node.
@@ -663,14 +666,16 @@ pub const Cache = struct {
         miss: *const Miss,
         call: *const keys.Call,
     ) bool {
-        if (!pool.epoch.covers(call.method.epoch, self.now)) return false;
+        if (!pool.epoch.isRunning(self.now)) return false;
         const height = pool.epoch.heightAt(miss.pool, validity.read) orelse return false;
         // The TTL limits how old the data may be, not just how long it is cached. So the TTL starts when the request
-        // arrived, and is shortened by the time that the node lags behind the pool's head.
-        const lag_ms = std.math.lossyCast(i64, miss.head -| height) *| pool.state.block_ms;
+        // arrived, and is shortened by the time that the node lags behind the pool's head. A strict entry is
+        // measured against its own node instead.
+        const is_strict = pool.epoch.isStrict(call.method.epoch);
+        const lag_ms = if (is_strict) 0 else std.math.lossyCast(i64, miss.head -| height) *| pool.state.block_ms;
         const age_ms = std.math.lossyCast(i64, height - pool.epoch.first_height) *| pool.state.block_ms;
-        const is_early = pool.state.block_ms > 0 and age_ms < epoch_settling_ms;
-        const ttl_ms = if (is_early) @min(call.method.cache, epoch_settling_ms) else call.method.cache;
+        var ttl_ms = if (is_strict) @min(call.method.cache, strict_ttl_ms) else call.method.cache;
+        if (pool.state.block_ms > 0 and age_ms < epoch_settling_ms) ttl_ms = @min(ttl_ms, epoch_settling_ms);
         const expires = @as(i64, @bitCast(miss.at)) +| ttl_ms -| lag_ms;
         validity.ends_with_epoch = true;
         validity.stale_until = @min(expires, pool.epoch.until);
