@@ -115,7 +115,7 @@ def test_three_gateways_are_within_the_bounds(capsys: pytest.CaptureFixture[str]
 
 
 def test_no_judged_node_serves_when_the_last_good_one_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
-    options = Options(workload=EvmWorkload, target=Nodegate, operations=4000, duration=34.0, limits=LIMITS)
+    options = Options(workload=EvmWorkload, target=Nodegate, operations=4000, duration=36.0, limits=LIMITS)
     cases = [(seed, replace(options, faults=[LOSSES[seed % len(LOSSES)]])) for seed in LOSS_SEEDS]
     results = list(run_seeds(cases, JOBS))
     check_bounds(results, LAST_GOOD_NODE, capsys)

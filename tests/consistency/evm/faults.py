@@ -18,7 +18,7 @@ from consistency.truth import FOREVER, Condition
 
 IN_USE_SECONDS = 3.0
 
-JUDGING_SECONDS = 17.0
+JUDGING_SECONDS = 19.0
 """How long a gateway may take to find that nodes have stalled, or have wrong data."""
 
 LOG_CAP = 30

@@ -108,9 +108,10 @@ async def test_an_empty_search_is_not_repeated_if_its_node_has_all_its_blocks() 
         await pool.leader.send(call("status"))
         for node in pool.nodes:
             intercept(node, lambda sent: reply_to_search(sent, []))
+            node.requests.clear()  # a probe has searched too
         body = search(pool.head - 5, pool.head - 1)
         assert heights_in(await pool.follower.send(body)) == []
-        assert pool.nodes[0].requests["tx_search"] == pool.nodes[2].requests["tx_search"] == 0
+        assert [node.requests["tx_search"] for node in pool.nodes] == [0, 1, 0]
 
 
 async def test_a_match_beyond_the_last_block_does_not_hold_up_the_clients_next_call() -> None:

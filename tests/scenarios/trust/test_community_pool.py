@@ -53,7 +53,7 @@ async def open_page(operator: Operator, mailbox: Mailbox) -> None:
             "127.0.0.1:9790": f"127.0.0.1:{free_port()}",
             "https://pool.example.org": operator.gateway.url,
             # The test's volunteer is on the loopback, and must get some of a few clients.
-            "[portal]": '[portal]\napproval = false\nnetworks = ["127.0.0.0/8"]\nfirst_weight = 1.0',
+            "[portal]": '[portal]\nnetworks = ["127.0.0.0/8"]\nfirst_weight = 1.0',
         }
     )
     operator.configure(*step.blocks("toml"))

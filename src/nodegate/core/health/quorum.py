@@ -18,6 +18,7 @@ from dataclasses import dataclass, replace
 from nodegate.common.model import (
     Criteria,
     Instant,
+    Intent,
     Node,
     PoolView,
     Seconds,
@@ -167,6 +168,8 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     )
     if not chain.tied and not chain.pending:
         votes = _without_frozen({one.node_id: one for one in samples if _has_vote(one, quorum)}, quorum)
+        if len(serving) < len(nodes):
+            votes = _with_drained_witnesses(votes, nodes, quorum, facts)
         quorum = replace(quorum, votes=_with_backups_advanced(votes, nodes, view, facts))
     if criteria.lag_seconds is not None and view.criteria.max_lag is not None:
         spread = min(spread, view.criteria.max_lag)
@@ -282,6 +285,17 @@ def _without_frozen(votes: Mapping[str, Sample], quorum: Quorum) -> Mapping[str,
         )
 
     return {name: vote for name, vote in votes.items() if not is_frozen(vote)}
+
+
+def _with_drained_witnesses(
+    votes: Mapping[str, Sample], nodes: Sequence[Node], quorum: Quorum, facts: ReconcileFacts
+) -> Mapping[str, Sample]:
+    """Return the votes of the drained nodes instead, if these show that all voters are frozen. The pool would otherwise
+    seem to be on a halted chain."""
+    samples = _recent_samples([node.id for node in nodes if node.intent is Intent.DRAIN], facts)
+    drained = {one.node_id: one for one in samples if _has_vote(one, quorum)}
+    moving = _without_frozen({**votes, **drained}, quorum)
+    return moving if votes and moving.keys().isdisjoint(votes) else votes
 
 
 def _leader(quorum: Quorum, electors: int) -> Sample | None:

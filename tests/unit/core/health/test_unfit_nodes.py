@@ -93,3 +93,14 @@ def test_only_several_nodes_show_that_the_hosts_clock_is_wrong(fleet, size, is_u
     pool = fleet(size, max_head_age=60)
     run(pool, range(0, 10, 2), **dict.fromkeys(pool.nodes, lambda second: block(second - 3600)))
     assert (pool["a"].status, pool["a"].is_unfit) == (Status.DOWN, is_unfit)
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_drained_node_shows_that_the_others_are_frozen(fleet, size):
+    pool = fleet(size, max_lag=10)
+    pool.intend("a", Intent.DRAIN)
+    others = list(pool.nodes)[1:]
+    run(pool, range(0, 140, 2), a=block, **dict.fromkeys(others, frozen_at(100)))
+    assert all(pool[name].is_unfit and pool[name].status is Status.DOWN for name in others)
+    run(pool, range(140, 150, 2), **dict.fromkeys(pool.nodes, block))
+    assert pool.serving == set(pool.nodes)

@@ -37,6 +37,8 @@ const either_branch = std.math.maxInt(u64);
 
 /// How many blocks an orphaned branch is assumed to extend, at most, beyond its highest known block.
 const unseen_orphans = 4;
+/// A height that a node has only mentioned is credible up to this many blocks above those that it is known to have.
+const max_unproven_blocks = 10;
 
 /// The newest block that a client has seen. The client's later responses must not be older.
 pub const Floor = struct {
@@ -86,7 +88,7 @@ pub const Floor = struct {
     fn isFirm(self: Floor, pool: *Pool, available: u64, now: i64) bool {
         const head = if (pool.byId(self.node)) |node| node.history.headAfter(self.at, false) else null;
         const is_shown = self.node != 0 and (head == null or head.?.block.height >= self.block.height);
-        const is_believable = self.block.height <= @max(available, pool.height orelse 0) +| pool.maxLead();
+        const is_believable = self.block.height <= @max(available, pool.height orelse 0) +| pool.maxLead(now);
         return is_shown and is_believable and self.at > pool.rewound_at and self.isConfirmed(pool, now);
     }
 
@@ -251,7 +253,10 @@ pub const Floor = struct {
         }
         // The greatest height in the node's recent responses also counts as seen by the client, which may have received
         // it in a batch before any node was known to have that block.
-        self.advance(pool, .{ .block = .{ .height = node.shownHeight(now) }, .at = at });
+        // Just above the node's proven blocks, it is no mere estimate.
+        const shown = node.shownHeight(now);
+        const is_credible = shown > self.block.height and shown <= node.history.top().height +| max_unproven_blocks;
+        self.advance(pool, .{ .block = .{ .height = shown }, .node = if (is_credible) read.node else 0, .at = at });
         return true;
     }
 

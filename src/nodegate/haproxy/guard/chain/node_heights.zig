@@ -644,9 +644,10 @@ pub const Pool = struct {
         return height <= quorum_height +| min_lead_blocks +| 2 *| due;
     }
 
-    /// The most blocks by which a correct node is ahead of the others.
-    pub fn maxLead(self: *const Pool) u64 {
-        return max_lead_blocks + self.blocksIn(max_lead_ms);
+    /// The most blocks by which a correct node is ahead of the others, which may have stalled.
+    pub fn maxLead(self: *const Pool, now: i64) u64 {
+        const elapsed: u64 = @intCast(@max(0, now -| self.height_at));
+        return max_lead_blocks +| self.blocksIn(max_lead_ms +| elapsed);
     }
 
     fn blocksIn(self: *const Pool, ms: u64) u64 {
