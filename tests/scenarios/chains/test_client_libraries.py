@@ -93,7 +93,7 @@ async def test_a_client_finds_its_receipts_even_in_a_burst_of_requests() -> None
 
 
 async def test_ethers_waits_when_its_budget_is_spent() -> None:
-    small = 'kind = "evm"\n[budget]\nper_10s = 500\nban_after = 0\n'
+    small = 'kind = "evm"\n[budget]\nper_10s = 1000\nban_after = 0\n'
     async with Anvil("one") as node, Gateway([node], policy=small) as gateway:
         await gateway.until_serving(node.id)
         output = await output_of("burst.mjs", gateway.url)

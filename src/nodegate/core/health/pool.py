@@ -180,6 +180,11 @@ def _stalled(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None
         return None
     left_behind = pool_height - sample.height >= STALL_HEIGHTS
     limit = quorum.stall_limit(STALL_STEPS if left_behind else HALT_STEPS)
+    if limit is None and left_behind and sample.node_id in quorum.frozen:
+        return down(
+            "stall",
+            f"stalled at {format_number(sample.height)} while the pool advanced to {format_number(pool_height)}",
+        )
     if limit is None or duration <= limit:
         return None
     stalled = f"stalled at {format_number(sample.height)} for {format_seconds(duration)} (limit {format_seconds(limit)})"

@@ -12,7 +12,7 @@ Only the height of a rarely probed backup is extrapolated, and never beyond a he
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 
 from nodegate.common.model import (
@@ -103,6 +103,8 @@ class Quorum:
     min_advances: int
     """The number of increases of the pool's height that must be observed before the estimated block time is used."""
     chain: PoolChain
+    frozen: Set[str] = frozenset()
+    """The nodes that have lost their vote, because they stand still while a trusted one adds fresh blocks."""
     ceiling: int | None = None
     """The median of the chain tips that the voters know of; None if too few know one. A node that claims a height far
     above it is reported as ahead of its pool."""
@@ -167,10 +169,12 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
         chain=chain,
     )
     if not chain.tied and not chain.pending:
-        votes = _without_frozen({one.node_id: one for one in samples if _has_vote(one, quorum)}, quorum)
+        eligible = {one.node_id: one for one in samples if _has_vote(one, quorum)}
+        votes = _without_frozen(eligible, quorum)
         if len(serving) < len(nodes):
             votes = _with_drained_witnesses(votes, nodes, quorum, facts)
-        quorum = replace(quorum, votes=_with_backups_advanced(votes, nodes, view, facts))
+        frozen = eligible.keys() - votes.keys()
+        quorum = replace(quorum, votes=_with_backups_advanced(votes, nodes, view, facts), frozen=frozen)
     if criteria.lag_seconds is not None and view.criteria.max_lag is not None:
         spread = min(spread, view.criteria.max_lag)
     electors = Electors(quorum.votes, len(serving), len(unprobed))
