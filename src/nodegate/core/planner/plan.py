@@ -108,6 +108,8 @@ _routing_attributes = attrgetter(
     "near_factor",
     "rests_until",
     "is_unfit",
+    "rules",
+    "streak",
 )
 """Returns the fields of a node's health that affect its HAProxy server. Other fields change with every probe."""
 
@@ -139,6 +141,7 @@ def desired_routing(
     | on standby              | READY as a backup                           | READY        |
     | healthy only recently   | unchanged                                   | READY        |
     | down                    | MAINT, otherwise unchanged                  | absent       |
+    | down, but recovering    | unchanged                                   | absent       |
     | down on a halted chain  | MAINT, otherwise unchanged                  | MAINT        |
     | unknown                 | unchanged                                   | absent       |
 
@@ -244,6 +247,9 @@ def _server(
     if health.status is Status.DOWN:
         if 0 < health.failures < pool.fall:
             return known and pool.hosts.kept(node, known)
+        if current is not None and health.streak and not health.rules:
+            # It is recovering. If the safety checks have kept it, it may just have taken a transaction.
+            return current
         if current is None and HEAD_AGE in health.rules and not health.is_unfit:
             # The chain has halted, so the safety checks may need a server to enable.
             current = _serving(node, health, None, pool)

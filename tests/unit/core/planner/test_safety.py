@@ -66,6 +66,17 @@ def test_the_highest_node_serves_a_halted_chain(gateway: Build) -> None:
     assert gate.states() == {"n1": "maint", "n2": "ready"}
 
 
+def test_a_kept_node_stays_if_another_one_recovers_a_moment_sooner(gateway: Build) -> None:
+    gate = gateway(2)
+    gate.set_health("n1", Status.DOWN)
+    gate.set_health("n2", Status.DOWN)
+    gate.step()
+    gate.set_health("n1", Status.DOWN, "recovering", rules=(), streak=1)
+    gate.set_health("n2", Status.UP)
+    gate.step()
+    assert gate.states() == {"n1": "ready", "n2": "ready"}
+
+
 def test_the_choice_is_stable_from_pass_to_pass(gateway: Build) -> None:
     gate = gateway(6)
     for name in gate.nodes:

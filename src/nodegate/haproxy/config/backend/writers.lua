@@ -1,10 +1,11 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: moves a transaction whose order does not matter from a node with a long queue to another node.
--- writers.py has the rule.
+-- Appended to guard.lua: moves a transaction whose order does not matter from a node with a long queue to another node,
+-- and lets its sender read from the node that took it. writers.py has the rules.
 --
---   lua.nodegate_leave_queue   an action: sets txn.next_server to the least busy trusted node, if the node that would
---                              get the request has a long queue
+--   lua.nodegate_leave_queue       an action: sets txn.next_server to the least busy trusted node, if the node that
+--                                  would get the request has a long queue
+--   lua.nodegate_mark_up BACKEND   an action: marks the responding server as up in that backend
 
 do
   -- The load at which transactions move from their client's sticky node to another one: active plus queued requests,
@@ -41,6 +42,13 @@ do
     local server = servers.with_id(backend, id)
     return server and server:get_name()
   end
+
+  core.register_action("nodegate_mark_up", { "http-res" }, function(txn, backend)
+    local name = txn.f:srv_name()
+    if not name or servers.is_up(txn.f, backend, name) then return end
+    local server = core.backends[backend].servers[name]
+    if server then server:check_force_up() end
+  end, 1)
 
   core.register_action("nodegate_leave_queue", { "http-req" }, function(txn)
     local backend = txn.f:be_name()

@@ -91,6 +91,11 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     preferred = record(Var.OWN_KEY, *if_equals(Var.TRUST, TrustNeed.PREFERRED), suffix=PREFERRED_WRITE)
     return (
         stay,
+        # Each lane checks its servers by itself. So a node that has just returned could take a transaction up to a
+        # second before its sender can read from it.
+        words(
+            "http-response", "lua.nodegate_mark_up", backend_name(pool), "if", *is_write, *cond("status", 200)
+        ),
         *((preferred,) if pool in gateway.mixed else ()),
         record(gateway.client_network),
         # Remember the transaction's node under the client's API key as well as its address, because the next request
