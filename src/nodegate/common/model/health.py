@@ -53,6 +53,9 @@ class DeprioritisedReason(StrEnum):
     DISTANT = "distant"  # its pool has `prefer_near`, and the nearer nodes suffice
 
 
+HEAD_AGE = "head age"
+"""The name of the rule that limits the age of a node's latest block. All nodes fail it when their chain halts."""
+
 MIN_STALL = Seconds(10.0)
 """Minimum stall limit, however fast the chain: a few probes must have a chance to see progress."""
 

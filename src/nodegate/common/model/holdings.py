@@ -57,6 +57,9 @@ class Need(NamedTuple):
 HISTORY = Need((Data.INDEXES, Data.BLOCKS, Data.OBJECTS))
 STATE_INDEX = Need((Data.STATE,))
 
+NO_STATE_INDEX = "no node here has a complete index of coins and objects, so the result would be wrong"
+"""The error while every node omits state. A pool's probe gets it from a volunteer's gateway."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holdings:

@@ -40,6 +40,7 @@ from nodegate.common.model import (
     Seconds,
     Status,
 )
+from nodegate.common.model.health import HEAD_AGE
 from nodegate.common.settings import HealthSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import reported_chain
@@ -51,7 +52,6 @@ from nodegate.core.health.rules import (
     CHAIN,
     EXPECTED,
     FRESH_HEAD_AGE,
-    HEAD_AGE,
     SYNCING,
     Finding,
     assess,

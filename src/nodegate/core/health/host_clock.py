@@ -6,8 +6,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from nodegate.common.model import Instant, NodeHealth, Reading
+from nodegate.common.model.health import HEAD_AGE
 from nodegate.core.health.formats import format_age
-from nodegate.core.health.rules import FRESH_HEAD_AGE, HEAD_AGE, MAX_CLOCK_SKEW, Finding
+from nodegate.core.health.rules import FRESH_HEAD_AGE, MAX_CLOCK_SKEW, Finding
 from nodegate.core.health.samples import Sample
 
 MAX_PACE = 1.5

@@ -15,6 +15,7 @@ from dataclasses import dataclass, fields, replace
 from typing import NamedTuple
 
 from nodegate.common.model import Criteria, Instant, Reading, Seconds, Status
+from nodegate.common.model.health import HEAD_AGE
 from nodegate.common.settings import PoolSettings
 from nodegate.core.health.formats import (
     format_age,
@@ -33,9 +34,6 @@ CHAIN = "chain"
 than no response."""
 
 EXPECTED = "expected"
-
-HEAD_AGE = "head age"
-"""The name of the rule that limits the age of a node's latest block. All nodes fail it when their chain halts."""
 
 MAX_HEIGHT = 2**63 - 1
 """The greatest valid block height. Heights fit into 64 bits on every known chain; a larger one is a broken or hostile

@@ -19,10 +19,10 @@ from nodegate.common.model import (
     Standing,
     Status,
 )
+from nodegate.common.model.health import HEAD_AGE
 from nodegate.common.model.lanes import BACKEND_PREFIX, MAIN_LANE, Topology, backend_name
 from nodegate.common.settings import PoolSettings
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.rules import HEAD_AGE
 from nodegate.core.planner.upstream import Hosts
 
 DEPRIORITISED_WEIGHT = 1

@@ -28,10 +28,10 @@ from nodegate.common.model import (
     Status,
     Withheld,
 )
+from nodegate.common.model.health import HEAD_AGE
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.settings import SafetySettings
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.rules import HEAD_AGE
 from nodegate.core.planner.plan import Key, pool_of
 
 PANIC = "panic threshold"

@@ -16,14 +16,21 @@ from http import HTTPStatus
 from itertools import islice
 
 from nodegate.common.model.call_stats import CallOutcome, RetryReason
-from nodegate.common.model.holdings import HISTORY, STATE_INDEX, Claim, Data, Need, nodes_with_more
+from nodegate.common.model.holdings import (
+    HISTORY,
+    NO_STATE_INDEX,
+    STATE_INDEX,
+    Claim,
+    Data,
+    Need,
+    nodes_with_more,
+)
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.probing import INDEXES_FEATURE
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Flag, Instruction
-from nodegate.nodes.kinds.rebased import state_index
 from nodegate.relay.jsonrpc import is_error
 from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items
@@ -51,7 +58,7 @@ _LACKING = (RetryReason.BEHIND, RetryReason.PRUNED)
 def require_state_index(ctx: RoutingContext) -> None:
     """Raise Unavailable if the call needs an index of current state that is incomplete on every node."""
     if ctx.rules.state_index and ctx.holdings and all(own.omits_state for own in ctx.holdings.values()):
-        raise Unavailable(state_index.REFUSAL)
+        raise Unavailable(NO_STATE_INDEX)
 
 
 # The following functions review a response that HAProxy suspects of lacking pruned data.

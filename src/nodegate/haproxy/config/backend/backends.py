@@ -249,8 +249,8 @@ class _LaneRules:
             yield NO_DELAY
         if self.streams and self.policy is not None:
             yield from api_keys.stream_lines()
-        elif self.policy is None and self.gateway.policies:
-            yield from api_keys.stream_lines(*cond("req.hdr(upgrade)", "-m", "found"), has_keys=False)
+        elif self.policy is None:
+            yield from api_keys.unguarded_stream_lines(self.gateway, self.name)
 
     def _retries(self) -> Iterator[Words]:
         yield words("retries", self.retries)

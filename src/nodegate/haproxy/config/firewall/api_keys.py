@@ -33,7 +33,8 @@ from nodegate.haproxy.contract.variables import Var
 
 HEADER = "X-Api-Key"
 
-_RELAY_FRONTENDS = ("reads", "evidence", "calls", "grpc")
+_IS_CLIENT = ("!", *cond("fe_name", "-m", "str", "reads", "evidence", "calls", "grpc"))
+"""The request has not come through one of the relay's frontends."""
 
 MIN_TARGET_WITH_KEY = len("/?apikey=")
 """Bytes of the shortest path and query that can contain an API key, as in the guard's `credentials.splitTarget`.
@@ -97,20 +98,36 @@ def removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield words("http-request", "del-header", HEADER, "if", *if_found(Var.TUNNEL))
 
 
-def stream_lines(*when: str, has_keys: bool = True) -> Iterator[Words]:
+def stream_lines(*when: str) -> Iterator[Words]:
     """Yield the rules that record a WebSocket or event stream in a stick table, so that the daemon can close it if its
     API key is revoked. The entry names the key and HAProxy's stream id. The TCP connection would not do, because a
     proxy may send the streams of many keys over one.
 
     A client's stream without a key is recorded under its pool, so that it can be closed once keys are required."""
-    is_client = ("!", *cond("fe_name", "-m", "str", *_RELAY_FRONTENDS))
-    yield set_var_fmt(Var.TUNNEL, f"{KEYLESS}%[var({Var.POOL})]|%rt", *when, *is_client)
-    if has_keys:
-        keyed = ("!", *cond(from_guard("api_key"), "-m", "str", "--", "-"))
-        yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%rt", *when, *keyed)
-    tracked = if_found(Var.TUNNEL)
-    yield words(
-        "http-request", f"track-sc{TRACK_TUNNEL}", f"var({Var.TUNNEL})", "table", TUNNELS, "if", *tracked
+    keyed = ("!", *cond(from_guard("api_key"), "-m", "str", "--", "-"))
+    yield set_var_fmt(Var.TUNNEL, f"{KEYLESS}%[var({Var.POOL})]|%rt", *when, *_IS_CLIENT)
+    yield set_var_fmt(Var.TUNNEL, f"%[{from_guard('api_key')}]|%rt", *when, *keyed)
+    yield _track_stream(TRACK_TUNNEL)
+
+
+def unguarded_stream_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
+    """Like `stream_lines`, for the WebSockets of a pool without a policy."""
+    yield set_var_fmt(
+        Var.TUNNEL, f"{KEYLESS}{pool}|%rt", *cond("req.hdr(upgrade)", "-m", "found"), *_IS_CLIENT
+    )
+    # Without a firewall, HAProxy has only its default counters, and all are free.
+    yield _track_stream(TRACK_TUNNEL if gateway.policies else 0)
+
+
+def _track_stream(counter: int) -> Words:
+    return words(
+        "http-request",
+        f"track-sc{counter}",
+        f"var({Var.TUNNEL})",
+        "table",
+        TUNNELS,
+        "if",
+        *if_found(Var.TUNNEL),
     )
 
 

@@ -142,7 +142,7 @@ compares the sum of these entries with the limit."""
 
 def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
     if not gateway.policies:
-        return ()
+        return (Backend(name=TUNNELS, lines=(stick_table(*TABLES[TUNNELS]),)),)
     sharing = gateway.guarded.sharing
     shared = {BANS, KEY_BANS, *(RATE_LIMIT_TABLES if sharing.limits else ())}
 

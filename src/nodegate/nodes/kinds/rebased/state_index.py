@@ -14,6 +14,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.model import Scalar
+from nodegate.common.model.holdings import NO_STATE_INDEX
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
@@ -32,9 +33,6 @@ _CHOSEN_AT = "known_rates_at"
 LEARNED: Final = (IS_COMPLETE, _TABLE, _EPOCH, _CHOSEN_AT)
 """The options in which probes remember whether a node's indexes are complete, and which exchange rate they look up to
 test that. Operators cannot set them."""
-
-REFUSAL: Final = "no node here has a complete index of coins and objects, so the result would be wrong"
-"""A gateway's error in place of such a node's result. A pool's probe gets it from a volunteer's gateway."""
 
 _OBJECT_ID: Final = re.compile(r"0x[0-9a-f]{64}")
 
@@ -57,7 +55,9 @@ def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scal
     field = parse_single(call, response)
     if dig(field.result, "data", "objectId") is not None:
         found[IS_COMPLETE] = True
-    elif dig(field.result, "error", "code") == "dynamicFieldNotFound" or REFUSAL in (field.error or ""):
+    elif dig(field.result, "error", "code") == "dynamicFieldNotFound" or NO_STATE_INDEX in (
+        field.error or ""
+    ):
         found[IS_COMPLETE] = False
     return found
 
