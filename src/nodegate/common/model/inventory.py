@@ -164,7 +164,7 @@ class Node:
 
     @property
     def is_external(self) -> bool:
-        """Whether the node may be a stranger's service, which must not learn clients' addresses or credentials. That
+        """Whether the node may be a third party's service, which must not learn clients' addresses or credentials. That
         is a provider, or a node at a public name with HTTPS whose ownership the operator has not stated."""
         is_unstated = self.ownership is None and self.source is not Source.SERVICE and not self.is_third_party
         return self.is_provider or (is_unstated and self.kind != "http" and bool(_PUBLIC_URL.match(self.url)))

@@ -104,7 +104,7 @@ class Quorum:
     """The number of increases of the pool's height that must be observed before the estimated block time is used."""
     chain: PoolChain
     frozen: Set[str] = frozenset()
-    """The nodes that have lost their vote, because they stand still while a trusted one adds fresh blocks."""
+    """The nodes that have lost their vote, because they have stalled while a trusted one adds fresh blocks."""
     ceiling: int | None = None
     """The median of the chain tips that the voters know of; None if too few know one. A node that claims a height far
     above it is reported as ahead of its pool."""

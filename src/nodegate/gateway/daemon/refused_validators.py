@@ -29,7 +29,7 @@ UNKNOWN_CLIENT = "ADDRESS"
 
 class RefusedValidators:
     """Follows the count of refusals, and looks their clients up in the access log. Clients with public addresses are
-    left out, because any stranger could otherwise raise the alert."""
+    left out, because anybody could otherwise raise the alert."""
 
     def __init__(self, log: LogTail | None) -> None:
         self._log = log

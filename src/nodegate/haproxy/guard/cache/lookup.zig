@@ -323,7 +323,7 @@ pub const Cache = struct {
     }
 
     /// Return the time until which an entry is fresh. State changes only with its node's head, so the TTL of such an
-    /// entry starts anew whenever that node is seen to be at the same head.
+    /// entry restarts whenever that node is seen to be at the same head.
     fn freshUntil(self: *const Cache, miss: *const Miss, call: *const keys.Call, entry: *const storage.Validity) i64 {
         if (entry.fresh_until > self.now or call.method.state == null or call.method.outlivesHead()) {
             return entry.fresh_until;
