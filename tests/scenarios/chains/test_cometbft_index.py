@@ -92,7 +92,8 @@ async def test_old_transactions_come_from_a_complete_index_or_are_an_error() -> 
 async def test_a_real_node_that_ran_without_its_indexer_is_recognised_among_empty_blocks() -> None:
     transaction = b"old=1"
     async with (
-        Comet("complete", block_time="100ms") as complete,
+        # A follower cannot keep up with a faster chain.
+        Comet("complete", block_time="600ms") as complete,
         Comet(
             "short", genesis_of=complete, peer=complete.peer_at(), block_time="100ms", indexer="null"
         ) as short,
