@@ -180,14 +180,12 @@ def _stalled(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None
         return None
     left_behind = pool_height - sample.height >= STALL_HEIGHTS
     limit = quorum.stall_limit(STALL_STEPS if left_behind else HALT_STEPS)
+    stalled = f"stalled at {format_number(sample.height)}"
     if limit is None and left_behind and sample.node_id in quorum.frozen:
-        return down(
-            "stall",
-            f"stalled at {format_number(sample.height)} while the pool advanced to {format_number(pool_height)}",
-        )
+        return down("stall", f"{stalled} while the pool advanced to {format_number(pool_height)}")
     if limit is None or duration <= limit:
         return None
-    stalled = f"stalled at {format_number(sample.height)} for {format_seconds(duration)} (limit {format_seconds(limit)})"
+    stalled += f" for {format_seconds(duration)} (limit {format_seconds(limit)})"
     if not left_behind:
         return degraded("halt", f"{stalled} like the whole pool: network halt or frozen nodes")
     text = f"{stalled} while the pool advanced to {format_number(pool_height)}"

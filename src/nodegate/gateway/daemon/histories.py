@@ -102,11 +102,8 @@ class HistoryMemory:
         try:
             if (text := read_private(self._file)) is not None:
                 document = msgspec.json.decode(text, type=_Document)
-                self._records, self._lags, self._unclaimed_lags = (
-                    document.nodes,
-                    document.lags,
-                    dict(document.lags),
-                )
+                self._records, self._lags = document.nodes, document.lags
+                self._unclaimed_lags = dict(document.lags)
         except (Unavailable, ValueError) as error:
             log.error(
                 "%s cannot be read (%s); what a node keeps is unknown until it responds", self._file, error
@@ -127,11 +124,9 @@ class HistoryMemory:
             for node in (facts.inventory.nodes if self._unclaimed_lags else ())
             if (lag := self._unclaimed_lags.pop(node.id, None)) and lag.url_digest == url_digest(node)
         }
-        return (
-            replace(facts, health=replace(facts.health, nodes={**behind, **facts.health.nodes}))
-            if behind
-            else facts
-        )
+        if not behind:
+            return facts
+        return replace(facts, health=replace(facts.health, nodes={**behind, **facts.health.nodes}))
 
     def recall(self, facts: ReconcileFacts) -> Mapping[str, Reading]:
         """Stand-in probe results that say how much old data a node keeps, by node id. They are the saved ones, for the
@@ -178,11 +173,10 @@ class HistoryMemory:
         each new block."""
         for node in facts.inventory.nodes:
             if (health := facts.health.nodes.get(node.id)) and health.missed is not None:
-                saved = self._lags.get(node.id)
-                holds = (
-                    saved and saved.missed > (health.head_time or 0) and saved.url_digest == url_digest(node)
-                )
-                yield node.id, saved if saved and holds else _Lag(url_digest(node), health.missed)
+                lag = _Lag(url_digest(node), health.missed)
+                saved = self._lags.get(node.id, lag)
+                holds = saved.url_digest == lag.url_digest and saved.missed > (health.head_time or 0)
+                yield node.id, saved if holds else lag
 
     def _nodes_to_store(self, facts: ReconcileFacts, lanes: Lanes, routing: Routing) -> Iterator[Node]:
         """Yield the nodes whose extent of old data must be saved: those in pools whose nodes keep different amounts,
