@@ -440,6 +440,7 @@ async def test_operators_see_what_is_stored_and_delete_it() -> None:
         async def asked() -> list[str | None]:
             return [source(await rig.ask(body, ME)) for body in (chain, block)]
 
+        await rig.ask(rpc("eth_syncing"), ME)  # a client without a node would get a second entry
         assert await asked() == ["miss", "miss"]
         assert {each.method for each in await rig.driver.cache.stored()} == {
             "eth_chainId",
@@ -455,8 +456,8 @@ async def test_operators_see_what_is_stored_and_delete_it() -> None:
         counts = {
             each.method: (each.requests, each.cached) for each in (await rig.driver.firewall.tables()).methods
         }
-        assert counts == {"eth_chainId": (4, 1), "eth_getBlockByHash": (4, 1)}
-        assert len(node.requests) == 6
+        assert counts == {"eth_chainId": (4, 1), "eth_getBlockByHash": (4, 1), "eth_syncing": (1, 0)}
+        assert len(node.requests) == 7
 
 
 async def until_in_flight(rig: PolicyRig, client: str, count: int) -> None:
