@@ -21,6 +21,9 @@ from consistency.truth import Condition, NodeFault, Truth
 CALL_TIMEOUT = 15.0
 """Seconds after which a client gives up on a call."""
 
+CLIENT_AGENT = "client/"
+"""A client's User-Agent is this and its address, which a gateway hides from the nodes of a pool with volunteers."""
+
 MIDDLEWARES: ContextVar[Sequence[aiohttp.ClientMiddlewareType]] = ContextVar("middlewares", default=())
 """For all clients' requests. A target sets them while it serves."""
 
@@ -140,7 +143,10 @@ def client_session(number: int) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(local_addr=(client_address(number), 0)),
         timeout=aiohttp.ClientTimeout(total=CALL_TIMEOUT),
-        headers={"Accept-Encoding": "identity" if number % 2 else "gzip"},
+        headers={
+            "Accept-Encoding": "identity" if number % 2 else "gzip",
+            "User-Agent": CLIENT_AGENT + client_address(number),
+        },
         cookie_jar=aiohttp.DummyCookieJar(),
         middlewares=MIDDLEWARES.get(),
     )

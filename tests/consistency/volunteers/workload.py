@@ -11,7 +11,7 @@ from typing import Protocol
 from consistency.checks import Limits
 from consistency.history import Operation, Violation
 from consistency.volunteers.plan import LIAR, Plan
-from consistency.workload import Pool, Run
+from consistency.workload import CLIENT_AGENT, Pool, Run
 
 FORGED = "7331733173317331"
 """Part of forged values. It is valid as a decimal, hexadecimal or Base58 number."""
@@ -34,11 +34,7 @@ def caller_of(headers: Mapping[str, str]) -> Caller:
         return Caller.CONFIRMATION if "x-forwarded-for" in headers else Caller.PROBE
     if "x-forwarded-for" not in headers:
         return Caller.PROBE
-    if headers.get("user-agent") == "HAProxy":  # it may use a client's address, to reach that client's node
-        return Caller.TRACKING
-    address = headers["x-forwarded-for"]
-    is_client = address.startswith("127.") and not address.startswith("127.0.0.")
-    return Caller.CLIENT if is_client else Caller.TRACKING
+    return Caller.CLIENT if headers.get("user-agent", "").startswith(CLIENT_AGENT) else Caller.TRACKING
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +59,7 @@ class Calls:
 
     def record(self, node: str, headers: Mapping[str, str], content: str) -> None:
         if self._run.clients_running.is_set():
-            address = headers.get("x-forwarded-for", "")
+            address = headers.get("user-agent", "").removeprefix(CLIENT_AGENT)
             self.received.append(NodeCall(self._run.now(), node, caller_of(headers), address, content))
 
     def should_lie(self, node: str, caller: Caller) -> bool:
