@@ -26,14 +26,14 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import SETTLE, Words, words
-from nodegate.haproxy.contract import errors
+from nodegate.haproxy.contract import errors, frontends
 from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.contract.headers import CHARGED, RULE
 from nodegate.haproxy.contract.variables import Var
 
 HEADER = "X-Api-Key"
 
-_IS_CLIENT = ("!", *cond("fe_name", "-m", "str", "reads", "evidence", "calls", "grpc"))
+_IS_CLIENT = ("!", *cond("fe_name", "-m", "str", *frontends.OF_RELAY))
 """The request has not come through one of the relay's frontends."""
 
 MIN_TARGET_WITH_KEY = len("/?apikey=")

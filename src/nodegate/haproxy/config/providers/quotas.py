@@ -27,6 +27,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import Backend, Words, milliseconds, stick_table, words
+from nodegate.haproxy.contract import frontends
 from nodegate.haproxy.contract.errors import Style, body, retry_after
 from nodegate.haproxy.contract.headers import DECLINED, OWN_CALL
 from nodegate.haproxy.contract.limits import ERROR_SCAN_BYTES
@@ -78,9 +79,6 @@ _ACCESS_RULES = ("key-", "network-")
 or address. HAProxy then sends the node no requests for a while."""
 
 IF_VOLUNTEER = cond(f"var({Var.NODE}),concat(/{VOLUNTEER}),map_str({map_reference(SECRETS)})", "-m", "found")
-
-_OWN_FRONTENDS = ("reads", "evidence")
-"""The frontends through which the relay sends the gateway's own calls to nodes."""
 
 _ERROR_FIELD = r'^[[ ]*{[^{]*"error" *: *{[^{]*"%s" *: *'
 """A template for a regular expression that finds the field `%s` in a JSON-RPC response's top-level error. An error
@@ -367,7 +365,12 @@ def pool_lines() -> tuple[Words, ...]:
         # Clients must not be able to pass their calls off as the gateway's own.
         words("http-request", "del-header", OWN_CALL),
         words(
-            "http-request", "set-header", OWN_CALL, 1, "if", *cond("fe_name", "-m", "str", *_OWN_FRONTENDS)
+            "http-request",
+            "set-header",
+            OWN_CALL,
+            1,
+            "if",
+            *cond("fe_name", "-m", "str", *frontends.OF_OWN_CALLS),
         ),
         *declined,
         words("http-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)", "if", *last),

@@ -31,6 +31,7 @@ from nodegate.haproxy.config.relay.handover import (
     unbilled_error_line,
     with_fallback_lines,
 )
+from nodegate.haproxy.contract import frontends
 from nodegate.haproxy.contract.decision import Outcome, Part, Route, internal_call_line
 from nodegate.haproxy.contract.headers import DECISION, HITS, POOL, SERVER, SOURCE, UNFINALIZED, UNITS
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
@@ -165,7 +166,7 @@ def evidence_frontend(gateway: GatewaySpec) -> Frontend:
     for a provider's quota, but for no client."""
     decision = internal_call_line("evidence", timeout=1000 * EVIDENCE_TIMEOUT, idempotent=False)
     return Frontend(
-        name="evidence",
+        name=frontends.EVIDENCE,
         lines=(
             words("bind", gateway.paths.evidence_socket, "mode", "600"),
             words("maxconn", MAX_EVIDENCE_CONNECTIONS),

@@ -42,6 +42,7 @@ from nodegate.haproxy.config.language.syntax import (
 from nodegate.haproxy.config.relay.handover import relay_backend, with_fallback_lines
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.config.retries import history
+from nodegate.haproxy.contract import frontends
 from nodegate.haproxy.contract.decision import Outcome, Part, RefusalField
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.grpc import GRPC_RESPONSE_HEADERS
@@ -80,7 +81,7 @@ capacity for others."""
 _OPTIONAL = "optional"
 """The value of `txn.grpc` for calls that go through `OPTIONAL_BACKEND`. Its other values are `CALL` and `STREAM`."""
 
-FRONTEND = "grpc"
+FRONTEND = frontends.GRPC
 """The name of the frontend through which the relay sends gRPC calls back to HAProxy, on their way to a node."""
 
 MAX_STREAMS = 50

@@ -15,6 +15,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_found, set_var, unless_found
 from nodegate.haproxy.config.language.responses import return_action
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.contract import frontends
 from nodegate.haproxy.contract.decision import Part
 from nodegate.haproxy.contract.headers import (
     CACHED_CALLS,
@@ -33,7 +34,7 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.contract.variables import Var
 
-CALLS = "calls"
+CALLS = frontends.CALLS
 """The name of the frontend for the requests that the relay sends back to HAProxy."""
 
 FALLBACK = "direct"

@@ -29,6 +29,7 @@ from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
 from nodegate.haproxy.config.relay import restarts
 from nodegate.haproxy.config.relay.handover import relay_backend, stopping_lines
 from nodegate.haproxy.config.retries.referrals import record_line
+from nodegate.haproxy.contract import frontends
 from nodegate.haproxy.contract.decision import Outcome, Part, internal_call_line
 from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
@@ -51,7 +52,7 @@ from nodegate.haproxy.contract.variables import Var
 BACKEND = "subscriptions:"
 """The name prefix of the backends that hand WebSockets and filter calls to the relay, one per policy."""
 
-FRONTEND = "reads"
+FRONTEND = frontends.READS
 """The frontend for the relay's own requests to nodes."""
 
 MAX_CONNECTIONS = 1000
