@@ -73,11 +73,9 @@ pub const Floor = struct {
     pub fn release(self: *Floor, pool: *Pool, now: i64) void {
         const available = pool.greatestReachableHeight(now);
         // A quorum read or a filter may name no node. It still counts as far as a trusted node has returned blocks.
-        if (self.node == 0 and @min(self.block.height, pool.tip.height) > available) {
-            if (!pool.hasEjectedFork(pool.tip.node)) {
-                const height = @min(self.block.height, pool.tip.height);
-                self.* = .{ .block = .{ .height = height }, .node = pool.tip.node, .at = self.at };
-            }
+        const returned = @min(self.block.height, pool.tip.height);
+        if (self.node == 0 and returned > available and !pool.hasEjectedFork(pool.tip.node)) {
+            self.* = .{ .block = .{ .height = returned }, .node = pool.tip.node, .at = self.at };
         }
         if (self.isFirm(pool, available, now)) {
             if (available >= self.block.height) self.block.hash = 0;
