@@ -17,10 +17,12 @@ _NOT_FOUND_CODES = ("error -32600 ", "error -32003 ")
 
 
 class Outcome(NamedTuple):
-    """A call's result if that is an object, or else the class of its error. Both are None without a response."""
+    """A call's result if that is an object, or else the class and the text of its error. `result` and `error` are None
+    without a response."""
 
     result: Any
     error: ErrorClass | None
+    message: str = ""
 
 
 def ask(call: Call) -> Conversation[Outcome]:
@@ -29,7 +31,7 @@ def ask(call: Call) -> Conversation[Outcome]:
     reply = parse_single(call, response)
     if reply.error is None and isinstance(reply.result, dict):
         return Outcome(reply.result, None)
-    return Outcome(None, error_of(call, response))
+    return Outcome(None, error_of(call, response), reply.error or "")
 
 
 def error_of(call: Call, response: Answer) -> ErrorClass | None:

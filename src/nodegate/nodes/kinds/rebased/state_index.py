@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.model import Scalar
@@ -18,8 +17,8 @@ from nodegate.common.model.holdings import NO_STATE_INDEX
 from nodegate.nodes.kinds.adapter import Conversation
 from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_quantity
-from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
-from nodegate.nodes.kinds.rebased.calls import system_state
+from nodegate.nodes.kinds.jsonrpc import Call
+from nodegate.nodes.kinds.rebased.calls import ask, system_state
 
 RELEARN_SECONDS: Final = 3600
 """Seconds after which a node that fails the index test gets a newly chosen object to look up, since it may have moved
@@ -50,14 +49,10 @@ def probe(known: Mapping[str, Scalar], time: int) -> Conversation[dict[str, Scal
     if _TABLE not in found:
         return found
     name = {"type": "u64", "value": str(found[_EPOCH])}
-    call = Call(method="iotax_getDynamicFieldObject", params=(found[_TABLE], name))
-    (response,) = yield (replace(single(call), optional=True),)
-    field = parse_single(call, response)
+    field = yield from ask(Call(method="iotax_getDynamicFieldObject", params=(found[_TABLE], name)))
     if dig(field.result, "data", "objectId") is not None:
         found[IS_COMPLETE] = True
-    elif dig(field.result, "error", "code") == "dynamicFieldNotFound" or NO_STATE_INDEX in (
-        field.error or ""
-    ):
+    elif dig(field.result, "error", "code") == "dynamicFieldNotFound" or NO_STATE_INDEX in field.message:
         found[IS_COMPLETE] = False
     return found
 
