@@ -9,6 +9,13 @@ local FULL_BUFFER_FREE_BYTES = 1536
 
 local MAX_INDEXING_BLOCKS = 128
 
+local Frontend = {
+  READS = "reads",
+  EVIDENCE = "evidence",
+  CALLS = "calls",
+  GRPC = "grpc",
+}
+
 local DECISION_PARTS = {
   "concurrent",
   "budget_10s",

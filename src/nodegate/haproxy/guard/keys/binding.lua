@@ -32,7 +32,7 @@ end
 local function end_with(txn, reply)
   local receipt = txn:get_var(Var.CHARGED)
   if receipt and not native then
-    if txn.f:fe_name() ~= "calls" then
+    if txn.f:fe_name() ~= Frontend.CALLS then
       settle(txn, reply.status)
     elseif receipt ~= "charged" then
       reply:add_header(Header.CHARGED, receipt)
