@@ -85,7 +85,6 @@ def lua() -> str:
         f"local FULL_BUFFER_FREE_BYTES = {limits.FULL_BUFFER_FREE_BYTES}",
         f"local MAX_INDEXING_BLOCKS = {limits.MAX_INDEXING_BLOCKS}",
         _lua_table("Frontend", (f'{each.upper()} = "{each}"' for each in frontends.OF_RELAY)),
-        _lua_table("DECISION_PARTS", (f'"{each}"' for each in Part)),
         _lua_table("Var", (f'{each.name} = "{each}"' for each in Var)),
         _lua_table(
             "Header",

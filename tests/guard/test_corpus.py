@@ -16,13 +16,12 @@ def test_the_reference_matches_the_corpus(case: Case) -> None:
     assert Reference(shipped(case.kind)).body(case.body).startswith(case.expect)
 
 
-@pytest.mark.parametrize("native", [True, False], ids=["native", "by way of Lua"])
 @pytest.mark.parametrize("kind", ["iri", "evm", "bitcoin"])
-def test_haproxy_returns_the_same_lines_as_the_reference(kind: str, native: bool, tmp_path: Path) -> None:
+def test_haproxy_returns_the_same_lines_as_the_reference(kind: str, tmp_path: Path) -> None:
     policy = shipped(kind)
     reference = Reference(policy)
     of_kind = [case for case in cases() if case.kind == kind]
-    with in_haproxy(policy, tmp_path, native=native) as haproxy:
+    with in_haproxy(policy, tmp_path) as haproxy:
         lines = {case.name: haproxy.body(case.body) for case in of_kind}
     assert lines == {case.name: as_in_haproxy(reference.body(case.body), case.body) for case in of_kind}
 

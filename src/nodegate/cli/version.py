@@ -14,7 +14,7 @@ from nodegate.haproxy.runtime.binary import NoHaproxy, find_haproxy
 def version(as_json: AsJson = False) -> None:
     """Print the versions of nodegate, Python, and the HAProxy that would be started.
 
-    It lists the features that this build of HAProxy lacks, and each HAProxy on the system that was passed over.
+    It lists each HAProxy on the system that was passed over, with the reason.
     """
     try:
         haproxy = find_haproxy()
@@ -27,19 +27,11 @@ def version(as_json: AsJson = False) -> None:
         "python": platform.python_version(),
         "haproxy": haproxy and haproxy.version,
     }
-    shortcomings = haproxy.shortcomings if haproxy else []
     if as_json:
         fault = haproxy and haproxy.age_warning(datetime.now(UTC).date())
-        details = {
-            "haproxy_fault": fault,
-            "haproxy_passed_over": list(passed_over),
-            "haproxy_lacks": shortcomings,
-        }
-        print_json(versions | details)
+        print_json(versions | {"haproxy_fault": fault, "haproxy_passed_over": list(passed_over)})
         return
     for name, text in versions.items():
         print(f"{name} {text or 'not found'}")
-    for text in shortcomings:
-        print(f"this HAProxy {text}")
     for reason in passed_over:
         print(f"passed over: {reason}")

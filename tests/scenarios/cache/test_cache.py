@@ -521,18 +521,18 @@ def like_geth(value: object) -> Callable[[Request], bytes]:
 
 
 @pytest.mark.parametrize(
-    ("size", "whole_transactions", "encoding", "binding", "node_calls"),
+    ("size", "whole_transactions", "encoding", "node_calls"),
     [
-        (18_000, False, "gzip", "auto", 1),
-        (100_000, False, "identity", "lua", 2),  # the first response shows that such calls are large
-        (2_000_000, True, "br, gzip", "auto", 1),
+        (18_000, False, "gzip", 1),
+        (100_000, False, "identity", 2),  # the first response shows that such calls are large
+        (2_000_000, True, "br, gzip", 1),
     ],
 )
 async def test_identical_calls_for_a_mainnet_block_are_coalesced_cached_and_compressed(
-    size: int, whole_transactions: bool, encoding: str, binding: str, node_calls: int
+    size: int, whole_transactions: bool, encoding: str, node_calls: int
 ) -> None:
     value = large_block(size)
-    async with PolicyRig(BEHIND + HEADS, kind="evm", gateway={"guard_binding": binding}) as rig:
+    async with PolicyRig(BEHIND + HEADS, kind="evm") as rig:
         node = await rig.serve(answer=like_geth(value))
         await see(rig, 5)
         node.gate.clear()

@@ -36,11 +36,11 @@ RECEIPT = rpc("eth_getTransactionReceipt", "0x" + "22" * 32)
 class Member(PolicyRig):
     """A gateway with the nodes `ahead` and `behind`. Only `ahead` has the block `new`, and the receipt."""
 
-    def __init__(self, sharing: Sharing, binding: str, new: dict[str, str]) -> None:
+    def __init__(self, sharing: Sharing, new: dict[str, str]) -> None:
         self.sharing = sharing
         self.new = new
         self.clients: dict[str, str] = {}
-        super().__init__(BEHIND, kind="evm", gateway={"guard_binding": binding})
+        super().__init__(BEHIND, kind="evm")
 
     async def begin(self, network: str) -> None:
         """Find a client of each node among the addresses that begin with `network`."""
@@ -69,32 +69,31 @@ class Member(PolicyRig):
 
 
 @asynccontextmanager
-async def cluster(folder: Path, height: int, binding: str = "auto") -> AsyncIterator[list[Member]]:
+async def cluster(folder: Path, height: int) -> AsyncIterator[list[Member]]:
     common = secured(folder)
     peers = [PeerGateway(name=name, address=f"127.0.0.1:{free_port()}") for name in "ab"]
     async with AsyncExitStack() as stack:
         members = []
         for me, other in (peers, peers[::-1]):
             sharing = replace(common, me=me.name, listen=me.address, others=(other,))
-            member = Member(sharing, binding, {"number": hex(height), "hash": NEW_HASH})
+            member = Member(sharing, {"number": hex(height), "hash": NEW_HASH})
             members.append(await stack.enter_async_context(member))
         await asyncio.gather(members[0].begin("192.0.2"), members[1].begin("198.51.100"))
         yield members
 
 
 @pytest.mark.parametrize(
-    ("height", "call", "binding"),
+    ("height", "call"),
     [
-        pytest.param(HEAD + 1, LATEST, "auto", id="a new block"),
-        pytest.param(HEAD + 1, LATEST, "lua", id="without the native binding"),
-        pytest.param(HEAD, LATEST, "auto", id="a reorg that keeps the height"),
-        pytest.param(HEAD + 1, [rpc("eth_blockNumber"), {**NONCE, "id": 2}], "auto", id="in a batch"),
+        pytest.param(HEAD + 1, LATEST, id="a new block"),
+        pytest.param(HEAD, LATEST, id="a reorg that keeps the height"),
+        pytest.param(HEAD + 1, [rpc("eth_blockNumber"), {**NONCE, "id": 2}], id="in a batch"),
     ],
 )
 async def test_a_lookup_reaches_the_node_that_has_shown_a_block_to_another_gateway(
-    tmp_path: Path, height: int, call: object, binding: str
+    tmp_path: Path, height: int, call: object
 ) -> None:
-    async with cluster(tmp_path, height, binding) as (a, b):
+    async with cluster(tmp_path, height) as (a, b):
         await b.call(LATEST, "behind")
         assert (await b.call(RECEIPT, "behind"))["result"] is None
         await a.call(call, "ahead")

@@ -12,7 +12,6 @@ import pytest
 
 from nodegate.common.model import ChangeKind, FleetHealth, Instant, NodeHealth, Status
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
-from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until
 from support.dataplane.dataplane_support import WEBSOCKET, Rig, call, drained, resting, server
 from support.dataplane.haproxies import ALL_VERSIONS, haproxy
@@ -34,12 +33,10 @@ def words_on(config: Path, binary: Binary) -> str:
     return done.stdout.strip()
 
 
-@pytest.mark.parametrize(
-    ("name", "binding"), [*((name, "auto") for name in ALL_VERSIONS), ("debian-13", "lua")]
-)
-async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str, binding: str) -> None:
+@pytest.mark.parametrize("name", ALL_VERSIONS)
+async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str) -> None:
     program = haproxy(name)
-    chosen = f'[gateway]\nhaproxy = "{program}"\nguard_binding = "{binding}"\n'
+    chosen = f'[gateway]\nhaproxy = "{program}"\n'
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes[:1], toml=chosen + QUICK) as gateway:
@@ -47,10 +44,6 @@ async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str, bi
             binary = find_haproxy(program)
             assert binary.version.startswith(ALL_VERSIONS[name])
             assert f"started HAProxy {binary.version}" in gateway.log
-            (sample,) = await RuntimeSocket(gateway.state / "haproxy/haproxy.sock").send(
-                ["show env NODEGATE_GUARD"]
-            )
-            assert ("lua.nodegate_guard" in sample) is (binding == "lua"), sample
 
             async with aiohttp.ClientSession() as client:
                 body = {"command": "interruptAttachingToTangle"}

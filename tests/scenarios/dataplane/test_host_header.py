@@ -15,7 +15,6 @@ from aiohttp import web
 
 from nodegate.common.model import ChangeKind
 from nodegate.haproxy.runtime.binary import needs_second_trip
-from nodegate.tools.host.doctor.gather.gateway import tls_servers
 from support import free_port, until
 from support.certificates import Authority
 from support.dataplane.dataplane_support import WEBSOCKET, Node, Rig, Stream, call, resting, server
@@ -277,33 +276,6 @@ async def test_a_tls_node_without_a_name_is_not_verified_against_the_clients_hos
         assert await rig.reload() == ()
         async with rig.client() as client:
             assert (await client.send()).status == 200
-
-
-@pytest.mark.parametrize("headers", [{}, {"X-Region": "far"}], ids=["direct", "rewritten"])
-async def test_the_log_status_and_doctor_see_a_tls_node_that_joins_the_bundled_haproxy(
-    tmp_path: Path, headers: dict[str, str]
-) -> None:
-    context = Authority().context(tmp_path, "node.example.org")
-    toml = f'[gateway]\nhaproxy = "{haproxy("wheel")}"\n{QUICK}'
-    warning = "TLS to nodes and providers uses the bundled HAProxy"
-    async with quick_lab() as lab:
-        own, other = await lab.start(2)
-        async with (
-            guarded({"node.example.org": other.url}.get, context) as port,
-            Gateway([own], toml=toml) as gateway,
-        ):
-            await gateway.until_serving(own.id)
-            assert warning not in gateway.log
-            url = f"https://node.example.org:{port}"
-            document = {"id": "far", "kind": "iri", "url": url, "address": "127.0.0.1", "tls_verify": False}
-            await gateway.api("POST", "/api/v1/nodes", {**document, "headers": headers})
-            await gateway.until_serving("far")
-            status = await gateway.cli("status", "--json")
-            assert (status.code, status.json["state"]) == (0, "ok")
-            assert any(warning in note for note in status.json["notes"])
-            assert gateway.log.count(warning) == 1
-            states = {"states": [str(gateway.state)]}
-            await until(lambda: ["127.0.0.1"] in [each["node_hosts"] for each in tls_servers(states)])
 
 
 async def test_a_gateway_whose_nodes_got_the_clients_name_so_far_takes_over_without_a_lost_request() -> None:

@@ -11,9 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.haproxy.runtime.binary import bundled_path
 from nodegate.tools.host.certificate import GatewayPaths, install
-from nodegate.tools.host.doctor.gather.gateway import tls_servers
 from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.gateway import QUICK, ROUND_ROBIN, Gateway, flowing, ids, quick_lab, unharmed
@@ -174,20 +172,3 @@ async def test_http_and_https_side_by_side_with_a_key_file_and_certificates_by_n
                 await flowing(secure)
             unharmed(plain.report())
             unharmed(secure.report())
-
-
-async def test_status_and_doctor_see_public_tls_on_the_bundled_haproxy(
-    tmp_path: Path, new_certificate: NewCertificate
-) -> None:
-    file = tmp_path / "gateway.pem"
-    file.write_bytes(new_certificate("one"))
-    address = f"*:{free_port()}"
-    toml = with_certificate(file).replace("[gateway]\n", f'[gateway]\ntls_listen = ["{address}"]\n')
-    async with Gateway(toml=toml) as gateway:
-        (server,) = (
-            each for each in tls_servers({"states": [str(gateway.state)]}) if address in each["addresses"]
-        )
-        assert server["addresses"] == [address]
-        notes = (await gateway.cli("status", "--json")).json["notes"]
-        is_noted = any(f"TLS on {address} uses the bundled HAProxy" in note for note in notes)
-        assert is_noted == (server["program"] == str(bundled_path()))  # the suite also runs with other builds

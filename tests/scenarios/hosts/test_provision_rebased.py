@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(1800
 TLS = '[gateway]\ntls_listen = ["*:443"]\ntls_certificate = "site.pem"\n'
 
 
-def test_a_downloaded_node_starts_from_a_snapshot_and_the_bundled_haproxy_is_reported(tmp_path: Path) -> None:
+def test_a_downloaded_node_starts_from_a_snapshot(tmp_path: Path) -> None:
     pytest.importorskip("ansible", reason="needs ansible-core: see scripts/setup")
     with (
         netlab.network(2) as net,
@@ -61,5 +61,5 @@ def test_a_downloaded_node_starts_from_a_snapshot_and_the_bundled_haproxy_is_rep
         status = json.loads(host.inside("/usr/local/bin/nodegate", "status", "--json").stdout)
         (audit,) = json.loads(host.inside("/usr/local/bin/nodegate", "doctor", "--json").stdout)["hosts"]
         states = {row["rule"]: row["state"] for row in audit["results"]}
-        assert (states["haproxy-tls"], states["node-answers"]) == ("fail", "pass")
-        assert any("TLS on *:443 uses the bundled HAProxy" in note for note in status["notes"])
+        assert states["node-answers"] == "pass"
+        assert not any("OpenSSL" in note for note in status["notes"])

@@ -39,14 +39,11 @@ def copies_of(secret: str) -> dict[str, str]:
     }
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
 @pytest.mark.parametrize(("path", "secret"), [(f"/{SECRET}", SECRET), ("/", STORED)], ids=["used", "unused"])
-async def test_headers_with_a_key_are_redacted_and_others_are_unchanged(
-    binding: str, path: str, secret: str
-) -> None:
+async def test_headers_with_a_key_are_redacted_and_others_are_unchanged(path: str, secret: str) -> None:
     copies = copies_of(secret)
     async with (
-        PolicyRig(POLICY, kind="evm", gateway={"guard_binding": binding}) as rig,
+        PolicyRig(POLICY, kind="evm") as rig,
         aiohttp.ClientSession(
             f"http://127.0.0.1:{rig.port}", headers={**copies, "x-app": "a%20b_c"}
         ) as session,

@@ -67,8 +67,8 @@ class Pool:
 
 
 @asynccontextmanager
-async def two_nodes(binding: str = "auto") -> AsyncIterator[Pool]:
-    async with PolicyRig(POLICY, kind="evm", gateway={"guard_binding": binding}) as rig:
+async def two_nodes() -> AsyncIterator[Pool]:
+    async with PolicyRig(POLICY, kind="evm") as rig:
         heights = {"one": 5, "two": 5}
         nodes = [await rig.serve(name, partial(respond, heights, name)) for name in heights]
         head = ProbedHead(height=5, hash=block_hash(5), started=Instant(time.time()))
@@ -78,9 +78,8 @@ async def two_nodes(binding: str = "auto") -> AsyncIterator[Pool]:
         yield Pool(rig, heights)
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_other_addresses_read_the_nonce_at_the_node_that_took_the_transaction(binding: str) -> None:
-    async with two_nodes(binding) as pool:
+async def test_other_addresses_read_the_nonce_at_the_node_that_took_the_transaction() -> None:
+    async with two_nodes() as pool:
         for number, key in enumerate(NAMES):
             for sender in (number, 20 + number):  # the key's first request, and a later one
                 node = await pool.node_of(SEND, sender, key)

@@ -43,12 +43,11 @@ def calls_at_nodes(pool: RpcPool) -> int:
     return sum(len(each) if isinstance(each, list) else 1 for each in documents)
 
 
-@pytest.mark.parametrize("binding", ["native", "lua"])
 @pytest.mark.parametrize("fault", [MISSING, NULL])
 @pytest.mark.parametrize("method", ["eth_getBalance", "eth_getCode"], ids=["in the lane", "held"])
-async def test_each_node_may_lack_another_call(binding: str, fault: dict[str, Any], method: str) -> None:
+async def test_each_node_may_lack_another_call(fault: dict[str, Any], method: str) -> None:
     batch = [rpc(method, ADDRESS, hex(number + 1), call_id=number) for number in range(12)]
-    async with rpc_pool(**({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+    async with rpc_pool() as pool:
         pool.reset(*(lacking({number, 11}, fault) for number in range(3)))
         responses = await pool.call(batch)
         assert [each.get("result") for each in responses] == ["1" * 10] * 11 + [None]

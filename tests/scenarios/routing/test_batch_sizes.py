@@ -58,11 +58,11 @@ def unlimited(**gateway: str) -> Any:
     return rpc_pool("[budget]\nper_10s = 1000000\nper_1m = 1000000\n", **gateway)
 
 
-@pytest.mark.parametrize(("binding", "send"), [("auto", http), ("auto", gzipped), ("lua", http)])
+@pytest.mark.parametrize("send", [http, gzipped])
 async def test_batches_stay_in_the_lane_until_one_has_a_large_response(
-    sender: Sender, binding: str, send: Callable[[bytes], bytes]
+    sender: Sender, send: Callable[[bytes], bytes]
 ) -> None:
-    async with unlimited(guard_binding=binding) as pool:
+    async with unlimited() as pool:
         pool.reset(responding(WORD, send))
         await sender.teach(pool, calls())
         assert not await sender.is_held(pool, calls())

@@ -44,9 +44,8 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("binding", ["native", "lua"])
-async def test_a_nodes_fault_is_retried_on_another_node_and_confirmed(binding: str) -> None:
-    async with rpc_pool(**({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+async def test_a_nodes_fault_is_retried_on_another_node_and_confirmed() -> None:
+    async with rpc_pool() as pool:
         for name, (behaviour, outcome) in FAULTS.items():
             pool.reset(behaviour)
             assert await pool.call(NONCE) == {"jsonrpc": "2.0", "id": 1, "result": "0x1"}, name

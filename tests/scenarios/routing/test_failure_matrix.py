@@ -167,21 +167,18 @@ def billed_calls(rig: PolicyRig) -> int:
 
 
 @pytest.mark.parametrize(
-    ("kind", "read", "binding"),
+    ("kind", "read"),
     [
-        ("evm", "nonce", "auto"),
-        ("evm", "nonce", "lua"),
-        ("evm", "logs", "auto"),
-        ("evm", "proof", "auto"),
-        ("rebased", "balance", "auto"),
-        ("bitcoin", "transaction", "auto"),
-        ("cometbft", "query", "auto"),
+        ("evm", "nonce"),
+        ("evm", "logs"),
+        ("evm", "proof"),
+        ("rebased", "balance"),
+        ("bitcoin", "transaction"),
+        ("cometbft", "query"),
     ],
 )
-async def test_a_second_node_serves_the_call_and_it_is_billed_once(
-    kind: str, read: str, binding: str
-) -> None:
-    await check_all_cells(kind, read, binding)
+async def test_a_second_node_serves_the_call_and_it_is_billed_once(kind: str, read: str) -> None:
+    await check_all_cells(kind, read)
 
 
 @pytest.mark.parametrize(
@@ -197,13 +194,13 @@ async def test_a_second_node_serves_the_call_and_it_is_billed_once(
 async def test_a_second_third_party_serves_the_call_in_a_pool_without_a_trusted_node(
     kind: str, read: str
 ) -> None:
-    await check_all_cells(kind, read, "auto", owners={"one": "alice", "two": "bob", "three": "carol"})
+    await check_all_cells(kind, read, owners={"one": "alice", "two": "bob", "three": "carol"})
 
 
-async def check_all_cells(kind: str, read: str, binding: str, owners: dict[str, str] | None = None) -> None:
+async def check_all_cells(kind: str, read: str, owners: dict[str, str] | None = None) -> None:
     headers = {"X-Forwarded-For": "192.0.2.1", "X-Api-Key": SECRET, "Content-Type": "application/json"}
     async with (
-        PolicyRig(POLICY, kind=kind, gateway={"guard_binding": binding}) as rig,
+        PolicyRig(POLICY, kind=kind) as rig,
         aiohttp.ClientSession(f"http://127.0.0.1:{rig.port}", headers=headers) as session,
     ):
         nodes = [await rig.serve(name) for name in ("one", "two", "three")]
@@ -225,13 +222,10 @@ async def check_all_cells(kind: str, read: str, binding: str, owners: dict[str, 
         assert billed_calls(rig) == expected
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_a_response_that_is_too_large_to_hold_back_is_billed_only_if_it_is_complete(
-    binding: str,
-) -> None:
+async def test_a_response_that_is_too_large_to_hold_back_is_billed_only_if_it_is_complete() -> None:
     headers = {"X-Forwarded-For": "192.0.2.1", "X-Api-Key": SECRET, "Content-Type": "application/json"}
     async with (
-        PolicyRig(POLICY, kind="evm", gateway={"guard_binding": binding}) as rig,
+        PolicyRig(POLICY, kind="evm") as rig,
         aiohttp.ClientSession(f"http://127.0.0.1:{rig.port}", headers=headers) as session,
     ):
         node = await rig.serve()

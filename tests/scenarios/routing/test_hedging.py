@@ -58,9 +58,8 @@ async def is_hedged_within(pool: RpcPool, document: object = NONCE, seconds: flo
     return await is_hedged(pool, document, wait=0.7 * seconds) and time.monotonic() - began < seconds
 
 
-@pytest.mark.parametrize("binding", ["native", "lua"])
-async def test_a_read_is_hedged_by_its_methods_latency_and_sooner_once_nodes_stall(binding: str) -> None:
-    async with rpc_pool(**({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+async def test_a_read_is_hedged_by_its_methods_latency_and_sooner_once_nodes_stall() -> None:
+    async with rpc_pool() as pool:
         await learn(pool)
         assert await is_hedged(pool, wait=30)
         assert (pool.reached[0], sum(pool.reached)) == (1, 2)

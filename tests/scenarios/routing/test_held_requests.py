@@ -89,9 +89,8 @@ async def test_the_relay_does_not_reduce_a_clients_concurrency(limit: str, count
             pool.nodes[0].gate.set()
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_only_the_executor_repeats_its_request_and_the_rescue_counts_once(binding: str) -> None:
-    async with rpc_pool(guard_binding=binding) as pool:
+async def test_only_the_executor_repeats_its_request_and_the_rescue_counts_once() -> None:
+    async with rpc_pool() as pool:
         rig = pool.rig
         await rig.last_line()
         earlier = len(rig.lines())

@@ -90,8 +90,7 @@ async def client_of(pool: RpcPool, index: int, body: bytes, **request: str) -> s
             return client
 
 
-@pytest.mark.parametrize("binding", ["native", "lua"])
-async def test_not_found_is_retried_on_the_node_that_is_ahead_and_blames_nobody(binding: str) -> None:
+async def test_not_found_is_retried_on_the_node_that_is_ahead_and_blames_nobody() -> None:
     def error(message: str) -> Callable[[Request], bytes]:
         return responding({"error": {"code": -32000, "message": message}})
 
@@ -106,7 +105,7 @@ async def test_not_found_is_retried_on_the_node_that_is_ahead_and_blames_nobody(
         (rpc("eth_getBalance", ADDRESS, at_hash), error("header for hash not found")),
         (rpc("debug_getRawHeader", hash_of(6)), error("header not found")),
     )
-    async with rpc_pool(size=5, **({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+    async with rpc_pool(size=5) as pool:
         await set_heights(pool, HEAD, HEAD, HEAD, HEAD + 1, HEAD)
         for call, behind in cases:
             client = await client_of(pool, 0, encoded(rpc("net_peerCount")))

@@ -155,8 +155,8 @@ class Pool:
 
 
 @asynccontextmanager
-async def two_nodes(binding: str = "auto", policy: str = POLICY, **settings: Any) -> AsyncIterator[Pool]:
-    async with PolicyRig(policy, kind="evm", gateway={"guard_binding": binding}, **settings) as rig:
+async def two_nodes(policy: str = POLICY, **settings: Any) -> AsyncIterator[Pool]:
+    async with PolicyRig(policy, kind="evm", **settings) as rig:
         one = Chain()
         two = Chain()
         pool = Pool(rig, one, two, await rig.serve("one", one.respond), await rig.serve("two", two.respond))
@@ -220,11 +220,8 @@ async def test_a_preconfirmed_receipt_neither_moves_the_head_nor_ends_caching() 
         assert await pool.read(*CALL) == "6a"
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_a_client_that_moves_keeps_its_old_node_until_the_new_one_has_what_state_revealed(
-    binding: str,
-) -> None:
-    async with two_nodes(binding) as pool:
+async def test_a_client_that_moves_keeps_its_old_node_until_the_new_one_has_what_state_revealed() -> None:
+    async with two_nodes() as pool:
         pool.own.height = 6
         assert await pool.read(*NONCE) == "6a"
         await pool.move_client()
@@ -415,18 +412,15 @@ async def test_a_retry_goes_to_the_node_that_has_the_clients_block() -> None:
         assert any(NONCE[0].encode() in request.body for request in nodes[0].requests)
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
 @pytest.mark.parametrize("has_block", [True, False])
-async def test_a_large_result_that_may_be_older_is_replaced_by_haproxys_retry(
-    binding: str, has_block: bool
-) -> None:
+async def test_a_large_result_that_may_be_older_is_replaced_by_haproxys_retry(has_block: bool) -> None:
     """The client moves to the other node after it has been routed. No probe has seen block 6."""
 
     def with_large_state(chain: Chain) -> Answer:
         state = {"id": 7, "result": f"{chain.height}a" * 100_000}
         return with_nonce_response(chain, http(encoded(state)))
 
-    async with two_nodes(binding) as pool:
+    async with two_nodes() as pool:
         pool.own.height = 6
         pool.other.height = 5 + has_block
         await pool.read(*LATEST)
@@ -542,9 +536,8 @@ async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_until
         await until(is_served, what="the client is served again")
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_a_reload_keeps_what_a_client_has_seen(binding: str) -> None:
-    async with two_nodes(binding) as pool:
+async def test_a_reload_keeps_what_a_client_has_seen() -> None:
+    async with two_nodes() as pool:
         pool.own.height = 6
         assert await pool.read(*NONCE) == "6a"
         assert await pool.rig.reload() == ()

@@ -64,13 +64,12 @@ async def sources(gateway: Gateway, document: object) -> set[str]:
 
 @pytest.mark.npm
 @needs_anvil
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_logs_are_complete_or_an_error_when_a_node_lacks_the_last_block(binding: str) -> None:
+async def test_logs_are_complete_or_an_error_when_a_node_lacks_the_last_block() -> None:
     """No probe sees the new blocks, and each has one log."""
     async with SharedChain("a", "b", "late") as chain:
         await chain.mine()
         late = chain.peers[2]
-        toml = f'[gateway]\nguard_binding = "{binding}"\n{RARELY_PROBED}'
+        toml = RARELY_PROBED
         async with Gateway(chain.peers, toml=toml) as gateway:
             await gateway.until_serving(*ids(chain.peers))
 

@@ -52,9 +52,8 @@ async def test_a_nodes_error_is_retried_however_long_the_node_has_taken() -> Non
         assert sum(pool.reached) == 2
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_so_is_the_error_of_a_plain_read_that_haproxy_no_longer_inspects(binding: str) -> None:
-    async with rpc_pool(guard_binding=binding) as pool:
+async def test_so_is_the_error_of_a_plain_read_that_haproxy_no_longer_inspects() -> None:
+    async with rpc_pool() as pool:
         pool.reset(responding(MISSING))
         pool.nodes[0].gate.clear()
         call = asyncio.create_task(pool.call(NONCE))  # no latency is known yet, so it is not hedged

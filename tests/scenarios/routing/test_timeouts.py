@@ -49,8 +49,7 @@ async def until_counted(pool: RpcPool, *methods: str) -> None:
     assert counts == {f"timeout {method}": 1 for method in methods}
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_a_response_that_trickles_or_stalls_ends_like_one_that_never_begins(binding: str) -> None:
+async def test_a_response_that_trickles_or_stalls_ends_like_one_that_never_begins() -> None:
     async def outcomes() -> list[tuple[int, str, object]]:
         began = time.monotonic()
         async with asyncio.timeout(5 * TIMEOUT):
@@ -59,7 +58,7 @@ async def test_a_response_that_trickles_or_stalls_ends_like_one_that_never_begin
         await until_counted(pool, *REQUESTS)
         return [(each.status, each.headers["x-nodegate-rule"], each.json) for each in responses]
 
-    async with rpc_pool(POLICY, size=1, guard_binding=binding) as pool:
+    async with rpc_pool(POLICY, size=1) as pool:
         pool.reset(lambda _: trickle(b'{"jsonrpc":"2.0",'))
         trickled = await outcomes()
         line = await pool.rig.last_line()
@@ -73,9 +72,8 @@ async def test_a_response_that_trickles_or_stalls_ends_like_one_that_never_begin
         pool.nodes[0].gate.set()
 
 
-@pytest.mark.parametrize("binding", ["auto", "lua"])
-async def test_a_client_that_gives_up_before_the_timeout_counts_as_one(binding: str) -> None:
-    async with rpc_pool(size=1, guard_binding=binding) as pool:
+async def test_a_client_that_gives_up_before_the_timeout_counts_as_one() -> None:
+    async with rpc_pool(size=1) as pool:
         pool.nodes[0].gate.clear()
         for timeout, call in ((0.2, BATCH), (1.5, NONCE), (1.5, CALL)):
             with pytest.raises(TimeoutError):

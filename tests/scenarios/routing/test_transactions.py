@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import Any
 
 import aiohttp
-import pytest
 from eth_utils import keccak
 
 from nodegate.core.policy.values import key_hash
@@ -46,8 +45,7 @@ def rejects(message: str, found: object = None) -> Callable[[Request], bytes]:
 KNOWN = rejects("already known")
 
 
-@pytest.mark.parametrize("binding", ["native", "lua"])
-async def test_the_client_gets_its_hash_only_if_a_node_has_the_transaction(binding: str) -> None:
+async def test_the_client_gets_its_hash_only_if_a_node_has_the_transaction() -> None:
     mined = {"hash": success()["result"], "blockNumber": "0x1"}
     crashes = responding({"error": {"code": -32603, "message": "method handler crashed"}})
     cases = {
@@ -61,7 +59,7 @@ async def test_the_client_gets_its_hash_only_if_a_node_has_the_transaction(bindi
         "the client's own duplicate": (KNOWN, KNOWN, "already known"),
         "a duplicate that the first node has not taken": (responding(MISSING), KNOWN, "already known"),
     }
-    async with rpc_pool(**({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+    async with rpc_pool() as pool:
         for name, (first, others, message) in cases.items():
             # The client stays with the node that has taken its last transaction.
             pool.reset()
@@ -153,11 +151,10 @@ async def test_an_unmatched_error_is_counted_until_the_policy_gets_an_entry_for_
         await until(is_retried, what="the entry is active")
 
 
-@pytest.mark.parametrize("binding", ["native", "lua"])
-async def test_a_resent_transaction_that_the_gateway_confirms_is_billed_once(binding: str) -> None:
+async def test_a_resent_transaction_that_the_gateway_confirms_is_billed_once() -> None:
     secret = "k" * 40
     policy = f'[keys.acme]\nhash = "{key_hash(secret.encode())}"\n'
-    async with rpc_pool(policy, **({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+    async with rpc_pool(policy) as pool:
         # HAProxy bills the single call, and the relay the batch.
         for request in (send(), [NONCE, send()]):
             pool.reset()

@@ -182,8 +182,7 @@ async def test_a_broadcast_that_lagging_nodes_reject_goes_to_the_node_with_the_c
         assert (pool.fast.writes, pool.late_writes) == ([True], [False] * 3)
 
 
-@pytest.mark.parametrize("binding", ["native", "lua"])
-async def test_every_form_of_a_write_is_routed_like_that(binding: str) -> None:
+async def test_every_form_of_a_write_is_routed_like_that() -> None:
     async def over_websocket(pool: Pool) -> bytes:
         url = f"ws://127.0.0.1:{pool.rig.port}"
         headers = {"X-Forwarded-For": "192.0.2.1"}
@@ -199,7 +198,7 @@ async def test_every_form_of_a_write_is_routed_like_that(binding: str) -> None:
         None,
     )
     for form in forms:
-        async with funded(**({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+        async with funded() as pool:
             response = (await send(pool.rig, Call(form))).body if form else await over_websocket(pool)
             assert b"accepted" in response, f"{form!s:.80}"
             assert pool.late_writes == [], f"{form!s:.80}"

@@ -25,6 +25,6 @@ def without_symbol(folder: Path, symbol: str) -> Path:
     return altered(folder, f"{symbol}\0", f"{symbol[:-1]}X\0")
 
 
-def labelled(folder: Path, branch: str) -> Path:
-    """A copy that claims to be of another branch, such as `3.0`. Its structs are still those of 2.8."""
-    return altered(folder, "2.8.25-", f"{branch}.25-")
+def labelled(folder: Path, version: str) -> Path:
+    """A copy that claims to be another version, such as `2.8.26`."""
+    return altered(folder, "2.8.25-", f"{version}-")

@@ -22,7 +22,6 @@ GUARDED = [
 def recorded(name: str, **changes: Any) -> dict[str, Any]:
     values: dict[str, Any] = json.loads((DATA / f"{name}.json").read_text())
     values.setdefault("selinux", {"value": None})
-    values.setdefault("tls_servers", {"value": []})
     return {**values, **{key: {"value": value} for key, value in changes.items()}}
 
 

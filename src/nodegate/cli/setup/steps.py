@@ -22,7 +22,7 @@ from nodegate.common.errors import NodegateError, Unavailable, Unsafe
 from nodegate.common.families import loopback
 from nodegate.common.model import Failure, Node, Reading
 from nodegate.common.model.companions import url_at_port
-from nodegate.common.settings import ProbeSettings, Settings, load_settings
+from nodegate.common.settings import ProbeSettings, load_settings
 from nodegate.common.systemfile import rewrite
 from nodegate.common.systemfile.private import write_private
 from nodegate.core.views.formats import plural
@@ -84,7 +84,7 @@ def carry_out(draft: Draft, stored: Answers | None, answers: Answers) -> bool:
         packages.install_package(package)
     # Start the gateway before the firewall closes the node's own port.
     _heading("Service")
-    service_problem = _run_services(draft.settings)
+    _run_services()
     if leaves_pool:
         membership.leave_former(before, SERVICE)
         _store(answers)
@@ -94,7 +94,6 @@ def carry_out(draft: Draft, stored: Answers | None, answers: Answers) -> bool:
     if not problem and answers.pool is not None:
         _heading("Pool")
         problem = membership.join_chosen(before, answers, draft.url, SERVICE)
-    problem = problem or service_problem
     membership.note_others(answers, SERVICE)
     _heading("Security check")
     _check_security()
@@ -142,24 +141,12 @@ def _running_version() -> str | None:
     return None
 
 
-def _run_services(settings: Settings) -> str | None:
-    """Install or upgrade the gateway's systemd services. Returns None, or a warning for the user if HTTPS has to use
-    nodegate's bundled HAProxy because the system's package cannot be installed."""
-    needs_package = settings.gateway.haproxy is None and settings.gateway.tls_certificate is not None
-
-    def lacks_package() -> bool:
-        return needs_package and packages.lacks_haproxy() and not packages.has_own_haproxy_service()
-
-    is_current = services.services_are_current() and not is_older(_running_version() or __version__)
-    if is_current and not lacks_package():
+def _run_services() -> None:
+    """Install or upgrade the gateway's systemd services."""
+    if services.services_are_current() and not is_older(_running_version() or __version__):
         note("The gateway runs.")
     else:
         services.install(None, replace=False, report=note, responds=partial(wait_until_healthy, SERVICE))
-    if lacks_package():
-        return "HTTPS uses the bundled HAProxy, which gets no security updates, because apt cannot install the package haproxy."
-    if needs_package:
-        services.use_preferred_haproxy(note)
-    return None
 
 
 def _retire_certificates() -> None:

@@ -16,6 +16,7 @@ _REMOVED = {
     ("remote_firewall",): (
         "delete this table: the remote firewall was removed, because IOTA nodes cannot use it since version 1.35"
     ),
+    ("gateway", "guard_binding"): "delete this setting: HAProxy always calls the guard directly",
     ("registry", "migrate_from"): (
         "delete this setting: gateways:// was removed. If any gateway has not been migrated from it yet, first finish "
         "the migration with the release that you ran before"

@@ -225,12 +225,8 @@ class GatewaySettings(Section):
     """Maximum number of concurrent client connections on all listeners. Further ones wait in the kernel's queue.
     Above three quarters of the limit, connections are closed after each response, to make room for other clients."""
     haproxy: Path | None = None
-    """HAProxy binary to run, version 2.8 or newer. If unset, nodegate uses the system's HAProxy if its version is
-    2.8 to 3.4, and otherwise the bundled one."""
-    guard_binding: Literal["auto", "lua"] = "auto"
-    """How HAProxy calls the [guard](decisions/guard.md), which validates requests. `auto` calls it directly if the
-    HAProxy binary [passes a self-test](decisions/haproxy-internals.md), and through Lua otherwise. `lua` always uses
-    HAProxy's documented Lua interface, which costs more CPU."""
+    """HAProxy binary to run, of [a long-term line](guides/install.md#which-haproxy). If unset, nodegate uses the system's
+    HAProxy if that is fit, and otherwise the bundled one."""
     start_haproxy: bool = True
     """Start HAProxy if it is not running. Set it to false if a service manager runs `nodegate haproxy` as [a
     separate service](guides/install.md#run-as-a-systemd-service)."""

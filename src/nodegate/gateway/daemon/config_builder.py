@@ -47,7 +47,6 @@ class DesiredConfigBuilder:
     def learn(self, nodes: Sequence[Node]) -> None:
         """Record what the current `nodes` require of their pools' HAProxy config: URL paths, custom headers, counting
         of providers' calls, and audits of third parties."""
-        self._driver.set_nodes(nodes)
         self._paths = upstream_paths(nodes, self._paths)
         self._headers = custom_header_names(nodes, self._paths, self._settings)
         self._metered = frozenset(node.pool for node in nodes if node.provider is not None)

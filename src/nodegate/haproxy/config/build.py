@@ -125,7 +125,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("lua-load-per-thread", gateway.paths.directory / key_mask.PROGRAM.file_name),
         *host_header.process_lines(gateway),
         *screening.process_lines(gateway),
-        internals.process_line(gateway.paths),
+        internals.process_line(gateway.paths.directory),
         *program.process_lines(gateway),
     ]
     # Raise the limit on concurrent HTTP/2 streams per connection for gRPC. This line overrides the firewall's lower

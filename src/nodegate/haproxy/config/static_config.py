@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from nodegate.common.errors import Unsafe
 from nodegate.common.model import Server, Traffic
 from nodegate.common.model.lanes import MAIN_LANE, TRUSTED_SUFFIX, Topology, backend_name
 from nodegate.common.model.resources import Resources
@@ -12,7 +13,7 @@ from nodegate.common.routes import PlacedRoute
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config import buffers, pools, sizing
 from nodegate.haproxy.config.backend.backends import lane_connections, pool_ca_bundle
-from nodegate.haproxy.config.backend.servers import Transport, Transports
+from nodegate.haproxy.config.backend.servers import NO_OPENSSL, Transport, Transports
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -69,6 +70,8 @@ def build_static_config(
     """Build the static config for the pools in `settings` and `names`. Raises Unsafe for a value that HAProxy would
     reject or misread."""
     guarded = guarded or GuardedPools()
+    if not paths.has_openssl and (settings.gateway.https_addresses or guarded.sharing.tls):
+        raise Unsafe(NO_OPENSSL)
     resources = resources or Resources()
     settings = sizing.fitted(settings, resources, sizing.trips_of(traffic))
     gateway = GatewaySpec(
@@ -110,6 +113,7 @@ def _transport(gateway: GatewaySpec, pool: str, lane: str) -> Transport:
     socket = paths.providers_by_header_socket if traffic.tells_server else paths.providers_socket
     return Transport(
         ca_bundle=pool_ca_bundle(gateway.settings, pool, paths),
+        has_openssl=paths.has_openssl,
         http2=traffic.http2,
         providers=str(socket),
         connections=lane_connections(gateway, pool, lane),

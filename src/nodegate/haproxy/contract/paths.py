@@ -56,6 +56,8 @@ class Paths:
     """HAProxy's part of the state directory."""
     ca_bundle: Path | None = None
     """The system's CA bundle, if it has one."""
+    has_openssl: bool = True
+    """Whether HAProxy uses an OpenSSL that the system updates. If not, it must not use TLS."""
 
     config = _File("haproxy.cfg")
     """The configuration that the next start or reload of HAProxy reads."""
@@ -118,9 +120,6 @@ class Paths:
     """The socket to which the cluster's peers port passes other gateways' stick table updates."""
     forwarded_socket = _File("forwarded.sock")
     """HTTP on a UNIX socket, behind the peers port: requests that other gateways forward."""
-    internals = _File("internals")
-    """The list of HAProxy's private interfaces that the guard may use after the next start or reload
-    (`config.internals`)."""
     api_keys = _File("api-keys")
     """The stored API keys, for the guard (`haproxy.runtime.key_files`)."""
     quotas = _File("quotas")

@@ -1,60 +1,22 @@
 -- The guard's Lua program: loads the native library into HAProxy and supplies it with policies. It is appended to
 -- contract.lua, and uses that file's constants.
 --
--- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,… [lua]`. MAP is the HAProxy map that holds the
--- policies. The optional `lua` makes HAProxy call the guard through Lua instead of native converters.
+-- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,…`. MAP is the HAProxy map that holds the
+-- policies. The library's converters, such as `nodegate_guard`, need no Lua: see haproxy.zig.
 --
 -- The program provides
---   ${NODEGATE_GUARD}              a sample: the decision on the current request, for the pool in txn.pool
---   ${NODEGATE_LIMIT}              the limit, if any, that refuses the request whose decision is in txn.decision
---   ${NODEGATE_QUEUE_DELAY}        the request's fair queuing delay in ms, based on its client's usage
---   lua.nodegate_cost and others   converters that extract a part of a decision: see `Part` in contract/decision.py
 --   lua.nodegate_policy(POLICY)    the policy's version on this thread, or "none" if it is not loaded yet
---   lua.nodegate_heights           a converter from a pool's name to its head, finalized and pruning heights
---   nodegate heights POOL HEIGHTS  the runtime command with which the daemon sets those heights
+--   nodegate heights POOL HEIGHTS  the runtime command with which the daemon sets a pool's head, finalized and pruning
+--                                  heights
 --
 -- Updating the map changes a policy without a reload. Each thread enforces its copy of the old version until it has
 -- loaded the whole new one, and switches between requests. A pool without a loaded policy refuses every request.
 
-local MAP_FILE, LIBRARY, POOLS, BINDING = ...
+local MAP_FILE, LIBRARY, POOLS = ...
 
-local open_guard, load_error = package.loadlib(LIBRARY, "luaopen_guard")
-if not open_guard then error("the guard cannot be loaded: " .. tostring(load_error), 0) end
-local guard = open_guard()
+local guard = assert(package.loadlib(LIBRARY, "luaopen_guard"))()
 
 if not guard.pools(POOLS) then error("the guard cannot read its pools: " .. POOLS, 0) end
-
--- The guard is called through native converters if possible, or else through Lua. The two need different sample
--- expressions, so HAProxy's configuration reads them from environment variables.
-local native = BINDING ~= "lua" and guard.register()
-local SAMPLES = {
-  NODEGATE_GUARD = "var(" .. Var.POOL .. "),nodegate_guard",
-  NODEGATE_LIMIT = "var(" .. Var.DECISION .. "),nodegate_limit",
-  NODEGATE_QUEUE_DELAY = "var(" .. Var.DECISION .. "),nodegate_queue_delay",
-}
-if not native then
-  SAMPLES = { NODEGATE_GUARD = "lua.nodegate_guard", NODEGATE_LIMIT = "lua.nodegate_limit", NODEGATE_QUEUE_DELAY = "lua.nodegate_queue_delay" }
-  core.register_converters("nodegate_time", function(ms)
-    return os.date("!%Y-%m-%dT%H:%M:%S", ms // 1000) .. string.format(".%03dZ", ms % 1000)
-  end)
-  core.register_fetches("nodegate_limit", function(txn)
-    local f = txn.f
-    return guard.limit(txn:get_var(Var.DECISION) or "", f:sc1_conn_cur() or 0, f:sc1_gpc0_rate() or 0, f:sc2_gpc0_rate() or 0)
-  end)
-  core.register_fetches("nodegate_queue_delay", function(txn)
-    return guard.queue_delay(txn:get_var(Var.DECISION) or "", txn.f:sc1_gpc0_rate() or 0)
-  end)
-  core.register_fetches("nodegate_guard", function(txn)
-    local f = txn.f
-    -- `OPTIONS *` has no path. It is passed as an empty target, which the guard refuses.
-    return guard.validate(txn:get_var(Var.POOL) or "", f:method(), f:pathq() or "", f:req_hdrs(), f:req_body() or "", f:req_body_size(), f:src())
-  end)
-  core.register_converters("nodegate_heights", guard.get_heights)
-  for _, part in ipairs(DECISION_PARTS) do
-    core.register_converters("nodegate_" .. part, function(decision) return guard.cut(decision, part) end)
-  end
-end
-for name, sample in pairs(SAMPLES) do guard.setenv(name, sample) end
 
 local entries = Map.new(MAP_FILE, Map._str)
 -- This thread's state for each policy, by name:

@@ -32,33 +32,12 @@ const setString = converters.setString;
 
 // ---- Lua
 
-/// register(): register the guard's native converters with HAProxy. Return false if that fails, or if
-/// `internals/enable.lua` has not enabled them for this HAProxy.
-fn luaRegister(lua: *Lua) callconv(.c) c_int {
-    if (converters.are_enabled and !native) native = if (register()) true else |_| false;
-    return api.pushBoolean(lua, native);
-}
-
-extern "c" fn setenv(name: [*:0]const u8, value: [*:0]const u8, overwrite: c_int) c_int;
-
-/// setenv(NAME, VALUE): set an environment variable for the configuration that HAProxy is parsing.
-fn luaSetenv(lua: *Lua) callconv(.c) c_int {
-    // The casts to C strings are safe, because Lua ends every string with NUL.
-    const name: [*:0]const u8 = @ptrCast(api.toString(lua, 1).ptr);
-    const value: [*:0]const u8 = @ptrCast(api.toString(lua, 2).ptr);
-    return api.pushBoolean(lua, setenv(name, value, 1) == 0);
-}
-
-/// limit(DECISION, CONCURRENT, UNITS_10S, UNITS_1M): return the name of the rate or concurrency limit that a request
-/// would exceed, if any. The numbers are its client's requests in flight, and the compute units spent in the last 10
-/// seconds and minute.
-fn luaLimit(lua: *Lua) callconv(.c) c_int {
-    const used: decisions.Usage = .{
-        .concurrent = api.toInteger(lua, 2),
-        .units_10s = api.toInteger(lua, 3),
-        .units_1m = api.toInteger(lua, 4),
-    };
-    return api.pushString(lua, admit(api.toString(lua, 1), used) orelse return 0);
+/// enable(HAPROXY_VERSION): set up what depends on HAProxy's private interfaces, and register the guard's converters.
+/// Return the name of an interface that this build lacks, or nil.
+fn luaEnable(lua: *Lua) callconv(.c) c_int {
+    if (internals.enable(api.toString(lua, 1))) |lacking| return api.pushString(lua, lacking);
+    register() catch return api.pushString(lua, "converters");
+    return 0;
 }
 
 /// Check a request against its client's rate and concurrency limits. Return the name of the exceeded limit, such as
@@ -110,37 +89,32 @@ export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
     const own = .{
         .{ "cut", luaCut },
-        .{ "limit", luaLimit },
         .{ "queue_delay", luaQueueDelay },
-        .{ "register", luaRegister },
-        .{ "setenv", luaSetenv },
+        .{ "enable", luaEnable },
         .{ "panics", luaPanics },
     };
     inline for (own) |each| api.addFunction(lua, each[0], each[1]);
     const modules = .{
-        api_keys,      failover, lookups,   pools, block_routing, monotonic,
-        cache_binding, shared,   log_index, tips,  tagged_blocks, sockets,
-        internals,
+        api_keys,      failover, lookups,   pools,         block_routing, monotonic,
+        cache_binding, shared,   log_index, tagged_blocks, sockets,       internals,
+        latency,
     };
     inline for (modules) |module| {
         inline for (module.functions) |each| api.addFunction(lua, each[0], each[1]);
     }
-    latency.addFunctions(lua);
     return 1;
 }
 
 // ---- Native converters
 
-var native = false;
-
 fn register() !void {
     try converters.addConverter("nodegate_guard", validate, 0);
     try converters.addConverter("nodegate_limit", exceededLimit, 0);
     try converters.addTypedConverter("nodegate_queue_delay", queueDelay, .{ .yields_number = true });
-    try converters.addTypedConverter("lua.nodegate_time", formatTime, .{ .takes_number = true });
-    try converters.addConverter("lua.nodegate_heights", heights, 0);
+    try converters.addTypedConverter("nodegate_time", formatTime, .{ .takes_number = true });
+    try converters.addConverter("nodegate_heights", heights, 0);
     inline for (comptime std.enums.values(decisions.Part)) |part| {
-        const keyword = "lua.nodegate_" ++ @tagName(part);
+        const keyword = "nodegate_" ++ @tagName(part);
         try converters.addTypedConverter(keyword, Cut(part).convert, .{ .yields_number = decisions.isNumber(part) });
     }
     const modules = .{ api_keys, cache_binding, failover, lookups, block_routing, monotonic, tips, latency };

@@ -260,19 +260,6 @@ fn luaGetHeights(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, formatHeights(api.toString(lua, 1)));
 }
 
-/// validate(POOL, METHOD, TARGET, HEADERS, BODY, SIZE, CLIENT): validate a request, and return the decision.
-fn luaValidate(lua: *Lua) callconv(.c) c_int {
-    const result = validate(api.toString(lua, 1), .{
-        .verb = api.toString(lua, 2),
-        .target = api.toString(lua, 3),
-        .headers = api.toString(lua, 4),
-        .body = api.toString(lua, 5),
-        .size = api.toUnsigned(lua, 6),
-        .peer = .parse(api.toString(lua, 7)),
-    });
-    return api.pushString(lua, result);
-}
-
 /// Buffer size for the decisions on a batch of 1000 calls.
 const max_calls_bytes = 1000 * 4096;
 
@@ -300,7 +287,6 @@ pub const functions = .{
     .{ "get_heights", luaGetHeights },
     .{ "form", luaForm },
     .{ "range_blocks", luaRangeBlocks },
-    .{ "validate", luaValidate },
     .{ "calls", luaCalls },
     .{ "unfinalized", recent_hashes.luaUnfinalized },
 };

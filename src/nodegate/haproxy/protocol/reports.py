@@ -410,3 +410,14 @@ def frontend_counts(stat: str, column: str) -> dict[str, int]:
         return {row[0]: _count(row[columns.index(column)]) for row in rows}
     except (ValueError, IndexError) as error:
         raise Malformed(f"cannot parse HAProxy's report of its frontends: {error}") from error
+
+
+_ALERT = re.compile(r"^\[ALERT\]\s+\(\d+\) : (?P<text>.*)$", re.MULTILINE)
+_NOISE = re.compile(r"^config : (?:Error\(s\) found in|Fatal errors found in).*$|^haproxy version is.*$")
+
+
+def summarize_errors(output: str) -> str:
+    """The errors in HAProxy's output on one line, or the whole output if it has none."""
+    alerts = [match["text"].strip() for match in _ALERT.finditer(output)]
+    errors = [text for text in alerts if not _NOISE.match(text)]
+    return "; ".join(errors) or " ".join(output.split()) or "no output"

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from nodegate.common.errors import Malformed, Refused, Unsafe
 from nodegate.common.model import Heights, Server
-from nodegate.haproxy.config.backend.connections import ACK_TIMEOUT_KEYWORD
 from nodegate.haproxy.config.backend.server_names import node_entries, server_name
 from nodegate.haproxy.config.backend.servers import Transport, address_of, server_options, target_address
 from nodegate.haproxy.config.language.syntax import section_name
@@ -69,11 +68,6 @@ def add_server(server: Server, transport: Transport, number: int) -> tuple[str, 
         f"enable health {target(server)}",
         *set_state(server),
     )
-
-
-def without_ack_timeout(command: str) -> str:
-    """Remove the option for the TCP acknowledgement timeout from an `add server` command."""
-    return re.sub(rf" {ACK_TIMEOUT_KEYWORD} \d+ms", "", command)
 
 
 def update_node_map(

@@ -1,10 +1,11 @@
-"""Finds the HAProxy binary, and checks its version, build options and internals."""
+"""Finds the HAProxy binary, and checks that it is fit for nodegate."""
 
 from __future__ import annotations
 
 import importlib.util
 import mmap
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -16,32 +17,30 @@ from pathlib import Path
 
 from nodegate.common.errors import Unsafe
 from nodegate.common.systemfile.private import Fingerprint, fingerprint
-from nodegate.haproxy.contract.internals import ESSENTIAL, IMPORTANT, Internal, costs_of
 from nodegate.haproxy.guard import library
-from nodegate.haproxy.runtime.internals.scratch import CutShort
-from nodegate.haproxy.runtime.internals.trial import Build, lacking_in
+from nodegate.haproxy.runtime.internals.scratch import CutShort, Failed
+from nodegate.haproxy.runtime.internals.trial import Build, try_once
 
-MIN_VERSION = (2, 8)
-"""The oldest supported HAProxy: the first maintained version that can add servers with health checks at run time."""
+LINES = ((2, 8), (3, 0), (3, 2), (3, 4))
+"""The long-term lines of HAProxy that nodegate is tested with. The guard knows the layout of their structs. 2.8 is the
+first that can add servers with health checks at run time."""
 
-NEWEST_VERSION = (3, 4)
-"""The newest HAProxy version that is tested. Later ones may not work, because the guard depends on HAProxy's
-internals."""
+ACCEPTED_LINES = "2.8, 3.0, 3.2 or 3.4"
 
-PREFERRED_VERSIONS = "{}.{} to {}.{}".format(*MIN_VERSION, *NEWEST_VERSION)
-
-NO_HOST_HEADER_VERSION = (3, 3)
-"""The first HAProxy version that refuses to send a server's name as the Host header."""
+NO_HOST_HEADER_VERSION = (3, 4)
+"""The first of these lines that refuses to send a server's name as the Host header."""
 
 NO_HTTP2_RETRY_VERSION = (3, 2)
-"""The first HAProxy version that takes a refused HTTP/2 connection for an invalid response, and so does not retry
-it."""
+"""The first of these lines that takes a refused HTTP/2 connection for an invalid response, and so does not retry it."""
 
 SYSTEM_PATH = ("/usr/local/sbin", "/usr/sbin")
 """Directories that are searched for HAProxy after PATH, which includes them only for root."""
 
-FEATURES = {"LUA": "Lua", "OPENSSL": "TLS", "PROMEX": "its Prometheus exporter"}
-"""The build options that HAProxy must have, each with its name in error messages. Lua is needed to load the guard."""
+LIBRARY_FOLDERS = (f"/usr/lib/{platform.machine()}-linux-gnu", "/usr/lib64", "/usr/lib")
+"""Where distributions keep their OpenSSL."""
+
+FEATURES = {"LUA": "Lua", "OPENSSL": "TLS", "PROMEX": "its Prometheus exporter", "PCRE2?": "PCRE"}
+"""Patterns for the build options that HAProxy must have, each with its name in error messages."""
 
 MAX_RELEASE_AGE = timedelta(days=90)
 """The age after which an HAProxy that is not from a system package counts as outdated. Stable branches have a release
@@ -63,7 +62,7 @@ class NoHaproxy(Unsafe):
     """No usable HAProxy is installed. `passed_over` says what is wrong with each one that was found."""
 
     def __init__(self, passed_over: tuple[str, ...]) -> None:
-        remedy = f"install your distribution's, or set gateway.haproxy to one of version {PREFERRED_VERSIONS}"
+        remedy = f"install your distribution's, or set gateway.haproxy to one of version {ACCEPTED_LINES}"
         super().__init__("; ".join([f"no HAProxy found: {remedy}", *passed_over]))
         self.passed_over = passed_over
 
@@ -85,42 +84,19 @@ class Binary:
     """Whether a system package owns the binary. Distributions backport fixes, so its release date may be old."""
     jit: bool = False
     """Whether the binary compiles regular expressions to machine code."""
-    lacking: frozenset[Internal] = frozenset()
-    """The private interfaces that failed when this binary was tested."""
-    untried: str | None = None
-    """The reason why the binary's private interfaces could not be tested; None if they were."""
     file: Fingerprint | None = None
     """The fingerprint of the binary's file at its inspection, by which a replacement is detected."""
     passed_over: tuple[str, ...] = ()
     """For each other HAProxy binary that was inspected, the reason why it was not chosen."""
 
     @property
-    def internals(self) -> frozenset[Internal]:
-        """The private interfaces that nodegate may use with this binary."""
-        return frozenset() if self.untried else frozenset(Internal) - self.lacking
-
-    @property
-    def shortcomings(self) -> list[str]:
-        """Phrases that say which internals the binary lacks, and the consequences. Each continues a sentence that
-        starts with its name."""
-        if self.untried:
-            return [f"could not be tried ({self.untried})"]
-        return costs_of(self.lacking)
+    def has_openssl(self) -> bool:
+        """Whether the binary uses the system's OpenSSL. The copy that comes with the bundled one gets no fixes."""
+        return not self.bundled or bool(self.environment)
 
     def is_current(self) -> bool:
-        """Whether the inspection is still valid: the file is unchanged, and the test of its private interfaces was
-        completed."""
-        return self.untried is None and self.file == fingerprint_of(self.path)
-
-    @property
-    def drawback(self) -> str | None:
-        """The reason to use this HAProxy only as a last resort: it is newer than the tested versions, or lacks an
-        important internal. None if neither applies."""
-        if _parse_version(self.version) > NEWEST_VERSION:
-            return f"{self.path} is HAProxy {self.version}, too new: nodegate is tested with {PREFERRED_VERSIONS}"
-        if costs := costs_of(self.lacking & IMPORTANT):
-            return f"{self.path} is HAProxy {self.version}, in a build that {costs[0]}"
-        return None
+        """Whether the file is unchanged since its inspection."""
+        return self.file == fingerprint_of(self.path)
 
     def age_warning(self, today: date) -> str | None:
         if self.packaged or self.released is None or today - self.released <= MAX_RELEASE_AGE:
@@ -130,7 +106,7 @@ class Binary:
         if self.bundled:
             remedy = (
                 "It is the fallback from PyPI: install your distribution's package (Debian 13: apt install haproxy), which "
-                f"nodegate prefers if it is {PREFERRED_VERSIONS}"
+                f"nodegate prefers if it is {ACCEPTED_LINES}"
             )
         return (
             f"HAProxy {self.version} was released on {self.released}, is {(today - self.released).days} days old, and lacks all fixes "
@@ -145,7 +121,7 @@ def find_haproxy(setting: Path | None = None, state: Path | None = None) -> Bina
     """Choose the HAProxy binary. The path `setting` is used if given, and raises Unsafe if it is not usable.
 
     Otherwise the system's HAProxy is preferred to the build bundled from PyPI, because it gets the distribution's
-    security fixes. A binary with a drawback is only the last resort. Raises NoHaproxy if none is usable."""
+    security fixes. Raises NoHaproxy if none is usable."""
     if setting is not None:
         try:
             return inspect_binary(setting, state)
@@ -154,20 +130,12 @@ def find_haproxy(setting: Path | None = None, state: Path | None = None) -> Bina
                 f"{error}; leave gateway.haproxy empty to let nodegate choose, or name another"
             ) from error
     reasons: list[str] = []
-    last_resort: Binary | None = None
     for path in filter(None, (*system_binaries(), bundled_path())):
         try:
-            found = inspect_binary(path, state)
+            return replace(inspect_binary(path, state), passed_over=tuple(reasons))
         except Unsafe as error:
             reasons.append(str(error))
-            continue
-        if found.drawback is None:
-            return replace(found, passed_over=tuple(reasons))
-        reasons.append(found.drawback)
-        last_resort = last_resort or found
-    if last_resort is None:
-        raise NoHaproxy(tuple(reasons))
-    return replace(last_resort, passed_over=tuple(each for each in reasons if each != last_resort.drawback))
+    raise NoHaproxy(tuple(reasons))
 
 
 def system_binaries() -> list[Path]:
@@ -181,37 +149,36 @@ def system_binaries() -> list[Path]:
 
 
 def inspect_binary(path: Path, state: Path | None = None) -> Binary:
-    """Inspect the binary at `path`, and test its internals if it is new. Raises Unsafe if it is not usable. Blocks.
+    """Inspect the binary at `path`, and try it if it is new. Raises Unsafe if it is not usable. Blocks.
 
     - `state`: a state directory, in which the trial's result may be cached.
     """
     file = fingerprint_of(path)
-    environment = _library_path(path)
+    bundled = is_bundled(str(path))
+    environment = _system_openssl() if bundled else {}
     report = _build_report(path, environment)
     found = _VERSION.search(report)
     if found is None:
         raise Unsafe(f"{path} does not report an HAProxy version")
-    if _parse_version(found["text"]) < MIN_VERSION:
-        raise Unsafe(f"{path} is HAProxy {found['text']}, too old: 2.8 or newer is needed")
-    if missing := [why for option, why in FEATURES.items() if f"+{option}" not in report.split()]:
-        raise Unsafe(
-            f"{path} is HAProxy {found['text']}, built without {' and '.join(missing)}, which nodegate needs"
-        )
+    subject = f"{path} is HAProxy {found['text']}"
+    if not is_accepted(found["text"]):
+        raise Unsafe(f"{subject}, but nodegate needs {ACCEPTED_LINES}")
+    if missing := [name for option, name in FEATURES.items() if not re.search(rf"\+{option}\s", report)]:
+        raise Unsafe(f"{subject}, built without {' and '.join(missing)}, which nodegate needs")
     jit = not {"+PCRE_JIT", "+PCRE2_JIT"}.isdisjoint(report.split())
     if jit and not _is_jit_allowed():
         raise Unsafe(
             f"{path} compiles regular expressions to machine code, which MemoryDenyWriteExecute forbids for this service: "
             "regenerate its units (nodegate install, or nodegate render systemd)"
         )
-    lacking: frozenset[Internal] = frozenset()
-    untried = None
-    build = Build(path=path, version=found["text"], environment=environment, report=report, state=state)
     try:
-        lacking = lacking_in(build)
+        try_once(Build(path=path, environment=environment, report=report, state=state))
+    except Failed as error:
+        raise Unsafe(f"{subject}, in a build that fails nodegate's trial: {error}") from error
     except (CutShort, library.GuardUnavailable) as error:
-        untried = str(error)
-    if costs := costs_of(lacking & ESSENTIAL):
-        raise Unsafe(f"{path} is HAProxy {found['text']}, in a build that {costs[0]}")
+        # A busy machine or a full disk must not keep the gateway from starting, and no other build follows this one.
+        if not bundled:
+            raise Unsafe(f"{subject}, which could not be tried: {error}") from error
     bugs = _BUGS.search(report)
     return Binary(
         path=path,
@@ -219,11 +186,9 @@ def inspect_binary(path: Path, state: Path | None = None) -> Binary:
         released=date.fromisoformat(found["date"].replace("/", "-")) if found["date"] else None,
         bugs=bugs and bugs["url"],
         environment=environment,
-        bundled=path == bundled_path(),
+        bundled=bundled,
         packaged=_is_packaged(path),
         jit=jit,
-        lacking=lacking,
-        untried=untried,
         file=file,
     )
 
@@ -256,9 +221,9 @@ def _is_jit_allowed() -> bool:
     return True
 
 
-def is_preferred(version: str) -> bool:
-    """Whether a system's HAProxy of this version is chosen before the bundled one."""
-    return MIN_VERSION <= _parse_version(version) <= NEWEST_VERSION
+def is_accepted(version: str) -> bool:
+    """Whether this version of HAProxy belongs to a line that nodegate works with."""
+    return _parse_version(version) in LINES
 
 
 def needs_second_trip(version: str, *, http2: bool) -> bool:
@@ -290,15 +255,13 @@ def is_bundled(path: str) -> bool:
     return f"/{_WHEEL}/bin/" in path
 
 
-def _library_path(path: Path) -> dict[str, str]:
-    """Return the LD_LIBRARY_PATH by which the bundled HAProxy finds its own libraries; nothing for any other binary."""
-    libraries = path.parent / "lib"
-    if not is_bundled(str(path)) or not libraries.is_dir():
-        return {}
-    search_path = str(libraries)
-    if others := os.environ.get("LD_LIBRARY_PATH"):
-        search_path += f":{others}"
-    return {"LD_LIBRARY_PATH": search_path}
+def _system_openssl() -> dict[str, str]:
+    """Return the environment in which the bundled HAProxy loads the system's OpenSSL 3 instead of its own copy; nothing
+    if the system has none."""
+    for folder in LIBRARY_FOLDERS:
+        if Path(folder, "libssl.so.3").exists():
+            return {"LD_LIBRARY_PATH": folder}
+    return {}
 
 
 def _build_report(path: Path, environment: Mapping[str, str]) -> str:

@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from nodegate.common.errors import Malformed, Refused, Unsafe
 from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Server, ServerState
 from nodegate.common.model.runtime_maps import SECRETS
-from nodegate.haproxy.config.backend.connections import ACK_TIMEOUT_KEYWORD
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.contract.paths import MAPS, NODES
@@ -199,7 +198,7 @@ class ServerChanges:
                 others = [item for item in chunk if item.change.kind not in CREATING]
                 left += len(chunk) - len(others)
                 chunk = others
-            refused += await self._send_with_fallback(chunk)
+            refused += await self._send(chunk)
         if left:
             log.info("%d more servers will be added in the next reconciliation", left)
         if again := [item for item, _ in refused if item.change.kind is ChangeKind.DELETE]:
@@ -250,19 +249,6 @@ class ServerChanges:
             else:
                 holders[number] = f"{runs.name}:{runs.host}"
         return holders
-
-    async def _send_with_fallback(self, orders: Sequence[ChangeCommands]) -> list[tuple[ChangeCommands, str]]:
-        """Send the changes, and return the refused ones with their errors. If HAProxy refuses a new server's TCP
-        acknowledgement timeout, the server is added without that option. `add server` accepts the option only if the
-        guard has patched HAProxy to allow it."""
-        refused = await self._send(orders)
-        again = [item for item, message in refused if f"'{ACK_TIMEOUT_KEYWORD}'" in message]
-        if not again:
-            return refused
-        plain = [
-            replace(item, commands=tuple(map(wire.without_ack_timeout, item.commands))) for item in again
-        ]
-        return [pair for pair in refused if pair[0] not in again] + await self._send(plain)
 
     async def _send(self, orders: Sequence[ChangeCommands]) -> list[tuple[ChangeCommands, str]]:
         """Send the commands over one connection. Returns the refused changes with their errors."""

@@ -12,7 +12,6 @@ from nodegate.haproxy.config.firewall.counters import CONNECTIONS, REFUSED_CONNE
 from nodegate.haproxy.config.firewall.crowding import FEW
 from nodegate.haproxy.config.firewall.policies import policy_map
 from nodegate.haproxy.config.static_config import StaticConfig
-from nodegate.haproxy.contract.internals import Internal
 from nodegate.haproxy.protocol import client_sockets, wire
 from nodegate.haproxy.protocol.client_sockets import ClientSocket
 from nodegate.haproxy.protocol.streams import Connection
@@ -26,15 +25,11 @@ from nodegate.haproxy.runtime.tables import read_counter
 class ClientConnections:
     """Reads and closes clients' connections in HAProxy. All methods raise NodegateError.
 
-    - `static`: a function that returns HAProxy's current configuration.
-    - `has`: a function that says whether a private interface works in the running HAProxy."""
+    - `static`: a function that returns HAProxy's current configuration."""
 
-    def __init__(
-        self, runtime: RuntimeSocket, static: Callable[[], StaticConfig], has: Callable[[Internal], bool]
-    ) -> None:
+    def __init__(self, runtime: RuntimeSocket, static: Callable[[], StaticConfig]) -> None:
         self._runtime = runtime
         self._static = static
-        self._has = has
         self._expelled: set[str] = set()
         """The banned addresses whose connections have been closed."""
         self._applied_networks: list[Mapping[str, str]] = []
@@ -52,7 +47,7 @@ class ClientConnections:
     async def close_idle(self, options: GatewaySettings) -> int:
         """Close idle HTTP/2 connections while the gateway or one address has too many, and return how many were closed.
         HTTP/1 needs no such help, because HAProxy itself turns keep-alive off at the same connection counts."""
-        if not self._static().guarded.used or not self._has(Internal.DESCRIPTORS):
+        if not self._static().guarded.used:
             return 0
         info = await read_load(self._runtime, self._static())
         excess = info.connections - kept_of(info.max_connections)
@@ -72,7 +67,7 @@ class ClientConnections:
         this is needed only once per new ban or change of the policies' networks."""
         static = self._static()
         guarded = static.guarded
-        if not guarded.used or not static.all_guarded or not self._has(Internal.DESCRIPTORS):
+        if not guarded.used or not static.all_guarded:
             return 0
         holders = await self._holding_more_than(FEW)
         bans = await bans_of(self._runtime, holders)

@@ -45,8 +45,7 @@ from nodegate.haproxy.contract.paths import GUARD, MAPS, Paths
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.latency import SHOW_LATENCY, parse_votes
 from nodegate.haproxy.runtime.binaries import Binaries
-from nodegate.haproxy.runtime.binary import Binary, needs_second_trip
-from nodegate.haproxy.runtime.bundled_tls import BundledTls
+from nodegate.haproxy.runtime.binary import Binary, find_haproxy, needs_second_trip
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.certificate import system_ca_bundle
 from nodegate.haproxy.runtime.changes import (
@@ -94,7 +93,12 @@ class HaproxyDriver:
     def __init__(self, settings: Settings, state: Path, binary: Binary | None = None) -> None:
         """Set up the driver without starting HAProxy. Raises Unsafe if no `binary` is given and no usable one is
         found."""
-        self.paths = Paths(directory=state.absolute() / "haproxy", ca_bundle=system_ca_bundle())
+        chosen = binary or find_haproxy(settings.gateway.haproxy, state.absolute())
+        self.paths = Paths(
+            directory=state.absolute() / "haproxy",
+            ca_bundle=system_ca_bundle(),
+            has_openssl=chosen.has_openssl,
+        )
         self._settings = settings
         users = read_users(settings.fabio)
         self._builder = StaticConfigBuilder(settings, self.paths, users)
@@ -107,17 +111,19 @@ class HaproxyDriver:
         self._file_warning: str | None = None
         self._store = Store(self.paths, users, aliases=has_aliases(settings.gateway))
         runtime = RuntimeSocket(self.paths.runtime_socket)
-        self._binaries = Binaries(runtime, settings.gateway.haproxy, state.absolute(), binary)
-        self._process = HaproxyProcess(self._binaries.chosen, self.paths)
+        self._binaries = Binaries(
+            runtime, settings.gateway.haproxy, state.absolute(), chosen, is_fixed=binary is not None
+        )
+        self._process = HaproxyProcess(chosen, self.paths)
         self._servers = ServerChanges(self._process.runtime, self._store.alias_key)
         self._node_heights = NodeHeights(self._process.runtime)
         self._preferences = PreferenceMap(self._process.runtime)
         self._maps = MapChanges(self._process.runtime)
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
-        self.streams = StreamReleaser(self._process.runtime, settings, self._binaries.has)
-        self.connections = ClientConnections(self._process.runtime, lambda: self._static, self._binaries.has)
-        self.uploads = ClientUploads(self._process.runtime, lambda: self._static, self._binaries.has)
+        self.streams = StreamReleaser(self._process.runtime, settings)
+        self.connections = ClientConnections(self._process.runtime, lambda: self._static)
+        self.uploads = ClientUploads(self._process.runtime, lambda: self._static)
         self.old_workers = OldWorkers(self._process.master)
         self._users = users
         self._access: tuple[StaticConfig, Access] | None = None
@@ -130,8 +136,6 @@ class HaproxyDriver:
             self._process.runtime, lambda: self._static.guarded, BanFile(self.paths.bans)
         )
         self._lifecycle = Lifecycle(self._process, self._store, self.firewall, settings.gateway)
-        self._bundled_tls = BundledTls(settings.gateway)
-        self.set_nodes = self._bundled_tls.set_nodes
         self.pid: int | None = None
         """The process id of HAProxy's current worker; None until it is known."""
         self._known: Mapping[Key, Server] = {}
@@ -199,7 +203,6 @@ class HaproxyDriver:
         info = read_info(info_reply)
         await self._lifecycle.init_process(info)
         await self._binaries.observe(info)
-        self._bundled_tls.check(self._static.guarded.sharing, is_bundled=self._binaries.is_bundled)
         self.access_log.dropped(info.pid, info.dropped_logs)
         try:
             # Large replies are parsed off the event loop: 10,000 servers take 0.1 s, which must not delay probes.
@@ -428,11 +431,10 @@ class HaproxyDriver:
             return await self._lifecycle.refresh_certificate()
 
     async def check_binary(self) -> None:
-        """Test the HAProxy binary on disk if it has been replaced. Request a reload if the running worker lacks private
-        interfaces that have passed the test."""
+        """Test the HAProxy binary on disk if it has been replaced."""
         was_blocked = self._binaries.obstacle is not None
-        if await self._binaries.needs_reload():
-            self.force_reload = True
+        with suppress(Refused):
+            await self._binaries.for_reload()
         # The binary is usable again, so a reload that was rejected because of it may be retried at once.
         if was_blocked and self._binaries.obstacle is None:
             self._rejected = None
@@ -484,10 +486,10 @@ class HaproxyDriver:
         return None
 
     def notes(self) -> tuple[str, ...]:
-        """Return the warnings that `nodegate status` shows about HAProxy: what its build lacks, an outdated OpenSSL,
-        too low a limit on open files, missing metrics, or lost log lines."""
+        """Return the warnings that `nodegate status` shows about HAProxy: why it needs a restart, too low a limit on
+        open files, missing metrics, or lost log lines."""
         others = (self._file_warning, missing_metrics_note(self._known.values()), self.access_log.note())
-        return tuple(filter(None, (*self._binaries.notes(), *self._bundled_tls.warnings, *others)))
+        return tuple(filter(None, (*self._binaries.notes(), *others)))
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:
         """Write the current servers and maps to the files for HAProxy's next start. Blocks. A disk failure is returned

@@ -149,7 +149,7 @@ class Lifecycle:
     ) -> Result:
         """Try the preferred HAProxy configuration and then its fallbacks: write each to disk, and call `attempt` with
         it. Return the result of the first attempt that does not raise Unsafe. If all do, raise the first error."""
-        await asyncio.to_thread(self._store.prepare, self._process.binary)
+        await asyncio.to_thread(self._store.prepare)
         await asyncio.to_thread(self.copy_certificate)
         first_error: Unsafe | None = None
         for text in await asyncio.to_thread(
@@ -180,7 +180,7 @@ class Lifecycle:
         new = [address for address in static.listen if split_host_port(address)[1] not in ports]
         await wait_for_addresses(new, same_privileges=self._gateway.start_haproxy)
         await asyncio.to_thread(self.copy_certificate)
-        await asyncio.to_thread(store.prepare, self._process.binary)
+        await asyncio.to_thread(store.prepare)
         await asyncio.to_thread(store.put_maps, {**static.maps, **wanted.maps})
         try:
             text = static.text(wanted.servers.values())
@@ -244,12 +244,10 @@ class Lifecycle:
             log.debug("no bans are active: %s", error)
 
     def _warn(self) -> None:
-        """Log why other HAProxy binaries were not chosen, and warn if the chosen one is outdated or untried."""
+        """Log why other HAProxy binaries were not chosen, and warn if the chosen one is outdated."""
         binary = self._process.binary
         for reason in binary.passed_over:
             log.warning("passed over: %s", reason)
-        if binary.untried:
-            log.warning("%s %s", binary.path, *binary.shortcomings)
         if (warning := binary.age_warning(datetime.now(UTC).date())) is not None:
             log.warning("%s", warning)
 

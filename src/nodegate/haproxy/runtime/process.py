@@ -20,6 +20,7 @@ from nodegate.haproxy.config.frontend.listeners import CLIENTS
 from nodegate.haproxy.config.frontend.log_format import DESCRIPTOR
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol import reports, streams, wire
+from nodegate.haproxy.protocol.reports import summarize_errors
 from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive, end_processes, gone, send_signal, until
 from nodegate.haproxy.runtime.binary import Binary, needs_second_trip
@@ -49,8 +50,6 @@ REEXEC_TIMEOUT = 1.0
 re-executes itself, after each change of workers."""
 
 _POLL_INTERVAL = 0.02
-_ALERT = re.compile(r"^\[ALERT\]\s+\(\d+\) : (?P<text>.*)$", re.MULTILINE)
-_NOISE = re.compile(r"^config : (?:Error\(s\) found in|Fatal errors found in).*$|^haproxy version is.*$")
 _IN_USE = re.compile(r"\(Address already in use\)(?: for)? \[(?P<place>[^\]]+(?:\]:\d+)?)\]")
 _HINTS = {
     "Cannot raise FD limit": "lower gateway.maxconn, or allow this user more open files (ulimit -n)",
@@ -260,10 +259,3 @@ class HaproxyProcess:
         errors = summarize_errors(output)
         hint = next((hint for text, hint in _HINTS.items() if text in errors), f"see {self.paths.log}")
         return Unavailable(f"HAProxy exited at startup: {errors}: {hint}")
-
-
-def summarize_errors(output: str) -> str:
-    """The errors in HAProxy's output on one line, or the whole output if it has none."""
-    alerts = [match["text"].strip() for match in _ALERT.finditer(output)]
-    errors = [text for text in alerts if not _NOISE.match(text)]
-    return "; ".join(errors) or " ".join(output.split()) or "no output"

@@ -13,14 +13,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Mapping, Set
 
 from nodegate.common.model import FailureKind, FleetHealth, Instant, Routing, Server, ServerState, Status
 from nodegate.common.model.lanes import TRUSTED_SUFFIX, Topology, backend_name, pool_and_lane
 from nodegate.common.settings import PoolSettings, Settings
 from nodegate.haproxy.config.backend.backends import is_never_repeated
 from nodegate.haproxy.config.backend.server_names import server_name
-from nodegate.haproxy.contract.internals import Internal
 from nodegate.haproxy.contract.paths import HUNG_SERVERS
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.streams import SHOW_STREAMS, Stream, end_stream, move_request, parse_streams
@@ -38,12 +37,9 @@ another node continues its subscriptions (`nodegate.relay.subscriptions.handover
 
 
 class StreamReleaser:
-    """Closes long-lived streams to nodes that are out of service, and moves waiting requests off hung nodes.
+    """Closes long-lived streams to nodes that are out of service, and moves waiting requests off hung nodes."""
 
-    - `has`: a function that says whether a private interface works in the running HAProxy."""
-
-    def __init__(self, runtime: RuntimeSocket, settings: Settings, has: Callable[[Internal], bool]) -> None:
-        self._has = has
+    def __init__(self, runtime: RuntimeSocket, settings: Settings) -> None:
         self._runtime = runtime
         self._settings = settings
         self._drained: dict[Key, Instant] = {}
@@ -126,7 +122,7 @@ class StreamReleaser:
         """Return the command that retries a waiting request on another node; None unless its node hangs and the request
         can still be retried."""
         has_retry = stream.retries < self._pool_of(server).retries
-        if stream.movable and has_retry and key_of(server) in self._hung and self._has(Internal.STREAMS):
+        if stream.movable and has_retry and key_of(server) in self._hung:
             return move_request(stream, version)
         return None
 

@@ -30,7 +30,6 @@ from nodegate.haproxy.contract.map_files import parse_map_file
 from nodegate.haproxy.contract.paths import HUNG_SERVERS, LOST_PREFERENCES, MAPS, NODES, Paths
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.protocol import wire
-from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.guard_memory import HANDLE_SUFFIX, hand_over_memory
 
 log = logging.getLogger("nodegate.dataplane")
@@ -44,6 +43,9 @@ UNUSED_FILE_LIFETIME = 3600.0
 longer refers to it. A newer file may have been written for a configuration that is about to be loaded."""
 _REPLACED_FILES = re.compile(r".+-[0-9a-f]{12}\.(?:lua|so|so\.shm|pem)|certificate-[0-9]+\.pem")
 _ALIAS_KEY = re.compile(r"(?:[0-9a-f]{32}){1,2}\n?")
+
+PROGRAMS = (program.PROGRAM, key_mask.PROGRAM, host_header.PROGRAM, screening.PROGRAM, internals.PROGRAM)
+"""The Lua programs that are the same for every gateway."""
 
 Lines = Mapping[str, Sequence[str]]
 """The `server` lines of HAProxy's configuration, by backend."""
@@ -63,9 +65,8 @@ class Store:
         self._alias_key: str | None = None
         self._users = users
 
-    def prepare(self, binary: Binary) -> None:
-        """Create the directories, and write the Lua files, the guard's library, and the list of private interfaces that
-        the guard may use in `binary`.
+    def prepare(self) -> None:
+        """Create the directories, and write the Lua files and the guard's library.
 
         A disk too full for these files is only logged, because HAProxy can still start with its previous configuration
         and that configuration's files."""
@@ -73,7 +74,6 @@ class Store:
         make_private(self.paths.directory)
         make_private(self.paths.map_file(MAPS[0]).parent)
         try:
-            write_text(self.paths.internals, internals.list_text(binary.version, binary.internals))
             self._put_programs()
         except DiskFull as error:
             log.error("%s", error)
@@ -84,13 +84,7 @@ class Store:
         # A new HAProxy counts its calls to providers from 0, so it must start with only the unused part of each quota.
         # The quotas are in the map of secrets, and rewriting that map lowers them to that part.
         self._put_map(SECRETS, _read_map(self.paths.map_file(SECRETS)) or {})
-        for lua in (
-            program.PROGRAM,
-            key_mask.PROGRAM,
-            host_header.PROGRAM,
-            screening.PROGRAM,
-            internals.PROGRAM,
-        ):
+        for lua in PROGRAMS:
             write_text(self.paths.directory / lua.file_name, lua.source)
         write_text(self.paths.directory / program.library_name(), library.content())
         hand_over_memory(self.paths.directory / program.library_name())

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection
 from nodegate.haproxy.config.firewall.counters import TOTALS, UPLOADS
 from nodegate.haproxy.config.firewall.open_requests import ALL_ADDRESSES, busy_level
 from nodegate.haproxy.config.static_config import StaticConfig
-from nodegate.haproxy.contract.internals import Internal
 from nodegate.haproxy.protocol import client_sockets, streams, uploads, wire
 from nodegate.haproxy.protocol.streams import UnfinishedStreams
 from nodegate.haproxy.protocol.uploads import Upload
@@ -23,15 +22,11 @@ BATCH_SIZE = 100
 class ClientUploads:
     """Ends the uploads of banned and denied addresses, and slow ones on a crowded gateway.
 
-    - `static`: a function that returns HAProxy's current configuration.
-    - `has`: a function that says whether a private interface works in the running HAProxy."""
+    - `static`: a function that returns HAProxy's current configuration."""
 
-    def __init__(
-        self, runtime: RuntimeSocket, static: Callable[[], StaticConfig], has: Callable[[Internal], bool]
-    ) -> None:
+    def __init__(self, runtime: RuntimeSocket, static: Callable[[], StaticConfig]) -> None:
         self._runtime = runtime
         self._static = static
-        self._has = has
         self._first_seen: dict[str, float] = {}
         """The time at which each upload was first seen, by its key in HAProxy's stick table."""
         self._settled: set[str] = set()
@@ -51,7 +46,7 @@ class ClientUploads:
         - `is_refusing`: whether the gateway has recently refused an address for having too many connections or open
           requests. A banned or denied address may have only a few connections."""
         static = self._static()
-        if not static.guarded.used or not self._has(Internal.STREAMS):
+        if not static.guarded.used:
             return 0
         (reply,) = await self._runtime.send([f"{wire.show_table(UPLOADS)} data.conn_cur gt 0 data.gpc0 eq 0"])
         self._first_seen = {key: self._first_seen.get(key, now) for key in read_counter(reply, "conn_cur")}
@@ -102,8 +97,7 @@ class ClientUploads:
 
     async def _end_batch(self, numbers: Collection[int], listing: UnfinishedStreams) -> int:
         # HAProxy reuses the name of a finished stream. So each stream is checked again just before it is ended.
-        known = listing.descriptors if self._has(Internal.DESCRIPTORS) else {}
-        descriptors = [known[each] for each in numbers if each in known]
+        descriptors = [listing.descriptors[each] for each in numbers if each in listing.descriptors]
         queries = [client_sockets.show_descriptor(each) for each in descriptors]
         queries += [streams.show_stream(listing.found[each]) for each in numbers]
         replies = "\n".join(await self._runtime.send(queries))

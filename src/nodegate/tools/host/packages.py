@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.runtime.binary import is_preferred
+from nodegate.haproxy.runtime.binary import is_accepted
 from nodegate.tools.host.commands import COMMAND_ENV, run, unit_property
 from nodegate.tools.host.survey import Survey
 
@@ -39,24 +39,19 @@ def finish_interrupted() -> None:
             run(*_UNATTENDED, "dpkg", "--force-confold", "--configure", "--pending")
 
 
-def lacks_haproxy() -> bool:
+def _lacks_haproxy() -> bool:
     """True if this host has no HAProxy, and apt offers one that nodegate prefers to its own."""
     if shutil.which("haproxy", path=COMMAND_ENV["PATH"]):
         return False
     offered = _offered_version("haproxy")
-    return offered is not None and is_preferred(offered)
-
-
-def has_own_haproxy_service() -> bool:
-    """True if the host already has a haproxy.service, which installing the package would replace."""
-    return Survey().has_unit(HAPROXY_UNIT) or unit_property(HAPROXY_UNIT, "SubState") == "running"
+    return offered is not None and is_accepted(offered)
 
 
 def install_haproxy(report: Callable[[str], None]) -> None:
     """Install the distribution's HAProxy if nodegate prefers it. An existing one and its service are left alone."""
-    if not lacks_haproxy():
+    if not _lacks_haproxy():
         return
-    if has_own_haproxy_service():
+    if Survey().has_unit(HAPROXY_UNIT) or unit_property(HAPROXY_UNIT, "SubState") == "running":
         report(
             f"the package haproxy would replace this host's {HAPROXY_UNIT}, so the bundled HAProxy is used"
         )

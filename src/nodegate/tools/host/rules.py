@@ -464,7 +464,7 @@ RULES = tuple(
             "HAProxy's release table",
             "HAProxy is new enough",
             "nodegate needs features of 2.8, and older versions get no more fixes.",
-            "Install your distribution's HAProxy (2.8 to 3.4), or use the one that comes with nodegate.",
+            "Install your distribution's HAProxy (2.8, 3.0, 3.2 or 3.4), or use the one that comes with nodegate.",
         ),
         (
             "haproxy-fixes",
@@ -472,23 +472,7 @@ RULES = tuple(
             "HAProxy's list of known bugs",
             "HAProxy has the latest fixes",
             "Most releases of a stable branch include security fixes.",
-            "Install or upgrade your distribution's HAProxy, which nodegate prefers if it is 2.8 to 3.4, and restart HAProxy.",
-        ),
-        (
-            "haproxy-tls",
-            _W,
-            "docs/guides/install.md",
-            "public TLS does not use the bundled HAProxy",
-            "The bundled HAProxy has its own OpenSSL, which system updates do not patch.",
-            "Install a package of HAProxy 2.8 to 3.4 (Debian 13 has one), run `nodegate install`, and restart HAProxy.",
-        ),
-        (
-            "haproxy-node-tls",
-            _I,
-            "docs/guides/install.md",
-            "TLS to nodes and providers does not use the bundled HAProxy",
-            "A node on another host could attack the bundled HAProxy's OpenSSL, which system updates do not patch.",
-            "Install a package of HAProxy 2.8 to 3.4 (Debian 13 has one), run `nodegate install`, and restart HAProxy.",
+            "Install or upgrade your distribution's HAProxy, which nodegate prefers if it is 2.8, 3.0, 3.2 or 3.4, and restart HAProxy.",
         ),
         (
             "nodegate-version",

@@ -241,15 +241,6 @@ def services_are_current() -> bool:
     return time.time() - CONFIG.stat().st_mtime > time.monotonic() - started
 
 
-def use_preferred_haproxy(report: Callable[[str], None]) -> None:
-    """Restart the service's HAProxy if it is still the bundled one, although the host now has its own."""
-    with suppress(OSError, Unsafe):
-        running = Path(f"/proc/{unit_property(TRAFFIC, 'MainPID')}/exe").readlink()
-        if "site-packages" in running.parts and not find_haproxy().bundled:
-            run("systemctl", "restart", TRAFFIC)
-            report(f"{TRAFFIC} is restarted with the system's HAProxy")
-
-
 def _runs_in_place() -> bool:
     program = own_program()
     return not str(program).startswith(HIDDEN) and closed_to(USER, program) is None

@@ -15,7 +15,13 @@ from nodegate.common.errors import Unsafe
 from nodegate.haproxy.runtime import binary as binaries
 from nodegate.haproxy.runtime.binary import find_haproxy
 
-GOOD = "HAProxy version 2.8.1-dev 2023/01/01 - https://haproxy.org/\nFeature list : +LUA +OPENSSL +PROMEX -QUIC\n"
+GOOD = "HAProxy version 2.8.1-dev 2023/01/01 - https://haproxy.org/\nFeature list : +LUA +OPENSSL +PCRE2 +PROMEX -QUIC\n"
+
+
+@pytest.fixture(autouse=True)
+def _without_trials(monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests' programs only print a report."""
+    monkeypatch.setattr(binaries, "try_once", lambda _: None)
 
 
 def script(path: Path, text: str) -> Path:
@@ -37,23 +43,21 @@ def test_a_chosen_haproxy_is_used_without_the_wheels_libraries(tmp_path: Path) -
     assert (binary.version, binary.environment) == ("2.8.1-dev", {})
 
 
-@pytest.mark.parametrize("version", ["1.8.30", "2.6.12-1+deb12u1", "2.7.99"])
-def test_one_that_is_too_old_is_refused_by_its_version(tmp_path: Path, version: str) -> None:
+@pytest.mark.parametrize(
+    "version", ["1.8.30", "2.6.12-1+deb12u1", "2.9.1", "3.1.4", "3.3.0", "3.6.0", "3.20.0"]
+)
+def test_only_the_long_term_lines_are_accepted(tmp_path: Path, version: str) -> None:
     path = script(tmp_path / "haproxy", GOOD.replace("2.8.1-dev", version))
     with pytest.raises(Unsafe) as caught:
         find_haproxy(path)
-    assert f"{path} is HAProxy {version}, too old: 2.8 or newer" in str(caught.value)
-
-
-@pytest.mark.parametrize("version", ["2.8", "2.10.0", "3.0-dev1"])
-def test_versions_are_compared_as_numbers(tmp_path: Path, version: str) -> None:
-    assert find_haproxy(script(tmp_path / "haproxy", GOOD.replace("2.8.1-dev", version))).version == version
+    assert f"{path} is HAProxy {version}, but nodegate needs 2.8, 3.0, 3.2 or 3.4" in str(caught.value)
 
 
 @pytest.mark.parametrize(
     ("lacking", "words"),
     [
         (("+PROMEX",), "built without its Prometheus exporter, which nodegate needs"),
+        (("+PCRE2",), "built without PCRE, which nodegate needs"),
         (("+LUA",), "built without Lua, which nodegate needs"),
         (("+LUA", "+OPENSSL"), "built without Lua and TLS, which nodegate needs"),
     ],
@@ -92,9 +96,9 @@ def report_of(version: str) -> str:
     return GOOD.replace("2.8.1-dev", version)
 
 
-@pytest.mark.parametrize("version", ["2.8.5-1ubuntu3.4", "3.0.11-1+deb13u4", "3.2.19", "3.3.0", "3.4.12-1"])
+@pytest.mark.parametrize("version", ["2.8.5-1ubuntu3.4", "3.0.11-1+deb13u4", "3.2.19", "3.4.12-1"])
 @pytest.mark.parametrize("in_path", [True, False], ids=["in PATH", "in sbin"])
-def test_the_systems_haproxy_comes_first_if_it_is_2_8_to_3_4(
+def test_the_systems_haproxy_comes_first_if_it_is_fit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, in_path: bool
 ) -> None:
     other = script(tmp_path / "haproxy", report_of(version))
@@ -107,16 +111,14 @@ def test_the_systems_haproxy_comes_first_if_it_is_2_8_to_3_4(
 @pytest.mark.parametrize(
     ("report", "reason"),
     [
-        (report_of("2.6.99"), "is HAProxy 2.6.99, too old: 2.8 or newer is needed"),
-        (report_of("3.5.0"), "is HAProxy 3.5.0, too new: nodegate is tested with 2.8 to 3.4"),
-        (report_of("3.10.0"), "is HAProxy 3.10.0, too new: nodegate is tested with 2.8 to 3.4"),
+        (report_of("2.6.99"), "is HAProxy 2.6.99, but nodegate needs 2.8, 3.0, 3.2 or 3.4"),
         (
             report_of("3.2.1").replace("+LUA", "-LUA"),
             "is HAProxy 3.2.1, built without Lua, which nodegate needs",
         ),
         ("nginx version: nginx/1.22", "does not report an HAProxy version"),
     ],
-    ids=["old", "new", "far newer", "no Lua", "no HAProxy"],
+    ids=["old", "no Lua", "no HAProxy"],
 )
 def test_version_says_why_the_systems_haproxy_was_passed_over(
     tmp_path: Path,
@@ -135,31 +137,28 @@ def test_version_says_why_the_systems_haproxy_was_passed_over(
     assert json.loads(capsys.readouterr().out)["haproxy_passed_over"] == [f"{other} {reason}"]
 
 
-def test_without_the_bundled_haproxy_an_untested_one_is_the_last_resort(
+def test_without_a_fit_haproxy_each_reason_is_given(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(binaries, "bundled_path", lambda: None)
-    reports = (report_of("2.6.0"), report_of("3.5.0"), report_of("3.0.1"))
-    old, new, tested = on_the_system(tmp_path, monkeypatch, *reports)
-    too_old = f"{old} is HAProxy 2.6.0, too old: 2.8 or newer is needed"
-    assert (find_haproxy().path, len(find_haproxy().passed_over)) == (tested, 2)
+    *unfit, fit = on_the_system(tmp_path, monkeypatch, *map(report_of, ("2.6.0", "3.5.0", "3.0.1")))
+    assert (find_haproxy().path, len(find_haproxy().passed_over)) == (fit, 2)
 
-    tested.unlink()
-    found = find_haproxy()
-    assert (found.path, found.passed_over) == (new, (too_old,))
-
-    new.unlink()
-    with pytest.raises(Unsafe, match=r"no HAProxy found: .* too old"):
+    fit.unlink()
+    with pytest.raises(Unsafe, match=r"no HAProxy found: .* 2\.6\.0.* 3\.5\.0"):
         find_haproxy()
     print_version()
-    assert capsys.readouterr().out.splitlines()[2:] == ["haproxy not found", f"passed over: {too_old}"]
+    summary, *reasons = capsys.readouterr().out.splitlines()[2:]
+    assert summary == "haproxy not found"
+    assert [reason.split()[2] for reason in reasons] == list(map(str, unfit))
 
 
 def test_a_service_that_may_not_compile_keeps_the_bundled_haproxy(tmp_path: Path) -> None:
     """The units of earlier releases have MemoryDenyWriteExecute, under which Debian's build refuses every configuration."""
     jit = script(tmp_path / "haproxy", GOOD.replace("+LUA", "+LUA +PCRE2_JIT"))
     program = (
-        "import ctypes, sys; from nodegate.haproxy.runtime.binary import find_haproxy; print(find_haproxy().path); "
+        "import ctypes, sys; from nodegate.haproxy.runtime import binary; binary.try_once = lambda _: None; "
+        "find_haproxy = binary.find_haproxy; print(find_haproxy().path); "
         "ctypes.CDLL(None).prctl(65, 1, 0, 0, 0) and sys.exit(); print(find_haproxy().path)"  # PR_SET_MDWE
     )
     done = subprocess.run(

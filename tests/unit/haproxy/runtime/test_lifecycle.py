@@ -102,7 +102,7 @@ class Rig:
 
     def had(self, text: str | None = None) -> str:
         """The configuration that HAProxy had last, and took."""
-        self.store.prepare(self.process.binary)
+        self.store.prepare()
         self.store.put_maps({"routes": {"/": "before/0"}})
         self.store.put(text or self.shape.text([a_server("old")]))
         self.store.approve()

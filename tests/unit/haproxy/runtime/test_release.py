@@ -82,7 +82,7 @@ class Rig:
     def __init__(self, haproxy: HaproxyDouble) -> None:
         self.haproxy = haproxy
         haproxy.maps["silent"] = {}
-        self.release = StreamReleaser(RuntimeSocket(haproxy.paths.runtime_socket), SETTINGS, lambda _: True)
+        self.release = StreamReleaser(RuntimeSocket(haproxy.paths.runtime_socket), SETTINGS)
 
     async def ended(self, at: Routing, fleet_health: FleetHealth, now: float = T0) -> list[str]:
         self.haproxy.said.clear()

@@ -7,9 +7,7 @@ from dataclasses import replace
 import pytest
 
 from nodegate.common.model import Change, ChangeKind, Server, ServerState
-from nodegate.haproxy.config.backend.connections import Connections
 from nodegate.haproxy.config.backend.server_names import server_ids
-from nodegate.haproxy.config.backend.servers import Transport
 from nodegate.haproxy.runtime.changes import Key, ServerChanges
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.dataplane.haproxy_double import STAT, HaproxyDouble
@@ -61,27 +59,6 @@ async def test_a_refused_server_is_reported_and_the_others_are_added(rig: Rig) -
     assert refused == ["add pool_main/a: no.", "set weight pool_main/b: no."]
     assert rig.failed == {("pool_main", "a")}
     assert len(rig.haproxy.heard("add server")) == 2
-
-
-async def test_a_server_is_added_without_its_ack_timeout_if_haproxy_refuses_that(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    usual_reply = rig.haproxy.reply
-
-    def reply(command: str) -> str:
-        usual = usual_reply(command)
-        if command.startswith("add server pool_main/a") and "tcp-ut" in command:
-            return "[3]: 'tcp-ut' option is not accepted for dynamic server\n"
-        return usual
-
-    monkeypatch.setattr(rig.haproxy, "reply", reply)
-    rig.haproxy.replies["add server pool_main/b"] = "[3]: no.\n"
-    changes = [Change(kind=ChangeKind.ADD, why="test", server=server) for server in (A, B)]
-    transports = {"pool_main": Transport(connections=Connections(ack_timeout=1.5))}
-    assert await rig.changes.apply(changes, transports, rig.failed) == ["add pool_main/b: no."]
-    assert rig.failed == {("pool_main", "b")}
-    first, _, repeated = rig.haproxy.heard("add server")
-    assert repeated == first.replace(" tcp-ut 1500ms", "")
 
 
 async def test_a_server_that_still_has_connections_is_deleted_on_the_second_attempt(rig: Rig) -> None:

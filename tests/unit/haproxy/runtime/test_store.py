@@ -8,19 +8,17 @@ import pytest
 from nodegate.common.errors import Unavailable
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, make_private, read_text, write_text
 
 SKELETON = "global\n\nbackend pool_a\n    balance first\n"
-BINARY = Binary(path=Path("/none"), version="2.8.25")
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Store:
     store = Store(Paths(directory=tmp_path / "haproxy"))
-    store.prepare(BINARY)
+    store.prepare()
     return store
 
 
@@ -56,7 +54,7 @@ def test_a_new_process_gets_no_more_of_a_quota_than_what_is_left(store: Store) -
     ProviderCounters(RuntimeSocket(store.paths.runtime_socket), store.paths.quotas).keep(
         {"paid": 7, "gone": 3}
     )
-    store.prepare(BINARY)  # as before each start
+    store.prepare()  # as before each start
     assert file.read_text() == "paid a|b c\npaid/:quota 7\nnew/:quota 500\n"
     store.put_maps({SECRETS: running})  # as for a reload
     assert file.read_text() == "paid a|b c\npaid/:quota 7\nnew/:quota 500\n"

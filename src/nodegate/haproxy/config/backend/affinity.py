@@ -28,12 +28,13 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
-from nodegate.haproxy.config.language.syntax import BLOCK_SERVER, Line, Words, stick_table, words
+from nodegate.haproxy.config.language.syntax import Line, Words, stick_table, words
 from nodegate.haproxy.config.retries.referrals import Referrals
 from nodegate.haproxy.contract.decision import Part
 from nodegate.haproxy.contract.errors import GRPC_CODES, Style
 from nodegate.haproxy.contract.headers import RULE
 from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.samples import BLOCK_SERVER
 from nodegate.haproxy.contract.variables import Var
 
 MAX_IN_FLIGHT, MAX_REQUESTS_10S = 20, 1000
@@ -99,7 +100,7 @@ def affinity_lines(
         *cond(f"sc_http_req_rate({TRACK_SHORT})", "gt", MAX_REQUESTS_10S),
     )
     queued = cond("avg_queue", "gt", MAX_QUEUED_READS if lane == MAIN_LANE else MAX_QUEUED)
-    own_node = cond(f"var({Var.POOL}),concat(|,{Var.DECISION}),lua.nodegate_own_node", "-m", "str", 1)
+    own_node = cond(f"var({Var.POOL}),concat(|,{Var.DECISION}),nodegate_own_node", "-m", "str", 1)
     movable = ("!", *own_node) if guarded else ()
     overflow = ("or", *queued, *movable) if overflows else ()
     by_key = (words("http-request", f"set-var({Var.HASH_KEY},ifexists)", from_guard(Part.KEY_SESSION)),)

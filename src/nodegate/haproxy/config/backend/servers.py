@@ -42,6 +42,10 @@ Without `sni`, HAProxy 3.3 and newer would send the client's Host header, and ex
 versions do not know `no-sni-auto`.
 """
 
+NO_OPENSSL = (
+    "the bundled HAProxy needs the system's OpenSSL 3 for TLS: install it (Debian: apt install libssl3)"
+)
+
 _HOST_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
 _ADDRESS = re.compile(r"[0-9A-Fa-f:.]+")
 _TRAITS = re.compile(r"(?P<tls>plain|verify|noverify)(?:/(?P<sni>[^/]+|(?=/)))?(?:/(?P<id>[^/]+))?")
@@ -62,6 +66,7 @@ class Transport:
     """How HAProxy connects to a backend's servers. Without `ca_bundle`, no certificate can be verified."""
 
     ca_bundle: CaBundle | None = None
+    has_openssl: bool = True
     http2: bool = False
     providers: str = "providers.sock"
     """The Unix socket of the internal frontend that adds a node's own path, headers or key to its requests."""
@@ -125,7 +130,7 @@ def server_options(server: Server, transport: Transport) -> Words:
     options += transport.connections.server_options()
     if server.backup:
         options.append("backup")
-    options += _tls(server, transport.ca_bundle)
+    options += _tls(server, transport)
     if transport.http2:
         keyword = "alpn" if server.tls else "proto"
         options += (keyword, "h2")
@@ -168,9 +173,12 @@ def parse_traits(word: str) -> Traits:
     return Traits(match["tls"] != "plain", match["tls"] != "noverify", match["sni"] or None, match["id"])
 
 
-def _tls(server: Server, ca: CaBundle | None) -> Words:
+def _tls(server: Server, transport: Transport) -> Words:
     if not server.tls:
         return ()
+    if not transport.has_openssl:
+        raise Unsafe(f"node {server.name}: {NO_OPENSSL}")
+    ca = transport.ca_bundle
     if server.sni is not None and _HOST_NAME.fullmatch(server.sni) is None:
         raise Unsafe(f"node {server.name}: {server.sni!r} is not a host name")
     name = NO_SNI if server.sni is None else ("sni", f"str({server.sni})", "check-sni", server.sni)

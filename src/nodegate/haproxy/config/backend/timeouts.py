@@ -33,7 +33,7 @@ def deadline_line(gateway: GatewaySpec, pool: str, *, is_hurried: bool) -> Words
     action = ("lua.nodegate_await_body", *_error_arguments(gateway.traffic_of(pool), pool))
     if is_hurried:
         return words("http-response", *action, "if", *if_found(Var.IN_DOUBT))
-    is_late = cond(f"var({Var.ARRIVAL}),lua.nodegate_is_late", "-m", "found")
+    is_late = cond(f"var({Var.ARRIVAL}),nodegate_is_late", "-m", "found")
     return words("tcp-response", "content", *action, "if", *is_late)
 
 
@@ -55,5 +55,5 @@ def counting_condition() -> Words:
     return (
         *cond("status", GATEWAY_TIMEOUT, *_CLIENT_HAS_LEFT),
         *unless_found(Var.ENDED),
-        *cond(f"{request},lua.nodegate_count_timeout", "-m", "found"),
+        *cond(f"{request},nodegate_count_timeout", "-m", "found"),
     )

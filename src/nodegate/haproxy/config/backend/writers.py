@@ -64,7 +64,7 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
         return ()
     of_pool = f"concat(|,{Var.POOL})"
     written_to = (
-        f"var({Var.HASH_KEY}),{of_pool},lua.nodegate_last_write,"
+        f"var({Var.HASH_KEY}),{of_pool},nodegate_last_write,"
         f"lua.nodegate_server_name({backend_name(pool, lane)}),set-var({Var.WRITTEN_TO})"
     )
     # Send the request to the node that took the client's last transaction. `use-server` leaves the hash key alone, so a
@@ -81,7 +81,7 @@ def _staying_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, .
     is_write = () if lane == WRITE_LANE else if_found(Var.TRUST)
 
     def record(client: Var, *when: str, suffix: str = "") -> Words:
-        sample = f"srv_id,concat(|,{client}),concat({suffix}|,{Var.POOL}),lua.nodegate_record_write"
+        sample = f"srv_id,concat(|,{client}),concat({suffix}|,{Var.POOL}),nodegate_record_write"
         # Remember which node took the transaction, unless the relay is broadcasting it: the client would then move to
         # whichever node responds last.
         return words(

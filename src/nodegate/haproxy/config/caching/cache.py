@@ -33,16 +33,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.responses import JSON, return_action
-from nodegate.haproxy.config.language.syntax import (
-    CACHE_LOOKUP,
-    CACHE_SPLIT,
-    CACHE_STORE,
-    QUEUE_DELAY,
-    WITHOUT_LIMITS,
-    Backend,
-    Words,
-    words,
-)
+from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.relay.handover import (
     CALLS,
     COMPRESSION,
@@ -56,6 +47,13 @@ from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract.decision import Outcome, Part
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT_NETWORK, DECISION, FILL, LOGGED, SOURCE, TRIED
 from nodegate.haproxy.contract.limits import HITS_PER_UNIT
+from nodegate.haproxy.contract.samples import (
+    CACHE_LOOKUP,
+    CACHE_SPLIT,
+    CACHE_STORE,
+    QUEUE_DELAY,
+    WITHOUT_LIMITS,
+)
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "answered"
@@ -128,9 +126,7 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
     respond = _return_hit_line()
     lines = [set_var(Var.VERDICT, "str(served)")]
     if gateway.settings.gateway.access_log:
-        lines.append(
-            set_var(Var.DECISION, f"{_lookup_bytes(0, 5)},concat(,{Var.DECISION}),lua.nodegate_logged")
-        )
+        lines.append(set_var(Var.DECISION, f"{_lookup_bytes(0, 5)},concat(,{Var.DECISION}),nodegate_logged"))
     lines += (
         words("http-request", f"sc-inc-gpc(0,{TRACK_METHOD})"),
         (*respond, "unless", *tenth, "or", *delivered),

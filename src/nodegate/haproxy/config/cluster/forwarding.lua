@@ -1,18 +1,11 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: the Lua functions for a cluster of gateways. forwarding.py and tips.py have the rules.
+-- Appended to guard.lua: the Lua functions for a cluster of gateways. forwarding.py has the rules.
 --
 --   lua.nodegate_await_homes TABLE   an action for a client without a known home gateway: waits until the stick table
 --                                    of home gateways has stopped growing, and looks txn.home up again. A new HAProxy
 --                                    worker gets requests before it has received the table from its peers, and would
 --                                    otherwise claim other gateways' clients.
---   lua.nodegate_new_tip             a converter: a pool's newest block for the other gateways, if it has changed
---   lua.nodegate_merge_tip           a converter: records the newest block that another gateway has seen
-
-if not native then
-  core.register_converters("nodegate_new_tip", guard.new_tip)
-  core.register_converters("nodegate_merge_tip", guard.merge_tip)
-end
 
 do
   local MAX_WAIT_MS, STEP_MS = 2000, 25

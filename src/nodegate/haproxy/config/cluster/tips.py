@@ -36,7 +36,7 @@ def publishing_lines(gateway: GatewaySpec, phase: str, *when: str) -> Iterator[W
     # After a reload, the old worker has no connection to its peers, so it leaves publishing to the new worker.
     is_connected = ("!", *cond("stopping"))
     yield words(
-        phase, f"set-var({Var.NEW_TIP})", f"var({Var.POOL}),lua.nodegate_new_tip", "if", *when, *is_connected
+        phase, f"set-var({Var.NEW_TIP})", f"var({Var.POOL}),nodegate_new_tip", "if", *when, *is_connected
     )
     yield words(phase, f"track-sc{TRACK_TIP}", _key(gateway.guarded.sharing.me), "table", TIPS, "if", *is_new)
     for column in range(TIP_COLUMNS):
@@ -56,7 +56,7 @@ def merging_lines(gateway: GatewaySpec, *phase: str) -> Iterator[Words]:
         columns = (f"%[{_key(other.name)},table_gpt({column},{TIPS})]" for column in range(TIP_COLUMNS))
         text = "|".join((f"%[var({Var.POOL})]", *columns))
         yield words(*phase, f"set-var-fmt({Var.PEER_TIP})", text, "if", *is_lookup)
-        merge = f"var({Var.PEER_TIP}),lua.nodegate_merge_tip"
+        merge = f"var({Var.PEER_TIP}),nodegate_merge_tip"
         yield words(*phase, f"set-var({Var.STORED})", merge, "if", *is_lookup)
 
 

@@ -25,10 +25,11 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
-from nodegate.haproxy.config.language.syntax import SETTLE, Words, words
+from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract import errors, frontends
 from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.contract.headers import CHARGED, RULE
+from nodegate.haproxy.contract.samples import SETTLE
 from nodegate.haproxy.contract.variables import Var
 
 HEADER = "X-Api-Key"
@@ -46,7 +47,7 @@ and has a valid API key for that. The key stands for many clients, whom the othe
 
 
 def _for_pool(sample: str, converter: str) -> str:
-    return f"{sample},concat(|,{Var.POOL}),lua.nodegate_{converter}"
+    return f"{sample},concat(|,{Var.POOL}),nodegate_{converter}"
 
 
 def moving_lines() -> Iterator[Words]:
@@ -149,7 +150,7 @@ def settling_lines(*, returned: bool) -> tuple[Words, ...]:
     """
     has_receipt = cond(f"var({Var.CHARGED})", "-m", "beg", "charged:")
     if returned:
-        receipt = f"%[status,concat(|,{Var.VERDICT}),concat(|,{Var.CHARGED}),lua.nodegate_hand_over]"
+        receipt = f"%[status,concat(|,{Var.VERDICT}),concat(|,{Var.CHARGED}),nodegate_hand_over]"
         return (words("http-after-response", "set-header", CHARGED, receipt, "if", *has_receipt),)
     # A streamed response counts towards its API key's usage only if it completes, but no rule runs at its end. So it is
     # tracked in a stick table, where HAProxy counts a response that breaks off.

@@ -60,9 +60,8 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         return ()
     program, native = (gateway.paths.directory / name for name in (PROGRAM.file_name, library_name()))
     pools = ",".join(f"{pool}={policy}" for pool, policy in sorted(gateway.guarded.names.items()))
-    binding = ("lua",) if gateway.settings.gateway.guard_binding == "lua" else ()
     return (
-        words("lua-load-per-thread", program, map_reference(GUARD), native, pools, *binding),
+        words("lua-load-per-thread", program, map_reference(GUARD), native, pools),
         words("tune.stick-counters", CLUSTER_COUNTERS if gateway.forwards else COUNTERS),
         words("tune.h2.fe.max-concurrent-streams", MAX_STREAMS),
         # Lua calls the relay with HAProxy's HTTP client, which must never repeat a request by itself.

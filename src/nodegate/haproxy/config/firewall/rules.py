@@ -40,11 +40,12 @@ from nodegate.haproxy.config.language.conditions import (
     stop_if_refused,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, QUEUE_DELAY, Words, words
+from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.relay import held
 from nodegate.haproxy.config.retries import failover, referrals
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Rules
 from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.samples import GUARD, LIMIT, QUEUE_DELAY
 from nodegate.haproxy.contract.variables import Var
 
 EXPOSED_HEADERS = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After, *"

@@ -20,8 +20,9 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import GUARD, Words, milliseconds, words
+from nodegate.haproxy.config.language.syntax import Words, milliseconds, words
 from nodegate.haproxy.contract.decision import Outcome, RefusalField
+from nodegate.haproxy.contract.samples import GUARD
 from nodegate.haproxy.contract.variables import Var
 
 FIRST_BODY_BYTES = 1024

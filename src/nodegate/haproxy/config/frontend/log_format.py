@@ -106,7 +106,7 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         fields["websocket"] = _unescaped(f"var({Var.CONNECTION})")
     if bodies:
         fields["body"] = f'"%[{_BODY}]"'
-    path = "path,lua.nodegate_logged_path" if gateway.policies else "path,bytes(0,256)"
+    path = "path,nodegate_logged_path" if gateway.policies else "path,bytes(0,256)"
     yield set_var(Var.PATH, path)
     if gateway.policies and not gateway.all_guarded:
         # The guard makes no decision for a pool without a policy, so this rule supplies the call's log fields instead.
@@ -149,7 +149,7 @@ def _call(gateway: GatewaySpec) -> dict[str, str]:
     if gateway.uniform:
         fields["kind"] = f'"{gateway.policies[0].kind}"'
     if gateway.policies:
-        fields["time"] = _unescaped(f"var({Var.ARRIVAL}),lua.nodegate_time")
+        fields["time"] = _unescaped(f"var({Var.ARRIVAL}),nodegate_time")
         unknown = UNKNOWN_CALL.replace('"', '\\"')
         fields[""] = f'%[var({Var.DECISION},"{unknown}"),{from_guard("call").partition(",")[2]}]'
     else:

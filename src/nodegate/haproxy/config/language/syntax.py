@@ -22,56 +22,12 @@ MAX_WORDS = 64
 """HAProxy reads at most this many words on one line (MAX_LINE_ARGS in its source)."""
 
 
-class Expanded(str):
-    """A configuration word in which HAProxy is to expand an environment variable. It equals only itself, so that the
-    cache of rendered lines never confuses it with a user's string with the same characters, which must stay literal."""
-
-    __slots__ = ()
-
-    def __eq__(self, other: object) -> bool:
-        return self is other
-
-    def __ne__(self, other: object) -> bool:
-        return self is not other
-
-    __hash__ = str.__hash__
-
-
 class Line(str):
     """A string that is rendered with a newline at its end, for response bodies. JSON-RPC nodes end their responses with
     a newline, and some clients wait for it."""
 
     __slots__ = ()
 
-
-def _guard_sample(name: str) -> Expanded:
-    """Return a reference to the environment variable that holds the sample expression for one of the guard's functions.
-
-    The guard sets the variable before HAProxy parses the rules. The reference has a default, as in `${NAME-default}`,
-    because from HAProxy 3.1 on the master also parses the rules, without loading the guard, and would warn about an
-    empty word.
-    """
-    return Expanded(f"${{NODEGATE_{name.upper()}-lua.nodegate_{name}}}")
-
-
-GUARD = _guard_sample("guard")
-"""The sample that validates the request, and yields the guard's decision."""
-LIMIT = _guard_sample("limit")
-"""The sample that names the client's limit which the request exceeds, if any."""
-SETTLE = _guard_sample("settle")
-"""The sample whose side effect adds the request's calls to its API key's usage, if they were served."""
-QUEUE_DELAY = _guard_sample("queue_delay")
-CACHE_LOOKUP = _guard_sample("cache_lookup")
-CACHE_STORE = _guard_sample("cache_store")
-CACHE_SPLIT = _guard_sample("cache_split")
-"""The sample that says which calls of a batch are in the head cache."""
-
-WITHOUT_LIMITS = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
-"""The converter that lifts the client's rate and concurrency limits in the guard's decision. It overwrites the 30
-digits that hold them with nines."""
-BLOCK_SERVER = _guard_sample("block_server")
-"""The sample that names a server whose node has the recent block that the request needs. It is `?` if the relay must
-choose the node, and has no value if normal load balancing applies."""
 
 _PLAIN = re.compile(r"[A-Za-z0-9_.,:;/@%+=\[\]{}()<>*^|!?&~-]+")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
@@ -81,7 +37,7 @@ _SERVER_LINE = "    server "
 
 def words(*parts: object) -> Words:
     """Convert the arguments to the words of one directive. Numbers are written in decimal."""
-    return tuple(part if isinstance(part, Expanded | Line) else str(part) for part in parts)
+    return tuple(part if isinstance(part, Line) else str(part) for part in parts)
 
 
 def stick_table(length: int, size: str, expire: str, store: str, *more: str) -> Words:
@@ -102,8 +58,6 @@ def quote(word: str) -> str:
         return quote(str(word)) + r"\n"
     if _PLAIN.fullmatch(word):
         return word
-    if isinstance(word, Expanded):
-        return f'"{word}"'
     return "'" + word.replace("'", r"'\''") + "'"
 
 

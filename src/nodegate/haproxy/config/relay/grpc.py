@@ -30,15 +30,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import (
-    NO_DELAY,
-    WITHOUT_LIMITS,
-    Backend,
-    Words,
-    milliseconds,
-    stick_table,
-    words,
-)
+from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, milliseconds, stick_table, words
 from nodegate.haproxy.config.relay.handover import relay_backend, with_fallback_lines
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.config.retries import history
@@ -61,6 +53,7 @@ from nodegate.haproxy.contract.headers import (
     SUBSCRIPTION_LIMIT,
     TRIED,
 )
+from nodegate.haproxy.contract.samples import WITHOUT_LIMITS
 from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "grpc:"
@@ -285,7 +278,7 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
             yield words(
                 *rule,
                 PRUNED,
-                f"%[var({Var.POOL}),lua.nodegate_heights]",
+                f"%[var({Var.POOL}),nodegate_heights]",
                 "if",
                 *if_equals(Var.POOL, pool),
                 *is_pruned,

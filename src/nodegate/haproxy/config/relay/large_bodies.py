@@ -52,8 +52,8 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     headers = {
         CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
-        HEIGHTS: f"%[var({Var.POOL}),lua.nodegate_heights]",
-        FLOOR: f"%[var({Var.POOL}),concat(|,{Var.DECISION}),lua.nodegate_floor_for_relay]",
+        HEIGHTS: f"%[var({Var.POOL}),nodegate_heights]",
+        FLOOR: f"%[var({Var.POOL}),concat(|,{Var.DECISION}),nodegate_floor_for_relay]",
         RATED: f"%[var({Var.RATED})]",
         CACHED_CALLS: f"%[var({Var.SPLIT})]",
     }

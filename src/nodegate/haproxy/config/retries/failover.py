@@ -17,7 +17,7 @@ from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.responses import return_action
-from nodegate.haproxy.config.language.syntax import Expanded, Words, words
+from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.providers.quotas import REFUSED
 from nodegate.haproxy.config.retries import pruned
 from nodegate.haproxy.config.retries.referrals import IS_REJECTED, Referrals, has_referrals
@@ -25,20 +25,8 @@ from nodegate.haproxy.contract.decision import DecisionField, Rules
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, QUORUM, RESENT, TRIED
 from nodegate.haproxy.contract.limits import FULL_BUFFER_FREE_BYTES
+from nodegate.haproxy.contract.samples import FOUND_ELSEWHERE, INSPECTED, LOOKUPS
 from nodegate.haproxy.contract.variables import Var
-
-INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
-"""An HAProxy sample that is present if the guard has inspected the response and found no node error in it. The
-expression comes from an environment variable, which Lua sets at startup according to whether the guard's native
-converters are available."""
-
-LOOKUPS = Expanded("${NODEGATE_LOOKUPS-lua.nodegate_lookups}")
-"""An HAProxy sample with the items, such as transactions, that a request looks up. It is also present for a write, so
-that the guard can remember which node has received the new transaction."""
-
-FOUND_ELSEWHERE = Expanded("${NODEGATE_FOUND_ELSEWHERE-status}")
-"""An HAProxy sample that is present if a node has not found a requested item, such as a transaction, that another node
-may have."""
 
 INSPECT_DELAY = "1h"
 """HAProxy's `inspect-delay`: how long its `tcp-response` rules may wait for a response. It is in effect unlimited,

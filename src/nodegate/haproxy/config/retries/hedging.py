@@ -83,7 +83,7 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     if gateway.traffic_of(pool).third_parties:
         return Hedging(check=(*wait, *leave_hung), latency=latency)
     hedge = _if_hedged(gateway)
-    delay = f"str(),{_request_fields()},lua.nodegate_hedge_delay"
+    delay = f"str(),{_request_fields()},nodegate_hedge_delay"
     return Hedging(
         timer=(timer_line(), _on_response("close", *IS_DUE, *hedge)),
         # When the `inspect-delay` expires, HAProxy may also hedge a read for which the guard had set no hedge delay.
@@ -101,7 +101,7 @@ def timer_line() -> Words:
 def _if_hedged(gateway: GatewaySpec) -> Words:
     """Return the condition under which HAProxy hedges a waiting request now. When it matches, it has two side effects:
     the guard counts the hedge against its limit on hedges, and the request is flagged so that it is not moved again."""
-    start = f"{gateway.node},{_request_fields()},lua.nodegate_start_hedge,set-var({Var.MOVED})"
+    start = f"{gateway.node},{_request_fields()},nodegate_start_hedge,set-var({Var.MOVED})"
     return (
         *if_guard("idempotent"),
         *cond("lua.nodegate_may_hedge", "-m", "found"),
@@ -114,10 +114,10 @@ def _record_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     requests are skipped, because their wait was recorded for the slow node when they were hedged.
 
     Queues, handshakes and earlier attempts are left out, because they depend on other clients and other nodes."""
-    sampled = cond("be_name,lua.nodegate_sampled", "-m", "found")
+    sampled = cond("be_name,nodegate_sampled", "-m", "found")
     is_timed = (*sampled, *if_found(Var.ARRIVAL), *unless_found(Var.MOVED))
     sent_at = cond(f"date(0,ms),sub({Var.RESPONSE_MS}),set-var({Var.SENT_AT})", "-m", "found")
-    record = f"{gateway.node},{_request_fields(Var.SENT_AT)},lua.nodegate_record_latency"
+    record = f"{gateway.node},{_request_fields(Var.SENT_AT)},nodegate_record_latency"
     return (
         # HAProxy 2.8 has the response time only as a log variable.
         words("http-response", f"set-var-fmt({Var.RESPONSE_MS})", "%Tr", "if", *is_timed),

@@ -9,16 +9,12 @@ from __future__ import annotations
 from nodegate.haproxy.config.backend.affinity import GRPC_UNAVAILABLE, routes_by_height
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import any_of, cond, if_found, set_var
-from nodegate.haproxy.config.language.syntax import Expanded, Words, words
+from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.relay import subscriptions
 from nodegate.haproxy.config.retries.referrals import IS_REJECTED, Referrals, has_referrals
 from nodegate.haproxy.config.retries.transactions import IS_TRANSACTION
+from nodegate.haproxy.contract.samples import MAY_BE_OLDER
 from nodegate.haproxy.contract.variables import Var
-
-MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
-"""An HAProxy sample that is present if the response may be older than a block that the client has seen. The expression
-comes from an environment variable, which Lua sets at startup according to whether the guard's native converters are
-available."""
 
 BODY_TIMEOUT = "1s"
 """How long HAProxy waits for the first bytes of a streamed response, from which the guard reads the block height for
@@ -58,7 +54,7 @@ def request_lines() -> tuple[Words, ...]:
         # reads. The new cache entry gets the same timestamp, so the guard treats this response and later hits on the
         # entry as the same read from the node.
         set_var(Var.FLOOR, f"var({Var.CACHE}),field(5,|)"),
-        set_var(Var.FLOOR, f"{request},lua.nodegate_floor_route"),
+        set_var(Var.FLOOR, f"{request},nodegate_floor_route"),
         set_var(
             Var.NEXT_SERVER, f"var({Var.FLOOR}),field(2,|)", *cond(f"var({Var.FLOOR})", "-m", "beg", "use")
         ),

@@ -73,7 +73,7 @@ def _request_lines(referrals: Referrals, movable: Sequence[Words], *, is_rest: b
     # Skip the gateway's own calls, which have no arrival time, and pinned requests, which need the node that the relay
     # has chosen.
     is_routable = (*if_found(Var.ARRIVAL), *unless_found(Var.PINNED))
-    last_write = f"var({Var.HASH_KEY}),concat({PREFERRED_WRITE}|,{Var.POOL}),lua.nodegate_last_write"
+    last_write = f"var({Var.HASH_KEY}),concat({PREFERRED_WRITE}|,{Var.POOL}),nodegate_last_write"
     causes = (_IS_PREFERRED, cond(last_write, "-m", "found"))
     yield set_var(Var.DIVERTED, "str(once)", *any_of((*cause, *is_routable) for cause in causes))
     if movable:

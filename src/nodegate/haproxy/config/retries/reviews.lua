@@ -3,11 +3,6 @@
 -- Appended to guard.lua: asks the relay about a doubtful response, and carries out the relay's instruction. failover.py
 -- has the rules, and referrals.lua explains LANE.
 --
---   ${NODEGATE_LOOKUPS}              a sample: the value for txn.lookups, if the request is a lookup or a write
---   ${NODEGATE_FOUND_ELSEWHERE}      a sample: absent if the guard's native converter knows no better node for the
---                                    lookup
---   ${NODEGATE_INSPECTED}            a sample: present if the guard's native converter has found no fault in the
---                                    response
 --   lua.nodegate_review CHECK LANE   an action: runs CHECK on a response, while HAProxy can still retry
 --   lua.nodegate_correct_status      an action: changes a 4xx status to 200 if the body has a JSON-RPC result
 --   lua.nodegate_finish LANE         an action on the last response, after a retry or an unfinished check: completes
@@ -15,15 +10,6 @@
 --   lua.nodegate_resend LANE         an action: has the relay resend a request if the internal frontend that rewrites
 --                                    requests could not connect to the node
 --   lua.nodegate_confirm LANE        an action: turns "already known" for a resent transaction into a success
-
-guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
-guard.setenv("NODEGATE_LOOKUPS", native and "var(" .. Var.DECISION .. "),nodegate_lookups" or "lua.nodegate_lookups")
-guard.setenv("NODEGATE_FOUND_ELSEWHERE", native and "status,nodegate_alternatives" or "status")
-
-core.register_fetches("nodegate_lookups", function(txn)
-  local f = txn.f
-  return guard.lookups(f:be_name(), txn:get_var(Var.DECISION) or "", f:pathq() or "", f:req_body() or "")
-end)
 
 do
   local BODY_POLLS, BODY_POLL_MS = 20, 5
@@ -65,14 +51,8 @@ do
   local function read_lookups(txn)
     local f = txn.f
     local is_diverted = (txn:get_var(Var.NEXT_SERVER) or f:srv_name()) ~= f:srv_name()
-    for poll = 0, BODY_POLLS do
-      -- Lua polls for the rest of the body only if the guard's native HAProxy converters are unavailable: they would
-      -- have waited for it already.
-      local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn)
-      local ids, is_usable, grades, lacks_old, needs_heads, lacks_sent = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
-      if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, may_be_old = lacks_old, needs_heads = needs_heads, lacks_sent = lacks_sent } end
-      core.msleep(BODY_POLL_MS)
-    end
+    local ids, is_usable, grades, lacks_old, needs_heads, lacks_sent = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_diverted)
+    return { alternatives = ids, is_usable = is_usable, grades = grades, may_be_old = lacks_old, needs_heads = needs_heads, lacks_sent = lacks_sent }
   end
 
   -- Whether the responding node may have missed an old transaction that another node would find, because that node has
@@ -94,7 +74,7 @@ do
     local function classify() return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "", txn:get_var(Var.RESEND) or "") end
     local outcome, method, needs_more, _, unmatched = classify()
     if not outcome then return end
-    -- Unless the guard's native converter has already done so, wait for the body and count the call's outcome in the
+    -- Unless the guard's converter has already done so, wait for the body and count the call's outcome in the
     -- node's statistics.
     if not is_counted then
       for _ = 1, BODY_POLLS do
@@ -319,7 +299,7 @@ do
   end
 
   core.register_action("nodegate_review", { "tcp-res" }, function(txn, name, ...)
-    review(txn, referrals.lane_of(...), name, true, native or name == "older")
+    review(txn, referrals.lane_of(...), name, true, true)
   end, 5)
 
   -- Restore the HTTP status of a response that was set to 502 to trigger a retry, when HAProxy had no retry left.
@@ -476,7 +456,7 @@ do
     -- For read-your-writes, tell the guard that this node has the transaction, as if the node itself had returned the
     -- success.
     local lookups = txn:get_var(Var.LOOKUPS)
-    if lookups then guard.alternatives(f:be_name(), decision, lookups, f:srv_id(), 200, body, false) end
+    if lookups then guard.alternatives(f:be_name(), decision, lookups, f:srv_id(), 200, body) end
     txn:set_var(Var.VERDICT, "served")
     if txn:get_var(Var.TRIED) then attempts.conclude(txn, 200, body) end
     local reply = txn:reply({ status = 200, body = body })

@@ -131,7 +131,7 @@ do
 
   -- By HAProxy branch, the first patch release that places a server on the hash ring by its plain id. Earlier releases,
   -- such as the one in Debian 13, apply Bob Jenkins' integer hash to the id.
-  local FIRST_PLAIN_PATCH = { ["3.0"] = 13, ["3.1"] = 10, ["3.2"] = 7 }
+  local FIRST_PLAIN_PATCH = { ["3.0"] = 13, ["3.2"] = 7 }
   -- Return the SDBM hash that a key must have to fall on the server's first point of HAProxy's hash ring.
   local function ring_position(id)
     local branch, patch = match(core.get_info().Version, "^(%d+%.%d+)%.?(%d*)")

@@ -2,36 +2,11 @@
 ---------------------------------------------------------------------------------------------------------
 -- The response cache's Lua binding, appended to guard.lua. config/caching/cache.py has the HAProxy rules that use it.
 --
---   ${NODEGATE_CACHE_LOOKUP}    a sample: whether to serve, hold or forward the current request (see lookup.zig)
---   ${NODEGATE_CACHE_SPLIT}     a sample: which calls of the current batch are cached, if it should be split
---   ${NODEGATE_CACHE_STORE}     an empty sample; evaluating it caches the current response
 --   lua.nodegate_cache_end      a converter that reports a request's end without a cacheable response. Its input is
 --                               STATUS|MISS_LINE: the HTTP status and the output of the request's cache lookup
---   lua.nodegate_logged         a converter that rewrites the access log fields of the guard's decision for a cache hit
 --   lua.nodegate_cache_wait     an action: waits until an identical request in flight has a response or is gone
 --   lua.nodegate_cache_deliver  a service that sends a large or compressed cache hit
 --   lua.nodegate_fill           a filter that caches a response which exceeds HAProxy's buffer, as it streams by
-
-local for_request = "var(" .. Var.POOL .. "),concat(|," .. Var.DECISION .. "),nodegate_"
-local lookup, split = for_request .. "cache_lookup", for_request .. "cache_split"
-local store = "srv_id,concat(|," .. Var.CACHE .. "),nodegate_cache_store"
-if not native then
-  lookup, split, store = "lua.nodegate_cache_lookup", "lua.nodegate_cache_split", "lua.nodegate_cache_store"
-  for name, operation in pairs({ cache_lookup = guard.lookup, cache_split = guard.split }) do
-    core.register_fetches("nodegate_" .. name, function(txn)
-      local f = txn.f
-      return operation(txn:get_var(Var.POOL) .. "|" .. txn:get_var(Var.DECISION), f:sc1_get_gpt0() or 0, f:pathq() or "", f:req_hdrs(), f:req_body() or "")
-    end)
-  end
-  core.register_fetches("nodegate_cache_store", function(txn)
-    local f = txn.f
-    guard.store(f:srv_id() .. "|" .. txn:get_var(Var.CACHE), f:srv_name(), f:res_hdrs(), f:res_body() or "")
-  end)
-  core.register_converters("nodegate_logged", guard.logged)
-end
-guard.setenv("NODEGATE_CACHE_LOOKUP", lookup)
-guard.setenv("NODEGATE_CACHE_SPLIT", split)
-guard.setenv("NODEGATE_CACHE_STORE", store)
 
 core.register_converters("nodegate_cache_end", function(text)
   local status, line = string.match(text, "^(%d+)|(.*)$")

@@ -46,7 +46,7 @@ pub fn register() !void {
     try haproxy.addConverter("nodegate_cache_lookup", lookup, 0);
     try haproxy.addConverter("nodegate_cache_split", split, 0);
     try haproxy.addConverter("nodegate_cache_store", storeResponse, 0);
-    try haproxy.addConverter("lua.nodegate_logged", logged, 0);
+    try haproxy.addConverter("nodegate_logged", logged, 0);
 }
 
 /// Copy the sample's string, which the next fetch may overwrite.
@@ -161,33 +161,6 @@ fn storeFrom(route: cache.Route, input: []const u8, server: []const u8, headers:
 
 // ---- Lua
 
-/// lookup(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): look a request up in the head cache. Return a string that
-/// instructs HAProxy to serve a cached response, to wait or to forward the request (see `lookup.zig`); nil if the cache
-/// does not apply. INPUT is the pool's name, `|`, and the guard's validation result.
-fn luaLookup(lua: *Lua) callconv(.c) c_int {
-    return luaConvert(lua, .lookup);
-}
-
-/// split(INPUT, LAST_SERVER, TARGET, HEADERS, BODY): return a digit per call of a batch, 1 if the call is cached and 0
-/// if not; nil if the batch should be forwarded whole. INPUT is the pool's name, `|`, and the guard's validation
-/// result.
-fn luaSplit(lua: *Lua) callconv(.c) c_int {
-    return luaConvert(lua, .split);
-}
-
-fn luaConvert(lua: *Lua, kind: Mode) c_int {
-    const last_server = api.toInteger(lua, 2);
-    const target = toString(lua, 3);
-    const found = lookupRequest(kind, toString(lua, 1), last_server, target, toString(lua, 4), toString(lua, 5));
-    return if (found.len > 0) api.pushString(lua, found) else 0;
-}
-
-/// logged(TEXT): return the guard's validation result with its access log fields rewritten for a cache hit: cost 0, and
-/// a new field `cache`. TEXT is `hit--` or `stale`, directly followed by the original result.
-fn luaLogged(lua: *Lua) callconv(.c) c_int {
-    return api.pushString(lua, withoutCost(toString(lua, 1)));
-}
-
 /// store(INPUT, SERVER, HEADERS, BODY, FILLED): cache a node's response. INPUT is the node's server id, `|`, and the
 /// string that the request's cache lookup has returned. FILLED is true if a Lua filter has collected the whole body,
 /// and false if BODY is only what fits into HAProxy's buffer.
@@ -300,9 +273,7 @@ fn luaPurge(lua: *Lua) callconv(.c) c_int {
 }
 
 pub const functions = .{
-    .{ "lookup", luaLookup },
     .{ "store", luaStore },
-    .{ "split", luaSplit },
     .{ "wait", luaWait },
     .{ "ended", luaEnded },
     .{ "read", luaRead },
@@ -313,5 +284,4 @@ pub const functions = .{
     .{ "list", luaList },
     .{ "stats", luaStats },
     .{ "purge", luaPurge },
-    .{ "logged", luaLogged },
 };

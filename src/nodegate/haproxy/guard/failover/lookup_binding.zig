@@ -66,7 +66,7 @@ const ResponseReader = struct {
     status: i64,
     body: []const u8,
     /// More of the body may arrive.
-    is_partial: bool,
+    is_partial: bool = false,
     needs_more: bool = false,
     /// The client could use this response even though a retry may improve on it, as with a transaction that is still
     /// pending. A retry's response replaces it only if that is more complete.
@@ -234,19 +234,9 @@ fn isDiverted(sample: *Sample) bool {
 
 // ---- Lua
 
-/// lookups(BACKEND, DECISION, TARGET, BODY): serialise the items that a request asks for, such as transaction hashes,
-/// for HAProxy's variable `txn.lookups`. Return nil if the request neither asks for such items nor creates them.
-fn luaLookups(lua: *Lua) callconv(.c) c_int {
-    const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return 0;
-    const text = if (context.policy.form == .rest) toString(lua, 3) else toString(lua, 4);
-    var reader: RequestReader = .{ .context = context, .text = text };
-    const value = reader.read(context.shape() orelse return 0);
-    return if (value.len > 0) api.pushString(lua, value) else 0;
-}
-
-/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL, IS_DIVERTED): find other nodes for the
-/// requested items, such as transaction receipts, that a response lacks. LOOKUPS is the serialised list of requested
-/// items. Return nil if more of the body is needed, and otherwise:
+/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_DIVERTED): find other nodes for the requested
+/// items, such as transaction receipts, that a response lacks. LOOKUPS is the serialised list of requested items.
+/// Return:
 ///
 /// - the server ids to retry on, most promising first and separated by spaces;
 /// - whether the client could use this response, as with a pending transaction;
@@ -256,7 +246,7 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
 /// - whether a missing item was submitted a moment ago, so that the call should wait for it.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
-    context.is_diverted = api.toBoolean(lua, 8);
+    context.is_diverted = api.toBoolean(lua, 7);
     if (!request.restore(toString(lua, 3))) return api.pushString(lua, "");
     var grades: [lookups.max_items]sightings.Grade = @splat(.complete);
     var reader: ResponseReader = .{
@@ -265,11 +255,10 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
         .server = api.toInteger(lua, 4),
         .status = api.toInteger(lua, 5),
         .body = toString(lua, 6),
-        .is_partial = api.toBoolean(lua, 7),
     };
     var buffer: [sightings.max_alternatives * 21]u8 = undefined;
     var words: std.Io.Writer = .fixed(&buffer);
-    for (reader.alternatives() orelse return 0) |id| words.print("{d} ", .{id}) catch break;
+    for (reader.alternatives() orelse &.{}) |id| words.print("{d} ", .{id}) catch break;
     var pushed = api.pushString(lua, words.buffered());
     pushed += api.pushBoolean(lua, reader.has_usable_results);
     pushed += api.pushString(lua, std.mem.sliceAsBytes(grades[0..request.count]));
@@ -296,7 +285,6 @@ fn isJustSent(awaited: []u8) bool {
 }
 
 pub const functions = .{
-    .{ "lookups", luaLookups },
     .{ "alternatives", luaAlternatives },
     .{ "is_just_sent", luaIsJustSent },
 };

@@ -58,7 +58,6 @@ const Symbols = struct {
     vars_get_by_name: *const fn ([*]const u8, usize, *Sample, ?*const Buffer) callconv(.c) c_int,
 };
 var haproxy: Symbols = undefined;
-pub var are_enabled = false;
 
 /// The HAProxy sample fetches that the guard's native converters call. Before nodegate relies on an HAProxy build, it
 /// tests that each fetch returns the expected value.
@@ -106,7 +105,6 @@ pub fn enable() bool {
     types = .{ .number = number, .string = @bitCast(length.in_type), .ipv4 = number +% 2, .ipv6 = number +% 3 };
     for (verbs, &verb_numbers) |verb, *found| found.* = haproxy.find_http_meth(verb.ptr, @intCast(verb.len));
     addConverter("nodegate_describe", describe, 0) catch return false;
-    are_enabled = true;
     return true;
 }
 

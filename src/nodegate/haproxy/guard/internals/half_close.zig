@@ -40,9 +40,7 @@ const layouts = [_]Layout{
         .descriptor_offset = 104,
     },
     .{ .version = "3.0." },
-    .{ .version = "3.1." },
     .{ .version = "3.2." },
-    .{ .version = "3.3.", .mux_name_offset = 180, .receives_control = true },
     .{ .version = "3.4.", .mux_name_offset = 180, .receives_control = true },
 };
 /// HAProxy's connection flag `CO_FL_SOCK_RD_SH`: EOF has been read from the socket.

@@ -25,11 +25,11 @@ const Symbols = struct {
     sess_change_server: *const fn (*Stream, ?*Server) callconv(.c) void,
     process_srv_queue: *const fn (*Server) callconv(.c) void,
 };
-var found: ?Symbols = null;
+var haproxy: Symbols = undefined;
 
 pub fn enable() bool {
-    found = symbols.find(Symbols);
-    return found != null;
+    haproxy = symbols.find(Symbols) orelse return false;
+    return true;
 }
 
 /// The Lua argument at `index` as a C string. No copy is needed, because Lua's strings end in NUL.
@@ -38,10 +38,8 @@ fn nameAt(lua: *api.Lua, index: c_int) Name {
 }
 
 /// release_slot(TXN_USERDATA, BACKEND, SERVER, HAS_QUEUE): stop counting a request against its server's `maxconn`. If
-/// HAS_QUEUE is true, let a queued request take the freed slot. Does nothing unless `enable` has found the HAProxy
-/// functions that this needs.
+/// HAS_QUEUE is true, let a queued request take the freed slot.
 fn luaReleaseSlot(lua: *api.Lua) callconv(.c) c_int {
-    const haproxy = found orelse return 0;
     const transaction = haproxy.lua_touserdata(lua, 1) orelse return 0;
     if (haproxy.proxy_find_by_name(nameAt(lua, 2), backend_capability, 0) != transaction.backend) return 0;
     const server = haproxy.server_find_by_name(transaction.backend, nameAt(lua, 3)) orelse return 0;

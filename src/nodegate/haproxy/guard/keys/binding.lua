@@ -1,58 +1,22 @@
 
 ---------------------------------------------------------------------------------------------------------
--- HAProxy's converters and sample fetches for API keys and billing. This file is appended to guard.lua.
--- config/firewall/api_keys.py has the rules that use them.
+-- The Lua part of API keys and billing. This file is appended to guard.lua. config/firewall/api_keys.py has the rules.
 --
 -- *Billing* a request means adding its calls to its API key's usage. A *receipt* is a string that lists these calls. It
 -- is created when the request is admitted, and kept until the response.
 --
---   lua.nodegate_url_key             from TARGET|POOL to the key in the path or query, if any
---   lua.nodegate_url_without_key     from TARGET|POOL to the path and query with all keys removed
---   lua.nodegate_authorization_key   from HEADERS|POOL to the key in the Authorization header, if any
---   lua.nodegate_leaking_headers     from HEADERS|POOL to the names of the other headers that contain a key (leaks.zig)
---   lua.nodegate_logged_path         from a path to its start, with anything that may be a key masked
---   lua.nodegate_charge              from a decision to a receipt (usage.zig), or to the name of an exceeded quota
---   lua.nodegate_hand_over           from STATUS|VERDICT|RECEIPT to the receipt for the relay
---   lua.nodegate_bill_at_end         a fetch: defers billing to the response's end, and returns a stick table key
---   ${NODEGATE_SETTLE}               a fetch without a value: bills the receipt in txn.charged if the call was served
+--   lua.nodegate_bill_at_end   a fetch: defers billing to the response's end, and returns a stick table key
+--   lua.nodegate_redact_keys   an action: overwrites the headers that would leak a key to a node
 
 local DIRECTORY = string.match(LIBRARY, "^(.*)/")
 -- The file in which the daemon publishes the stored API keys. Its name must match contract/paths.py.
 local KEYS_FILE = DIRECTORY .. "/api-keys"
 
-local function settle(txn, status)
-  guard.settle(txn:get_var(Var.CHARGED), txn:get_var(Var.POOL), txn:get_var(Var.VERDICT) or "", status)
-end
-
 -- End the request by sending `reply` to the client.
---
--- HAProxy's http-after-response rules normally add the request to its API key's usage. If the guard runs without native
--- converters, these rules would re-enter Lua from `txn:done`, which crashes HAProxy. So this function then records the
--- usage itself. For a call from the relay, it lists the usage in a response header instead, and the relay records it.
 local function end_with(txn, reply)
-  local receipt = txn:get_var(Var.CHARGED)
-  if receipt and not native then
-    if txn.f:fe_name() ~= Frontend.CALLS then
-      settle(txn, reply.status)
-    elseif receipt ~= "charged" then
-      reply:add_header(Header.CHARGED, receipt)
-    end
-    txn:unset_var(Var.CHARGED)
-  end
   txn:set_var(Var.ENDED, 1)
   txn:done(reply)
 end
-
-if not native then
-  for _, name in ipairs({ "url_key", "url_without_key", "authorization_key", "leaking_headers", "logged_path" }) do
-    core.register_converters("nodegate_" .. name, function(text) return guard.convert_key(text or "", name) end)
-  end
-  core.register_converters("nodegate_charge", guard.charge)
-  core.register_converters("nodegate_hand_over", guard.hand_over)
-  core.register_fetches("nodegate_settle", function(txn) settle(txn, txn.f:status()) end)
-end
-local NATIVE_SETTLE = "var(" .. Var.CHARGED .. "),nodegate_settle"
-guard.setenv("NODEGATE_SETTLE", native and NATIVE_SETTLE or "lua.nodegate_settle")
 
 do
   -- The stick table that tracks whether streamed responses have ended or failed. Its name must match counters.py.
@@ -88,7 +52,7 @@ end
 -- and the relay rely on the presence of Origin or Via to see that a request comes from a web page or through a proxy,
 -- and not from a local client.
 core.register_action("nodegate_redact_keys", { "http-req" }, function(txn)
-  local names = guard.convert_key(txn.f:req_hdrs() .. "|" .. txn:get_var(Var.POOL), "leaking_headers")
+  local names = guard.leaking_headers(txn.f:req_hdrs() .. "|" .. txn:get_var(Var.POOL))
   for name in string.gmatch(names or "", "%S+") do txn.http:req_set_header(name, "redacted") end
 end)
 

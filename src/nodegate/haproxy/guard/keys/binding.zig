@@ -17,8 +17,19 @@ const Lua = api.Lua;
 const max_logged_path_bytes = 256;
 threadlocal var logged_path: [max_logged_path_bytes]u8 = undefined;
 
-/// The HAProxy converters that find or hide API keys, registered as `lua.nodegate_NAME`. `binding.lua` describes each.
-const Converter = enum(usize) { url_key = 1, url_without_key, authorization_key, leaking_headers, logged_path };
+/// The HAProxy converters that find or hide API keys, registered as `nodegate_NAME`.
+const Converter = enum(usize) {
+    /// From TARGET|POOL to the key in the path or query, if any.
+    url_key = 1,
+    /// From TARGET|POOL to the path and query with all keys removed.
+    url_without_key,
+    /// From HEADERS|POOL to the key in the Authorization header, if any.
+    authorization_key,
+    /// From HEADERS|POOL to the names of the other headers that contain a key (`leaks.zig`).
+    leaking_headers,
+    /// From a path to its start, with anything that may be a key masked.
+    logged_path,
+};
 
 /// The arguments and the result of one converter call, bundled so that `guard.protected` can catch a panic in it.
 const Conversion = struct {
@@ -73,7 +84,7 @@ fn convert(converter: Converter, input: []const u8) []const u8 {
 pub fn register() !void {
     try usage_binding.register();
     inline for (comptime std.enums.values(Converter)) |each| {
-        try haproxy.addConverter("lua.nodegate_" ++ @tagName(each), native, @backingInt(each));
+        try haproxy.addConverter("nodegate_" ++ @tagName(each), native, @backingInt(each));
     }
 }
 
@@ -87,11 +98,9 @@ fn native(_: ?*const anyopaque, sample: *haproxy.Sample, private: ?*anyopaque) c
 
 // ---- Lua
 
-/// Lua's `convert_key(TEXT, CONVERTER)`: apply the named API key converter to TEXT. Returns nothing for an empty
-/// result.
-fn luaConvert(lua: *Lua) callconv(.c) c_int {
-    const converter = std.meta.stringToEnum(Converter, api.toString(lua, 2)) orelse return 0;
-    const output = convert(converter, api.toString(lua, 1));
+/// Lua's `leaking_headers(HEADERS|POOL)`: as the converter of that name.
+fn luaLeakingHeaders(lua: *Lua) callconv(.c) c_int {
+    const output = convert(.leaking_headers, api.toString(lua, 1));
     return if (output.len > 0) api.pushString(lua, output) else 0;
 }
 
@@ -103,7 +112,10 @@ fn luaRefresh(lua: *Lua) callconv(.c) c_int {
     return api.pushInteger(lua, @intCast(usage.uncounted.swap(0, .monotonic)));
 }
 
-pub const functions = .{ .{ "convert_key", luaConvert }, .{ "refresh_keys", luaRefresh } } ++ usage_binding.functions;
+pub const functions = .{
+    .{ "leaking_headers", luaLeakingHeaders },
+    .{ "refresh_keys", luaRefresh },
+} ++ usage_binding.functions;
 
 // ---- C API
 

@@ -1,5 +1,4 @@
-//! Exposes API keys' quota checks and usage counting to HAProxy, as converters that `binding.lua` describes, and to
-//! Python (`receipts.py`).
+//! Exposes API keys' quota checks and usage counting to HAProxy, as converters, and to Python (`receipts.py`).
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -56,8 +55,8 @@ fn handOver(input: []const u8) []const u8 {
 // ---- Native converters
 
 pub fn register() !void {
-    try haproxy.addConverter("lua.nodegate_charge", Converter(usage.charge).convert, 0);
-    try haproxy.addConverter("lua.nodegate_hand_over", Converter(handOver).convert, 0);
+    try haproxy.addConverter("nodegate_charge", Converter(usage.charge).convert, 0);
+    try haproxy.addConverter("nodegate_hand_over", Converter(handOver).convert, 0);
     try haproxy.addConverter("nodegate_settle", settleConverter, 0);
 }
 
@@ -93,16 +92,6 @@ fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque
 
 // ---- Lua
 
-/// Wrap a string-to-string function as a Lua function, which returns nothing for an empty result or a panic.
-fn LuaConverter(comptime function: fn ([]const u8) []const u8) type {
-    return struct {
-        fn convert(lua: *Lua) callconv(.c) c_int {
-            const output = protected(function, .{api.toString(lua, 1)}, nothing);
-            return if (output.len > 0) api.pushString(lua, output) else 0;
-        }
-    };
-}
-
 /// Lua's `settle(RECEIPT, POOL, VERDICT, STATUS)`: release a request's quota reservation, and add the request to its
 /// API key's usage if it was served.
 fn luaSettle(lua: *Lua) callconv(.c) c_int {
@@ -118,8 +107,6 @@ fn luaCountIn(lua: *Lua) callconv(.c) c_int {
 }
 
 pub const functions = .{
-    .{ "charge", LuaConverter(usage.charge).convert },
-    .{ "hand_over", LuaConverter(handOver).convert },
     .{ "settle", luaSettle },
     .{ "count_keys_in", luaCountIn },
 };

@@ -2,18 +2,10 @@
 ---------------------------------------------------------------------------------------------------------
 -- The latency tracker's Lua binding, appended to guard.lua. config/retries/hedging.py has the rules that use it.
 --
---   lua.nodegate_sampled and others  converters: see binding.zig
 --   lua.nodegate_hedge_timer         an action: makes HAProxy re-evaluate the response rules after txn.hedge_delay ms
 --   lua.nodegate_may_hedge           a sample: present if the request has no response yet and another node can take it
 --   nodegate latency                 a runtime command: lists how many clients find each node slow
 --   nodegate disconnect FD PORT      a runtime command: shuts a socket down (see internals/disconnect.zig)
-
-if not native then
-  local names = { "sampled", "record_latency", "has_timers", "hedge_delay", "start_hedge", "record_write", "last_write", "is_late", "count_timeout" }
-  for _, name in ipairs(names) do
-    core.register_converters("nodegate_" .. name, guard[name])
-  end
-end
 
 -- Action: start the hedge timer, which makes HAProxy evaluate the response rules again after txn.hedge_delay ms.
 --

@@ -1,5 +1,5 @@
 //! The latency tracker's HAProxy binding: converters for the rules of `config/retries/hedging.py` and
-//! `config/backend/timeouts.py`. `binding.lua` registers the same functions if native converters are not possible.
+//! `config/backend/timeouts.py`.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -244,7 +244,7 @@ fn Bound(comptime function: Function) type {
 }
 
 pub fn register() !void {
-    inline for (converters) |each| try haproxy.addConverter("lua.nodegate_" ++ each[0], Bound(each[1]).converter, 0);
+    inline for (converters) |each| try haproxy.addConverter("nodegate_" ++ each[0], Bound(each[1]).converter, 0);
 }
 
 /// slow_clients(): return how many clients find each node slow, in the format of `Tracker.report`.
@@ -257,9 +257,10 @@ fn luaSlowClients(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, lines.written());
 }
 
-pub fn addFunctions(lua: *Lua) void {
-    inline for (converters) |each| api.addFunction(lua, each[0], Bound(each[1]).lua);
-    api.addFunction(lua, "record_stand_in", Bound(locked(recordStandIn)).lua);
-    api.addFunction(lua, "wait_limit", Bound(locked(waitLimitFor)).lua);
-    api.addFunction(lua, "slow_clients", luaSlowClients);
-}
+pub const functions = .{
+    .{ "record_write", Bound(recordWrite).lua },
+    .{ "last_write", Bound(lastWrite).lua },
+    .{ "record_stand_in", Bound(locked(recordStandIn)).lua },
+    .{ "wait_limit", Bound(locked(waitLimitFor)).lua },
+    .{ "slow_clients", luaSlowClients },
+};

@@ -2,12 +2,7 @@
 ---------------------------------------------------------------------------------------------------------
 -- The Lua binding for routing by block height and for monotonic reads. This file is appended to guard.lua.
 --
---   ${NODEGATE_BLOCK_SERVER}       a sample: a server that has the block which the request needs, if some nodes lack it
---   lua.nodegate_own_node          a converter from POOL|DECISION to 1 if the request needs its client's usual node
---   lua.nodegate_floor_route       a converter to the request's route and monotonic-read state, for txn.floor
---   ${NODEGATE_FLOOR_CHECK}        a sample: present if the response may be older than what the client has seen
---   lua.nodegate_floor_for_relay   a converter from POOL|DECISION to the greatest height that the client has seen
---   nodegate nodes and others      runtime commands that set a pool's node heights, heads and trusted nodes
+--   nodegate nodes and others   runtime commands that set a pool's node heights, heads and trusted nodes
 
 -- Return "older" if the response may be older than what its client has seen. Otherwise record the response as seen.
 local function is_older(txn)
@@ -17,20 +12,6 @@ local function is_older(txn)
   -- `ticket`, and the guard then needs the response's headers instead of its body.
   local names_header = string.find(ticket, "@", 1, true)
   return guard.floor_check(f:srv_id() .. "|" .. detour .. "|" .. ticket, f:srv_name(), names_header and f:res_hdrs() or f:res_body() or "")
-end
-
-if native then
-  guard.setenv("NODEGATE_BLOCK_SERVER", "var(" .. Var.POOL .. "),concat(|," .. Var.HASH_KEY .. "),concat(|," .. Var.DECISION .. "),nodegate_block_server")
-  guard.setenv("NODEGATE_FLOOR_CHECK", "srv_id,concat(|," .. Var.NEXT_SERVER .. "),concat(|," .. Var.TRIED .. "),concat(|," .. Var.FLOOR .. "),nodegate_floor_check")
-else
-  guard.setenv("NODEGATE_BLOCK_SERVER", "lua.nodegate_block_server")
-  guard.setenv("NODEGATE_FLOOR_CHECK", "lua.nodegate_floor_check")
-  core.register_fetches("nodegate_block_server", function(txn)
-    local input = txn:get_var(Var.POOL) .. "|" .. tostring(txn:get_var(Var.HASH_KEY) or "") .. "|" .. txn:get_var(Var.DECISION)
-    return guard.block_server(input, txn.f:sc1_get_gpt0() or 0)
-  end)
-  core.register_fetches("nodegate_floor_check", is_older)
-  for _, name in ipairs({ "own_node", "floor_route", "floor_for_relay" }) do core.register_converters("nodegate_" .. name, guard[name]) end
 end
 
 do

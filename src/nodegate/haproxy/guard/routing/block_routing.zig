@@ -207,7 +207,7 @@ fn needsOwnNode(input: []const u8) bool {
 
 pub fn register() !void {
     try haproxy.addConverter("nodegate_block_server", blockServer, 0);
-    try haproxy.addConverter("lua.nodegate_own_node", ownNode, 0);
+    try haproxy.addConverter("nodegate_own_node", ownNode, 0);
 }
 
 /// Converter: yield the name of a server that has the block which the request needs, or `?` if the relay must choose.
@@ -228,18 +228,6 @@ fn ownNode(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callco
 }
 
 // ---- Lua
-
-/// block_server(INPUT, LAST_SERVER): return the name of a server that has the block which the request needs, `?` if the
-/// relay must choose, or nil for normal load balancing. INPUT is POOL|AFFINITY|DECISION.
-fn luaBlockServer(lua: *Lua) callconv(.c) c_int {
-    const found = serverFor(api.toString(lua, 1), api.toInteger(lua, 2));
-    return if (found.len > 0) api.pushString(lua, found) else 0;
-}
-
-/// own_node(INPUT): return "1" if read-your-writes needs the client's usual node, else "0". INPUT is POOL|DECISION.
-fn luaOwnNode(lua: *Lua) callconv(.c) c_int {
-    return api.pushString(lua, if (needsOwnNode(api.toString(lua, 1))) "1" else "0");
-}
 
 /// required_block(DECISION): the height that a node must have to serve the request, such as the end of a range of logs;
 /// nil if there is none.
@@ -340,10 +328,12 @@ fn luaIsTrusted(lua: *Lua) callconv(.c) c_int {
 }
 
 pub const functions = .{
-    .{ "set_trusted", luaSetTrusted },       .{ "is_trusted", luaIsTrusted },
-    .{ "block_server", luaBlockServer },     .{ "own_node", luaOwnNode },
-    .{ "required_block", luaRequiredBlock }, .{ "nodes_by_block", luaNodesByBlock },
-    .{ "home_of", luaHomeOf },               .{ "set_node_heights", luaSetNodeHeights },
+    .{ "set_trusted", luaSetTrusted },
+    .{ "is_trusted", luaIsTrusted },
+    .{ "required_block", luaRequiredBlock },
+    .{ "nodes_by_block", luaNodesByBlock },
+    .{ "home_of", luaHomeOf },
+    .{ "set_node_heights", luaSetNodeHeights },
     .{ "has_block", luaHasBlock },
 };
 

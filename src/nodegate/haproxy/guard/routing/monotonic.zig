@@ -977,9 +977,9 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
 // ---- Native converters
 
 pub fn register() !void {
-    try haproxy.addConverter("lua.nodegate_floor_route", routeConverter, 0);
+    try haproxy.addConverter("nodegate_floor_route", routeConverter, 0);
     try haproxy.addConverter("nodegate_floor_check", checkConverter, 0);
-    try haproxy.addConverter("lua.nodegate_floor_for_relay", floorForRelayConverter, 0);
+    try haproxy.addConverter("nodegate_floor_for_relay", floorForRelayConverter, 0);
 }
 
 /// Make `found` a converter's result. An empty string yields no sample.
@@ -1013,12 +1013,6 @@ fn checkConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque)
 
 fn pushFound(lua: *Lua, found: []const u8) c_int {
     return if (found.len > 0) api.pushString(lua, found) else 0;
-}
-
-/// floor_route(INPUT): route a request for monotonic reads. Return the route and what the client has seen, serialised
-/// for txn.floor; nil if monotonic reads do not apply. `route` describes INPUT.
-fn luaRoute(lua: *Lua) callconv(.c) c_int {
-    return pushFound(lua, protect(route, .{api.toString(lua, 1)}));
 }
 
 /// floor_check(INPUT, SERVER, BODY): return "older" if a response may be older than what its client has seen. Otherwise
@@ -1259,7 +1253,6 @@ fn luaSetHeads(lua: *Lua) callconv(.c) c_int {
 }
 
 pub const functions = .{
-    .{ "floor_route", luaRoute },
     .{ "floor_check", luaCheck },
     .{ "floor_state", luaState },
     .{ "floor_is_unconfirmed", luaIsUnconfirmed },

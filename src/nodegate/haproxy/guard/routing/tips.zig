@@ -3,7 +3,6 @@
 //! separated by `|`.
 
 const std = @import("std");
-const api = @import("../lua.zig");
 const clock = @import("../clock.zig");
 const haproxy = @import("../internals/converters.zig");
 const node_heights = @import("../chain/node_heights.zig");
@@ -40,8 +39,8 @@ fn merge(input: []const u8) void {
 // ---- Native converters
 
 pub fn register() !void {
-    try haproxy.addConverter("lua.nodegate_new_tip", newTip, 0);
-    try haproxy.addConverter("lua.nodegate_merge_tip", mergeTip, 0);
+    try haproxy.addConverter("nodegate_new_tip", newTip, 0);
+    try haproxy.addConverter("nodegate_merge_tip", mergeTip, 0);
 }
 
 /// Converter: yield the named pool's newest block for the other gateways; no sample if unchanged since the last call.
@@ -56,19 +55,3 @@ fn mergeTip(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callc
     merge(sample.bytes());
     return 0;
 }
-
-// ---- Lua
-
-/// new_tip(POOL): return the pool's newest block for the other gateways; nil if unchanged since the last call.
-fn luaNewTip(lua: *api.Lua) callconv(.c) c_int {
-    const text = takeNew(api.toString(lua, 1));
-    return if (text.len > 0) api.pushString(lua, text) else 0;
-}
-
-/// merge_tip(INPUT): record the newest block that another gateway has seen. INPUT is POOL|TIP.
-fn luaMergeTip(lua: *api.Lua) callconv(.c) c_int {
-    merge(api.toString(lua, 1));
-    return 0;
-}
-
-pub const functions = .{ .{ "new_tip", luaNewTip }, .{ "merge_tip", luaMergeTip } };

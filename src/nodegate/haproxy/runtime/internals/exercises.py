@@ -10,13 +10,13 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from importlib import resources
 
+from nodegate.common.errors import Malformed, Refused
 from nodegate.common.self_signed import self_signed_pem
 from nodegate.haproxy.config import internals
-from nodegate.haproxy.config.firewall.program import BEFORE_LUA
-from nodegate.haproxy.contract.internals import ENABLED_VARIABLE, Internal
-from nodegate.haproxy.protocol import client_sockets, streams, wire
+from nodegate.haproxy.config.firewall.program import BEFORE_LUA, library_name
+from nodegate.haproxy.protocol import client_sockets, streams
 from nodegate.haproxy.protocol.streams import Connection
-from nodegate.haproxy.runtime.internals.scratch import Scratch, expect
+from nodegate.haproxy.runtime.internals.scratch import FOLDER, Failed, Scratch, expect
 
 LATE_CLOSE_SECONDS = 0.1
 """Seconds after a request by which HAProxy must treat a client's close as an abort, not as a half-close
@@ -57,14 +57,17 @@ def _described(names: Collection[str]) -> str:
     return "|".join(f"%[str({name}),nodegate_describe]" for name in names)
 
 
-_GLOBAL = """\
-global
+_PROCESS = (
+    *BEFORE_LUA,
+    internals.process_line(FOLDER),
+    ("lua-load", f"{FOLDER}/trial.lua", f"{FOLDER}/{library_name()}"),
+)
+
+_CONFIG = f"""\
     nbthread 1
     maxconn 32
     stats socket "$RUNTIME" level admin
-"""
-
-_PROXIES = """\
+    expose-experimental-directives
 defaults
     mode http
     timeout connect 1m
@@ -75,29 +78,8 @@ backend counters
     stick-table type integer size 8 store conn_cur,gpc0,gpc0_rate(1h),gpt0
 frontend clients
     bind "$PLAIN"
-{rules}
-    use_backend added if {{ path /added }}
-    use_backend single if {{ path_beg /single }}
-    default_backend nodes
-backend added
-    balance roundrobin
-backend single
-    {hold}
-    server node "$NODE" maxconn 1
-backend nodes
-    retries 1
-    retry-on empty-response
-    http-request disable-l7-retry if METH_POST
-    server node "$NODE" id 5
-"""
-
-_HOLD_RULE = "http-response lua.trial_hold if { res.hdr(x-hold) -m found }"
-
-_RULES: Mapping[Internal, str] = {
-    Internal.BUFFERS: """
     http-request return status 200 content-type text/plain lf-string "<%[internal.htx.has_eom] \
-%[internal.htx.free] %[internal.htx.data] %[internal.htx_blk.size(first)]>" if { path /buffers }""",
-    Internal.CONVERTERS: f"""
+%[internal.htx.free] %[internal.htx.data] %[internal.htx_blk.size(first)]>" if {{ path /buffers }}
     http-request track-sc1 int(1) table counters if {{ path /converters }}
     http-request track-sc2 int(2) table counters if {{ path /converters }}
     http-request sc-inc-gpc0(1)
@@ -109,51 +91,46 @@ _RULES: Mapping[Internal, str] = {
     http-request set-var(txn.headers) str(req.hdrs),nodegate_describe,hex if {{ path /converters }}
     http-response set-header x-seen %[var(txn.seen)]|{_described(_RESPONSE_VALUES)} if {{ var(txn.seen) -m found }}
     http-response set-header x-headers %[var(txn.headers)]%[str(res.hdrs),nodegate_describe,hex] if {{ var(txn.seen) -m found }}
-    http-response set-header x-time %[int(1001),lua.nodegate_time]""",
-    Internal.HALF_CLOSE: """
+    http-response set-header x-time %[int(1001),nodegate_time]
     bind "$TLS" ssl crt certificate.pem alpn http/1.1
-    http-request wait-for-body time 1m if { path /truncated }""",
-    Internal.STREAMS: """
-    http-request wait-for-body time 1m if { path /upload }""",
-    Internal.NORMALIZE_URI: """
+    http-request wait-for-body time 1m if {{ path /truncated }}
+    http-request wait-for-body time 1m if {{ path /upload }}
     http-request normalize-uri path-merge-slashes
     http-request normalize-uri path-strip-dot
     http-request normalize-uri path-strip-dotdot full
-    http-request return status 200 content-type text/plain lf-string "<%[path]>" if { path_beg /normal }""",
-}
-"""The frontend rules that the test of each private interface needs. They are included only when that interface is
-tested, because a build may reject them."""
+    http-request return status 200 content-type text/plain lf-string "<%[path]>" if {{ path_beg /normal }}
+    use_backend added if {{ path /added }}
+    use_backend single if {{ path_beg /single }}
+    default_backend nodes
+backend added
+    balance roundrobin
+backend single
+    http-response lua.trial_hold if {{ res.hdr(x-hold) -m found }}
+    server node "$NODE" maxconn 1
+backend nodes
+    retries 1
+    retry-on empty-response
+    http-request disable-l7-retry if METH_POST
+    server node "$NODE" id 5
+"""
 
 
-def files_for(tried: Collection[Internal], version: str) -> dict[str, bytes]:
-    """Return the files, by name, for a temporary HAProxy that has only the private interfaces in `tried` turned on. Its
-    configuration finds the guard's library in the environment variable LIBRARY."""
-    process = [" ".join(line) for line in BEFORE_LUA]
-    if tried:
-        process += ['lua-load enable.lua "$LIBRARY" internals', 'lua-load trial.lua "$LIBRARY"']
-    if Internal.NORMALIZE_URI in tried:
-        process.append("expose-experimental-directives")
-    rules = "".join(_RULES.get(each, "") for each in Internal if each in tried)
-    proxies = _PROXIES.format(rules=rules, hold=_HOLD_RULE if Internal.SLOTS in tried else "")
-    files = {
-        "haproxy.cfg": "\n".join([_GLOBAL, *process, proxies]).encode(),
-        "enable.lua": internals.PROGRAM.source.encode(),
-        "trial.lua": (resources.files(__package__) / "trial.lua").read_bytes(),
-        "internals": internals.list_text(version, tried).encode(),
+def files() -> dict[str, str]:
+    """Return the text of the temporary HAProxy's files, by name. It also needs the guard's library and programs."""
+    return {
+        "haproxy.cfg": "\n".join(["global", *map(" ".join, _PROCESS), _CONFIG]),
+        "trial.lua": (resources.files(__package__) / "trial.lua").read_text(encoding="utf-8"),
+        "certificate.pem": self_signed_pem(os.urandom(32), "trial").decode(),
     }
-    if Internal.HALF_CLOSE in tried:
-        files["certificate.pem"] = self_signed_pem(os.urandom(32), "trial")
-    return files
 
 
-def exercise(haproxy: Scratch, tried: Collection[Internal]) -> None:
-    """Test the private interfaces in `tried`, and then check that HAProxy still serves. Raises Failed."""
-    if tried:
-        enabled = wire.variable_value(haproxy.ask(wire.show_variable(ENABLED_VARIABLE))) or ""
-        expect(set(enabled.split()) == set(tried), "the guard to know this version, and to find its symbols")
-    for each in Internal:
-        if each in tried:
-            _EXERCISES[each](haproxy)
+def run(haproxy: Scratch) -> None:
+    """Test each private interface, and then check that HAProxy still serves. Raises Failed."""
+    for name, exercise in EXERCISES.items():
+        try:
+            exercise(haproxy)
+        except (Failed, Malformed, Refused) as error:
+            raise Failed(f"`{name}`: {error}") from error
     _serve(haproxy, haproxy.connect(_get("/")))
 
 
@@ -317,14 +294,15 @@ def _normalize_uri(haproxy: Scratch) -> None:
     expect(_local_response(haproxy, _get("/normal//a/./b/../c")) == "/normal/a/c", "a normalised path")
 
 
-_EXERCISES: Mapping[Internal, Callable[[Scratch], None]] = {
-    Internal.LUA_API: _lua_api,
-    Internal.BUFFERS: _buffers,
-    Internal.SLOTS: _slots,
-    Internal.CONVERTERS: _converters,
-    Internal.HALF_CLOSE: _half_close,
-    Internal.ACK_TIMEOUT: _ack_timeout,
-    Internal.STREAMS: _streams,
-    Internal.DESCRIPTORS: _descriptors,
-    Internal.NORMALIZE_URI: _normalize_uri,
+EXERCISES: Mapping[str, Callable[[Scratch], None]] = {
+    "lua-api": _lua_api,
+    "buffers": _buffers,
+    "slots": _slots,
+    "converters": _converters,
+    "half-close": _half_close,
+    "ack-timeout": _ack_timeout,
+    "streams": _streams,
+    "descriptors": _descriptors,
+    "normalize-uri": _normalize_uri,
 }
+"""By the name of the interface that each one tests."""

@@ -18,6 +18,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from nodegate.haproxy.protocol.reports import summarize_errors
+
 TIMEOUT = 10.0
 """Seconds without a response to a command, after which the trial is abandoned because the machine is too busy."""
 
@@ -29,6 +31,10 @@ MAX_CPU_SECONDS = 5
 """The CPU time after which the kernel ends an HAProxy that spins."""
 
 MAX_REPLY_BYTES = 2**20
+MAX_ERROR_CHARS = 300
+
+FOLDER = Path("/proc/self/cwd")
+"""The temporary folder, as HAProxy sees it. Its real path may be too long for the sockets in a configuration."""
 
 _ENDED_FROM_OUTSIDE = {-signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT, -signal.SIGHUP}
 
@@ -51,6 +57,8 @@ def expect(is_as_expected: object, what: str) -> None:
 class Scratch:
     """A temporary HAProxy under test. Its methods raise Failed, or an OSError that `scratch_haproxy` interprets."""
 
+    program: Path
+    environment: Mapping[str, str]
     folder: Path
     runtime_path: str
     addresses: Mapping[str, tuple[str, int]]
@@ -67,6 +75,22 @@ class Scratch:
             connection.sendall(f"{command}\n".encode())
             with connection.makefile("rb") as reply:
                 return reply.read(MAX_REPLY_BYTES).decode(errors="replace")
+
+    def validate(self, config: str) -> None:
+        """Have another process of the same build check this configuration file."""
+        command = [str(self.program), "-c", "-f", config]
+        try:
+            done = subprocess.run(
+                command,
+                cwd=self.folder,
+                env=self.environment,
+                capture_output=True,
+                timeout=TIMEOUT,
+                check=False,
+            )
+        except subprocess.TimeoutExpired as error:
+            raise TimeoutError from error
+        expect(done.returncode == 0, f"it to accept a gateway's configuration: {_errors(done.stderr)}")
 
     def settle(self) -> None:
         """Let HAProxy's event loop run a few times, so that it processes what it has been sent."""
@@ -124,11 +148,12 @@ class Scratch:
 
 @contextmanager
 def scratch_haproxy(
-    program: Path, environment: Mapping[str, str], files: Mapping[str, bytes], state: Path | None
+    program: Path, environment: Mapping[str, str], files: Mapping[str, str | Path], state: Path | None
 ) -> Iterator[Scratch]:
     """Run HAProxy in a temporary folder with these files, among them `haproxy.cfg`. Raises Failed or CutShort.
 
-    The configuration finds its sockets in the variables RUNTIME, PLAIN, TLS and NODE.
+    Each file is given as its text, or as the path that it links to. The configuration finds its sockets in the
+    variables RUNTIME, PLAIN, TLS and NODE.
 
     - `state`: a state directory, for a system without a usable folder for temporary files."""
     with ExitStack() as stack:
@@ -149,16 +174,26 @@ def scratch_haproxy(
             raise _verdict(process, error, scratch.folder / "output") from error
 
 
-def _new_folder(stack: ExitStack, files: Mapping[str, bytes], parent: Path | None) -> Path:
+def _new_folder(stack: ExitStack, files: Mapping[str, str | Path], parent: Path | None) -> Path:
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="trial-", dir=parent)))
     for name, content in files.items():
-        (folder / name).write_bytes(content)
+        file = folder / name
+        file.parent.mkdir(exist_ok=True)
+        if isinstance(content, Path):
+            file.symlink_to(content)
+        else:
+            file.write_text(content, encoding="utf-8")
     return folder
 
 
 def _start(
     stack: ExitStack, program: Path, environment: Mapping[str, str], folder: Path
 ) -> tuple[Scratch, subprocess.Popen[bytes]]:
+    program = program.absolute()
+    # A service manager must not take this HAProxy's notifications for those of the real one.
+    environment = {
+        name: value for name, value in (os.environ | environment).items() if name != "NOTIFY_SOCKET"
+    }
     node = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
     # Reach the socket through /proc: a socket's path has at most 107 bytes, which a long TMPDIR would exceed.
     handle = os.open(folder, os.O_RDONLY)
@@ -174,12 +209,10 @@ def _start(
         inherited = {"RUNTIME": runtime.fileno(), "PLAIN": plain.fileno(), "TLS": tls.fileno()}
         addresses = {"plain": plain.getsockname(), "tls": tls.getsockname(), "node": node.getsockname()}
         variables = {name: f"fd@{descriptor}" for name, descriptor in inherited.items()}
-        # A service manager must not take this HAProxy's notifications for those of the real one.
-        outer = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
         process = subprocess.Popen(
-            [program.absolute(), "-db", "-f", "haproxy.cfg"],
+            [program, "-db", "-f", "haproxy.cfg"],
             cwd=folder,
-            env={**outer, **environment, **variables, "NODE": "{}:{}".format(*addresses["node"])},
+            env={**environment, **variables, "NODE": "{}:{}".format(*addresses["node"])},
             pass_fds=tuple(inherited.values()),
             stdin=subprocess.DEVNULL,
             stdout=output,
@@ -191,7 +224,13 @@ def _start(
         resource.prlimit(process.pid, resource.RLIMIT_CORE, (0, 0))
         resource.prlimit(process.pid, resource.RLIMIT_CPU, (MAX_CPU_SECONDS, 2 * MAX_CPU_SECONDS))
     return Scratch(
-        folder=folder, runtime_path=runtime_path, addresses=addresses, node=node, stack=stack
+        program=program,
+        environment=environment,
+        folder=folder,
+        runtime_path=runtime_path,
+        addresses=addresses,
+        node=node,
+        stack=stack,
     ), process
 
 
@@ -209,8 +248,11 @@ def _verdict(process: subprocess.Popen[bytes], error: Exception, output: Path) -
     if process.returncode in _ENDED_FROM_OUTSIDE:
         return CutShort("HAProxy was killed")
     if process.returncode is not None:
-        said = " ".join(output.read_text(errors="replace").split())[:300]
-        return Failed(f"HAProxy exited with {process.returncode}: {said or 'no output'}")
+        return Failed(f"HAProxy exited with {process.returncode}: {_errors(output.read_bytes())}")
     if isinstance(error, Failed | ConnectionError | ssl.SSLError):
         return Failed(str(error))
     return CutShort(str(error))
+
+
+def _errors(output: bytes) -> str:
+    return summarize_errors(output.decode(errors="replace"))[:MAX_ERROR_CHARS]

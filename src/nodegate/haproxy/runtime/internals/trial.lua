@@ -2,7 +2,6 @@
 
 local LIBRARY = ...
 local guard = assert(package.loadlib(LIBRARY, "luaopen_guard"))()
-guard.register()
 
 local HOLD_POLL_MS = 5
 local is_holding = false

@@ -7,8 +7,6 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Any
 
-from nodegate.haproxy.runtime.binary import is_bundled
-from nodegate.haproxy.runtime.bundled_tls import listeners_warning, nodes_warning
 from nodegate.tools.host.doctor.facts import (
     CheckResult,
     Expect,
@@ -286,31 +284,6 @@ def _package_updates(package: Mapping[str, Any]) -> CheckResult:
     if age > _MAX_LISTS_AGE:
         raise Inconclusive(f"the package lists are {age.days} days old: {_REFRESH_LISTS}")
     return good(f"{version}, no update is pending")
-
-
-def haproxy_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    servers = [server for server in facts.get("tls_servers") if server["addresses"]]
-    if not servers:
-        return None
-    for server in servers:
-        if is_bundled(server["program"]) and (warning := listeners_warning(server["addresses"])):
-            return bad(warning)
-    return good(
-        format_list(f"{server['program']} on {format_list(server['addresses'])}" for server in servers)
-    )
-
-
-def haproxy_node_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
-    """Check that the HAProxy bundled with nodegate is not used for TLS connections to nodes.
-
-    Skipped if the TLS settings could not be gathered, because the check `haproxy_tls` already reports that."""
-    servers = [server for server in facts.maybe("tls_servers") or () if server.get("node_hosts")]
-    if not servers:
-        return None
-    for server in servers:
-        if is_bundled(server["program"]) and (warning := nodes_warning(server["node_hosts"])):
-            return bad(warning)
-    return good(format_list(server["program"] for server in servers))
 
 
 def nodegate_version(facts: HostFacts, expect: Expect) -> CheckResult | None:

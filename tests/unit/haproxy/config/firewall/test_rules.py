@@ -116,7 +116,7 @@ def test_the_client_behind_a_proxy_is_looked_at_only_where_one_is_trusted() -> N
 
 def test_a_clients_key_reaches_the_gateways_own_service_and_no_node() -> None:
     removed = "del-header X-Api-Key if { var(txn.decision) -m beg oa }"
-    kept = f"{removed} ! {{ var(txn.decision),lua.nodegate_lane -m str subscriptions }}"
+    kept = f"{removed} ! {{ var(txn.decision),nodegate_lane -m str subscriptions }}"
     assert kept in all_rules(TWO.guarded)
     assert removed in all_rules(ONE.guarded)
     assert kept not in all_rules(ONE.guarded)
@@ -136,7 +136,7 @@ def test_cache_lookups_are_configured_only_where_methods_are_cached() -> None:
     assert "nodegate_cache_wait" in all_rules(guarded(EVM))
     for logged in (True, False):
         answered, _ = cache.backends(gateway(guarded(EVM), gateway={"access_log": logged}))
-        assert ("lua.nodegate_logged" in text(answered.lines)) is logged
+        assert ("nodegate_logged" in text(answered.lines)) is logged
 
 
 def test_a_lane_stores_responses_only_if_it_has_cached_methods_and_records_sticky_nodes() -> None:

@@ -50,7 +50,7 @@ def test_only_grpc_pools_refuse_in_its_way() -> None:
 def test_bodies_of_other_pools_are_still_buffered_before_validation() -> None:
     (clients, *_) = built("evm", "rebased-grpc").frontends
     waits = [place for place, line in enumerate(clients.lines) if "wait-for-body" in line]
-    guard_line = next(place for place, line in enumerate(clients.lines) if "NODEGATE_GUARD" in " ".join(line))
+    guard_line = next(place for place, line in enumerate(clients.lines) if "nodegate_guard" in " ".join(line))
     assert waits[1] < guard_line < waits[2]
     lines = [clients.lines[place] for place in (*waits[:2], *waits[-2:])]
     assert [line[line.index("grpc_pool") - 1] for line in lines] == ["!", "!", "if", "if"]

@@ -28,9 +28,6 @@ _SECRET_KEYWORDS = re.compile(
     r"(?im)^[^#\n]*(?:pass(?:word|wd)?|token|secret|api_?key|auth_pass|jwt|private[_ ]key)\b|PRIVATE KEY-----"
 )
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
-_TLS_BIND = re.compile(r"^ +bind (\S+:\d+) .*\balpn h2", re.MULTILINE)
-_TLS_NODE = re.compile(r"^ +server \S+ \[?([\da-fA-F.:]+)\]?:\d+ .* cookie (?:no)?verify\b", re.MULTILINE)
-_TLS_PROVIDER = re.compile(r"^\S+ ([\da-fA-F.:]+)\|\d+\|(?:un)?verified\b", re.MULTILINE)
 _TLS_CERTIFICATE = re.compile(r'^\s*(?:tls_)?certificate\s*=\s*"([^"]+)"', re.MULTILINE)
 
 
@@ -111,49 +108,6 @@ def dominant_client(params: Mapping[str, Any]) -> list[str] | None:
     if not maps:
         return None
     return re.findall(r"^(\S+) proxy$", "\n".join(maps), re.MULTILINE)
-
-
-def tls_servers(params: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Describe the TLS use of each HAProxy that runs for a gateway on this host.
-
-    Each entry has HAProxy's executable (`program`), its TLS listeners (`addresses`), and the nodes that it reaches over
-    TLS (`node_hosts`)."""
-    configs = {os.path.join(state, "haproxy/haproxy.cfg") for state in (*_STATES, *params.get("states", ()))}
-    running: set[tuple[str, str]] = set()
-    for pid in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError):  # the process has exited
-            program, *arguments = read(f"/proc/{pid}/cmdline").split("\0")
-            # Require HAProxy's -W flag, to exclude other programs that name the config file, such as an editor.
-            if "-W" in arguments:
-                running.update((program, config) for config in configs.intersection(arguments))
-    return [
-        {"program": program, "addresses": _TLS_BIND.findall(read(config)), "node_hosts": _tls_nodes(config)}
-        for program, config in sorted(running)
-        if not _is_missing(config)
-    ]
-
-
-def _tls_nodes(config: str) -> list[str]:
-    """The IP addresses of the nodes that HAProxy reaches over TLS.
-
-    Nodes with their own URL path or API key are listed in a map file instead of in `config`."""
-    hosts = _TLS_NODE.findall(read(config))
-    with suppress(OSError):
-        hosts += _TLS_PROVIDER.findall(
-            read(os.path.join(os.path.dirname(config), "maps/provider_secrets.map"))
-        )
-    return sorted(set(hosts))
-
-
-def _is_missing(path: str) -> bool:
-    """True if the file does not exist on the host, as for a path inside a container.
-
-    Raises PermissionError, unlike `os.path.exists`."""
-    try:
-        os.stat(path)
-    except FileNotFoundError:
-        return True
-    return False
 
 
 def _socket(path: Path) -> dict[str, Any]:

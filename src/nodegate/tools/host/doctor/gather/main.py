@@ -45,7 +45,6 @@ GATHERERS: Mapping[str, Gatherer] = {
         gateway.certificates,
         gateway.keepalived,
         gateway.versions,
-        gateway.tls_servers,
         gateway.sockets,
         gateway.secrets,
         gateway.dominant_client,
