@@ -93,7 +93,10 @@ def _still_behind(sample: Sample, quorum: Quorum, old: NodeHealth | None) -> Fin
     if any((vote.head_time or 0) >= old.missed for vote in quorum.votes.values()):
         return None
     gap = format_seconds(old.missed - sample.head_time)
-    return down("lag", f"latest block is {gap} older than one that the pool has had")
+    return down(
+        "lag",
+        f"latest block is {gap} older than one that the pool has had; to accept that, add the node anew",
+    )
 
 
 def is_level_with_pool(sample: Sample, quorum: Quorum) -> bool:

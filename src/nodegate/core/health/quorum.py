@@ -170,7 +170,7 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     )
     if not chain.tied and not chain.pending:
         eligible = {one.node_id: one for one in samples if _has_vote(one, quorum)}
-        votes = _without_frozen(eligible, quorum)
+        votes = _without_frozen(eligible, quorum, facts)
         if len(serving) < len(nodes):
             votes = _with_drained_witnesses(votes, nodes, quorum, facts)
         frozen = eligible.keys() - votes.keys()
@@ -263,7 +263,9 @@ def _has_vote(sample: Sample, quorum: Quorum) -> bool:
     return limit is None or sample.at - sample.since <= limit
 
 
-def _without_frozen(votes: Mapping[str, Sample], quorum: Quorum) -> Mapping[str, Sample]:
+def _without_frozen(
+    votes: Mapping[str, Sample], quorum: Quorum, facts: ReconcileFacts
+) -> Mapping[str, Sample]:
     """Return the votes of the nodes that have not stopped while a trusted one went on with fresh blocks.
 
     A frozen majority would otherwise hold the pool's height, and never be behind it."""
@@ -282,8 +284,10 @@ def _without_frozen(votes: Mapping[str, Sample], quorum: Quorum) -> Mapping[str,
     def is_frozen(vote: Sample) -> bool:
         if vote.head_time is None or not is_outdated(vote.head_time, [best], limit):
             return False
-        # Just after the daemon's start, only the timestamps show for how long a node has stood still.
-        has_stopped = best.since - vote.since > limit or is_outdated(vote.head_time, [best])
+        # Just after the daemon's start, only a stored verdict or the timestamps show that a node stands still.
+        old = facts.health.nodes.get(vote.node_id)
+        was_behind = old is not None and old.missed is not None
+        has_stopped = was_behind or best.since - vote.since > limit or is_outdated(vote.head_time, [best])
         return has_stopped and STALL_STEPS <= best.height - vote.height <= quorum.drift(
             best.at - vote.head_time
         )
@@ -298,8 +302,8 @@ def _with_drained_witnesses(
     seem to be on a halted chain."""
     samples = _recent_samples([node.id for node in nodes if node.intent is Intent.DRAIN], facts)
     drained = {one.node_id: one for one in samples if _has_vote(one, quorum)}
-    moving = _without_frozen({**votes, **drained}, quorum)
-    return moving if votes and moving.keys().isdisjoint(votes) else votes
+    moving = _without_frozen({**votes, **drained}, quorum, facts)
+    return moving if moving.keys().isdisjoint(votes) else votes
 
 
 def _leader(quorum: Quorum, electors: int) -> Sample | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.model import Intent, Reading, Status
+from nodegate.common.model import FleetHealth, Intent, NodeHealth, Reading, Status
 
 START = 1_800_000_000
 
@@ -37,6 +37,20 @@ def test_a_majority_that_froze_before_the_start_never_serves(fleet):
     pool = fleet(3, max_lag=10)
     run(pool, [9000], a=block, b=frozen_at(0), c=frozen_at(0))
     assert pool.serving == {"a"}
+
+
+def test_a_frozen_majority_stays_down_across_a_restart(fleet):
+    pool = fleet(3, max_lag=10)
+    heads = {"a": block, "b": frozen_at(20), "c": frozen_at(20)}
+    run(pool, range(0, 60, 2), **heads)
+    stored = {
+        name: NodeHealth(node_id=name, status=Status.UNKNOWN, since=START, missed=pool[name].missed)
+        for name in "bc"
+    }
+    pool.health = FleetHealth(nodes=stored)
+    for second in range(60, 80, 2):
+        run(pool, [second], **heads)
+        assert pool.serving == {"a"}
 
 
 def test_a_node_that_only_claims_a_greater_height_is_outvoted(fleet):
@@ -95,12 +109,13 @@ def test_only_several_nodes_show_that_the_hosts_clock_is_wrong(fleet, size, is_u
     assert (pool["a"].status, pool["a"].is_unfit) == (Status.DOWN, is_unfit)
 
 
+@pytest.mark.parametrize("max_lag", [10, 20])
 @pytest.mark.parametrize("size", [2, 3])
-def test_a_drained_node_shows_that_the_others_are_frozen(fleet, size):
-    pool = fleet(size, max_lag=10)
+def test_a_drained_node_shows_that_the_others_are_frozen(fleet, size, max_lag):
+    pool = fleet(size, max_lag=max_lag)
     pool.intend("a", Intent.DRAIN)
     others = list(pool.nodes)[1:]
-    run(pool, range(0, 140, 2), a=block, **dict.fromkeys(others, frozen_at(100)))
+    run(pool, range(0, 540, 2), a=block, **dict.fromkeys(others, frozen_at(500)))
     assert all(pool[name].is_unfit and pool[name].status is Status.DOWN for name in others)
-    run(pool, range(140, 150, 2), **dict.fromkeys(pool.nodes, block))
+    run(pool, range(540, 550, 2), **dict.fromkeys(pool.nodes, block))
     assert pool.serving == set(pool.nodes)
