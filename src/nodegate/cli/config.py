@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
@@ -14,8 +15,11 @@ from nodegate.cli.common.kinds import tunnel_warnings
 from nodegate.cli.common.options import AsJson
 from nodegate.cli.common.plain import print_json
 from nodegate.cli.common.settings import checked_settings
-from nodegate.common.errors import BadDocument
+from nodegate.common.errors import BadDocument, Unavailable
+from nodegate.common.settings import Settings
 from nodegate.core.views.formats import plural
+from nodegate.nodes.sources.file import FileSource
+from nodegate.nodes.sources.make import make_sources
 
 config = typer.Typer(no_args_is_help=True, help="Validate nodegate.toml.")
 
@@ -31,6 +35,7 @@ def check(
     """
     try:
         settings, nodes = checked_settings(file, os.environ)
+        _check_node_lists(settings)
     except BadDocument as error:
         if not as_json:
             raise
@@ -48,3 +53,12 @@ def check(
             print(f"warning: {each}")
         pools = {*settings.pools, *(node.pool for node in nodes)}
         print(f"{file}: good, {plural(len(nodes), 'node')} in {plural(len(pools), 'pool')}")
+
+
+def _check_node_lists(settings: Settings) -> None:
+    """Raise BadDocument if a file source has an invalid list. A missing file may be written later, or be on another
+    host."""
+    for source in make_sources(settings):
+        if isinstance(source, FileSource):
+            with suppress(Unavailable):
+                source.read()

@@ -234,6 +234,15 @@ def test_a_kind_that_is_not_installed_is_a_fault_of_the_configuration(command: C
     assert f"{file}:3: nodes[0].kind: 'irc'" in done.err
 
 
+def test_a_file_source_is_checked_if_its_list_exists(command: Command, tmp_path: Path):
+    file, nodes = tmp_path / "nodegate.toml", tmp_path / "nodes.csv"
+    file.write_text(f'[[sources]]\nurl = "file://{nodes}"\nkind = "evm"\n')
+    assert command("config", "check", str(file)).code == 0
+    nodes.write_text("url,network\nhttp://192.0.2.1:8545,mainnet\nhttp://192.0.2.2:8545,sepolia\n")
+    done = command("config", "check", str(file))
+    assert (done.code, "several blocks" in done.err) == (3, True)
+
+
 def test_an_unreadable_configuration_is_an_error(command: Command, tmp_path: Path):
     done = command("config", "check", str(tmp_path / "none.toml"))
     assert done.code == 3

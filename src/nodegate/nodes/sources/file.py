@@ -46,7 +46,7 @@ class FileSource:
             if before != await asyncio.to_thread(self._fingerprint):
                 continue
             if before != loaded:
-                found = await asyncio.to_thread(self._read)
+                found = await asyncio.to_thread(self.read)
                 loaded = before
             yield found
 
@@ -58,7 +58,8 @@ class FileSource:
             raise Unavailable(f"cannot be read: {error.strerror}") from error
         return stat.st_mtime_ns, stat.st_size, stat.st_ino
 
-    def _read(self) -> Sequence[Mapping[str, object]]:
+    def read(self) -> Sequence[Mapping[str, object]]:
+        """Read the file's nodes. Raises Unavailable or BadDocument if it is unreadable or invalid. Blocks."""
         try:
             text = read_text(self._path)
         except UnusableFile as error:

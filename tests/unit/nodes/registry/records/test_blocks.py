@@ -103,6 +103,13 @@ def test_no_choice_is_needed_if_one_group_has_all_nodes_or_the_rows_have_pools()
     assert len(urls("url,network,pool\nhttp://h:1,mainnet,a\nhttp://h:2,sepolia,b\n")) == 2
 
 
+def test_a_chain_is_chosen_as_its_rows_spell_it_and_rows_without_one_are_offered_too() -> None:
+    table = "url,chain\nhttp://h:1,Mainnet\nhttp://h:2,Sepolia\nhttp://h:3,\n"
+    with pytest.raises(BadDocument, match=r"sepolia \(line 3\), other \(line 4\)"):
+        urls(table)
+    assert list(urls(table, "Mainnet", "other")) == ["http://h:1", "http://h:3"]
+
+
 def test_backends_with_the_same_server_names_get_distinct_ids_and_a_template_is_reported() -> None:
     found = read_list(HAPROXY, "f", kind="evm", blocks=["mainnet", "sepolia"])
     assert [node.node_id for node in found.nodes] == ["mainnet-s1", "sepolia-s1"]

@@ -11,6 +11,8 @@ from nodegate.common.errors import BadDocument
 from nodegate.nodes.registry.records.lists.fields import Entry, fields_of, normalise_name
 
 _CHAIN_FIELDS = frozenset({"chain", "chain_id", "chainid", "network"})
+_REST = "other"
+"""The name that chooses the entries which are in no block."""
 _WEBSOCKET_WORDS = frozenset({"ws", "wss", "websocket", "websockets"})
 _PROTOCOL_WORDS = _WEBSOCKET_WORDS | {"http", "https", "rpc", "jsonrpc"}
 
@@ -21,13 +23,16 @@ def chosen(entries: Sequence[Entry], wanted: Collection[str], file: str) -> Sequ
     blocks = [entry.blocks or _chain_of(entry) for entry in entries]
     lines: dict[str, int] = {}
     for entry, names in zip(entries, blocks, strict=True):
-        for name in names:
+        for name in names or (_REST,) * any(blocks):
             lines.setdefault(name, entry.line)
     choice = ", ".join(f"{name} (line {line})" for name, line in lines.items()) or "none"
-    if unknown := [name for name in wanted if name not in lines]:
+    # Chains' names are in lower case, however a row spells them.
+    names_wanted = {name if name in lines else name.lower(): name for name in wanted}
+    if unknown := [typed for name, typed in names_wanted.items() if name not in lines]:
         raise BadDocument.at(file, f"has no block {unknown[0]!r} with nodes; it has {choice}")
     if wanted:
-        return [entry for entry, names in zip(entries, blocks, strict=True) if set(names) & set(wanted)]
+        pairs = zip(entries, blocks, strict=True)
+        return [entry for entry, names in pairs if not names_wanted.keys().isdisjoint(names or (_REST,))]
     if lines and not set(lines).intersection(*filter(None, blocks)):
         advice = "Choose those of one pool with `--block NAME --pool POOL`, or with `block` in [[sources]]"
         raise BadDocument.at(
