@@ -67,6 +67,9 @@ def with_inherited(own: Document | None, rules: Mapping[str, Any], policy: Polic
     that it does not set itself. `policy` is the result of `own` alone."""
     if not rules:
         return own
+    # A budget's windows belong together, and one that is left out has no limit.
+    if own is not None and "budget" in own.data:
+        rules = {table: values for table, values in rules.items() if table != "budget"}
     rules = {**rules, "methods": _with_affordable_costs(rules, policy)}
     if own is None:
         return Document(file="inherited rules", data=dict(rules), lines={})
@@ -80,7 +83,7 @@ def _with_affordable_costs(rules: Mapping[str, Any], policy: Policy) -> dict[str
     """Return the inherited methods' tables. A method that costs more than the inherited budget costs all of it instead,
     because it would otherwise never be allowed."""
     methods = dict(rules.get("methods", {}))
-    budget = {**rules.get("budget", {}), **policy.budget.model_dump(exclude_unset=True)}
+    budget = rules.get("budget", {})
     limit = min((budget[window] for window in ("per_10s", "per_1m") if budget.get(window)), default=None)
     for name, method in policy.methods.items():
         if limit is not None and method.cost.base > limit:

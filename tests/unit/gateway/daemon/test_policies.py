@@ -89,6 +89,16 @@ def test_grpc_inherits_the_rate_limit_and_denied_payments(tmp_path: Path) -> Non
     assert policy.methods["stream-checkpoints"].cost.base == 100
 
 
+def test_a_budget_in_the_grpc_policy_replaces_both_inherited_windows(tmp_path: Path) -> None:
+    (tmp_path / "policies").mkdir()
+    (tmp_path / "policies" / "rebased.toml").write_text("budget = { per_10s = 100, per_1m = 300 }\n")
+    (tmp_path / "policies" / "rebased-grpc.toml").write_text("budget.per_10s = 10000\n")
+    found = policies(tmp_path, main={"kind": "rebased", "grpc": True})
+    found.guarded({"main": "rebased", "main.grpc": "rebased-grpc"})
+    budget = found.loaded("rebased-grpc").policy.budget
+    assert (found.faults, budget.per_10s, budget.per_1m) == ((), 10_000, None)
+
+
 def test_an_invalid_document_is_a_fault_and_closes_its_pools(tmp_path: Path) -> None:
     (tmp_path / "policies").mkdir()
     (tmp_path / "policies" / "iri.toml").write_text('kind = "iri"\nnonsense = 1\n')
