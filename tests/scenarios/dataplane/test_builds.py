@@ -7,6 +7,7 @@ import re
 import tempfile
 from pathlib import Path
 
+import psutil
 import pytest
 
 from nodegate.common.errors import Refused, Unsafe
@@ -138,8 +139,8 @@ async def test_a_reload_tries_the_binary_that_has_replaced_the_running_one(
 
 async def test_the_bundled_haproxy_runs_with_the_systems_openssl() -> None:
     async with Rig({"gateway": {"haproxy": haproxy("wheel")}}) as rig:
-        loaded = Path(f"/proc/{(await rig.driver.running()).pid}/maps").read_text()
-        openssl = set(re.findall(r"/\S+/lib(?:ssl|crypto)\.so\S*", loaded))
+        loaded = psutil.Process((await rig.driver.running()).pid).memory_maps()
+        openssl = [each.path for each in loaded if re.search(r"/lib(ssl|crypto)\.so", each.path)]
         assert len(openssl) == 2
         assert not any(map(binaries.is_bundled, openssl))
 

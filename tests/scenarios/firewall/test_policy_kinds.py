@@ -11,8 +11,10 @@ from nodegate.common.model.lanes import backend_name
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
+from support import free_port
 from support.dataplane.dataplane_support import Client, Node, Response, Rig, call, server
 from support.dataplane.policy_rig import VERSION, rule
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -92,3 +94,24 @@ async def test_the_marks_of_one_kind_mean_nothing_in_another(
     answer = await gateway.post(path, body, **VERSION)
     assert (answer.status, rule(answer)) == (400, "json-syntax")
     assert not any(node.requests for node in nodes.values())
+
+
+async def test_a_pool_whose_policy_cannot_be_loaded_is_unavailable_until_one_is_applied() -> None:
+    health = free_port()
+    toml = f'[gateway]\nhealth = "127.0.0.1:{health}"\n{QUICK}'
+
+    async def statuses() -> list[int]:
+        async with Client(int(gateway.listen.partition(":")[2])) as client, Client(health) as balancer:
+            called = await client.send("POST", "/", call("getNodeInfo"), VERSION)
+            assert rule(called) == ("pool-closed" if called.status == 503 else "")
+            return [called.status, (await balancer.send()).status]
+
+    async with quick_lab() as lab, Gateway(await lab.start(1), toml=toml, start=False) as gateway:
+        (gateway.state / "policies").mkdir(parents=True, mode=0o700)
+        (gateway.state / "policies" / "iri.toml").write_text('kind = "iri"\nbudget.per_10z = 100\n')
+        await gateway.start()
+        await gateway.until_serving("iri-1")
+        assert await statuses() == [503, 503]
+        await gateway.api("PUT", "/api/v1/policies/iri", {"toml": 'kind = "iri"\n'})
+        await gateway.until_serving("iri-1")
+        assert await statuses() == [200, 200]

@@ -126,6 +126,7 @@ _RULES_WITHOUT_SETTING = {
     "key-quota-month": "the API key's monthly quota is used up; `nodegate keys set NAME --per-month` changes it",
     "key-quota-size": "the request has more calls or units than a whole quota of its API key; `nodegate keys show NAME` has them",
     "open-requests": "the address had too many requests open; more memory or a higher gateway.maxconn allows more",
+    "pool-closed": "the pool's policy cannot be loaded; `nodegate status` shows why",
     "no-node": "no node of the pool is serving; `nodegate nodes list` shows why",
     "block-unavailable": "no node had a block that the call needs, or all of its logs, within about 2 s",
     "node-failed": "the node sent no valid response, and the call could not be retried on another node",

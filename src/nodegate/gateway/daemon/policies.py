@@ -86,7 +86,7 @@ class Policies(active.Policies):
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """Problems with documents on disk; their pools are closed, or keep the last good policy."""
+        """Problems with documents on disk; their pools are closed."""
         return tuple(self._faults.values())
 
     def guarded(self, pools: Mapping[str, str], crowded: Set[str] = frozenset()) -> GuardedPools:
@@ -209,11 +209,15 @@ class Policies(active.Policies):
                 self._swept_pools = pools
 
     def _current(self) -> GuardedPools:
+        closed = {pool for pool, name in self._names.items() if self._active[name].is_closed}
         for pool, companion in companion_pools(self._settings).items():
             if pool in self._names and companion in self._names:
                 self._inherit_access(self._names[companion], self._active[self._names[pool]])
+                closed |= {companion} if pool in closed else set()
         policies = {name: item.enforcement for name, item in self._active.items()}
-        return GuardedPools(names=self._names, policies=policies, crowded=self._crowded)
+        return GuardedPools(
+            names=self._names, policies=policies, crowded=self._crowded, closed=frozenset(closed)
+        )
 
     def _inherit_access(self, name: str, primary: _ActivePolicy) -> None:
         """Recompile the policy `name` of a companion pool, which serves another pool's nodes over gRPC. It inherits the

@@ -53,6 +53,8 @@ OPEN_REQUESTS_RULE, OPEN_REQUESTS_REASON = "open-requests", "too many open reque
 """The rule's name and the message for refusing, with status 429, an address that has too many open requests. This
 refusal comes before the request's pool is known."""
 
+POOL_CLOSED = "this pool is closed until its operator has mended its policy"
+
 REGISTRATION_ERRORS = {
     "registration-invalid": (400, INVALID_REQUEST, "the validator registrations are malformed: {}"),
     "registration-limit": (413, INVALID_REQUEST, "too many validator registrations: the limit is {}"),

@@ -74,7 +74,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
          severity=_CRITICAL, mutes=("certificate",)),
     Rule(name="certificate-refused", on=("certificate-refused",), clear=Seconds(300.0)),
     Rule(name="storage-fault", on=("storage-fault",), clear=Seconds(600.0)),
-    Rule(name="policy-faults", on=("policy-faults",)),
+    Rule(name="policy-faults", on=("policy-faults",), severity=_CRITICAL),
     Rule(name="registration-refused", on=("registration-refused",), severity=_CRITICAL),
     Rule(name="peer-lost", on=("peer-lost",), hold=Seconds(30.0)),
     Rule(name="scaling-failed", on=("scaling-failed",), clear=Seconds(600.0)),

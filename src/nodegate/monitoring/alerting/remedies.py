@@ -56,7 +56,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "certificate-days": Remedy("Renew it (nodegate certificate get); a changed file is reloaded at once.", "nodegate status"),
     "certificate-refused": Remedy("Fix the file; the previous certificate stays in use.", _EVENTS),
     "registration-refused": Remedy("Give your validator client an API key, or trust its address.", "nodegate policy trust {name} --kind beacon"),
-    "policy-faults": Remedy("Fix the document. Until then, its pools keep their previous policy, or are closed.", "nodegate status"),
+    "policy-faults": Remedy("Fix the document. Until then, its pools are closed.", "nodegate status"),
     "storage-fault": Remedy("Free disk space, or check the permissions.", "nodegate status"),
     "peer-lost": Remedy("Check that its machine is running and reachable.", "nodegate gateways"),
     "channel-failed": Remedy("Fix its settings or its receiver; its alerts stay queued.", "nodegate alerts list"),

@@ -82,7 +82,7 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
         "nodegate_bans": _gauge("Active bans by origin: `policy`, `operator` or `node`.", "by"),
         "nodegate_clients": _gauge("Clients that HAProxy tracks, until ten minutes after their last request. Above 500, a client counts for each pool policy and gateway that has served it."),
         "nodegate_policy_info": _gauge("Always 1. The label identifies the active policy.", "kind", "version"),
-        "nodegate_policy_faults": _gauge("Policy documents with errors. Their pools keep the last valid one, or are closed."),
+        "nodegate_policy_faults": _gauge("Policy documents with errors. Their pools are closed."),
     },
     "API keys": {
         "nodegate_api_keys": _gauge("API keys by state: `active`, `exhausted`, `expired` or `revoked`.", "state"),

@@ -98,7 +98,7 @@ RULES: tuple[PromRule, ...] = (
     PromRule("NodegateWithheld", "sum by (job, instance, rule) (nodegate_withheld_changes) > 0", WARNING, "10m",
              "{{ $value }} changes are withheld by a safety check ({{ $labels.rule }})",
              "Too many nodes are unhealthy at once, so unhealthy ones keep serving: nodegate plan."),
-    PromRule("NodegatePolicyFault", "nodegate_policy_faults > 0", WARNING, "5m",
+    PromRule("NodegatePolicyFault", "nodegate_policy_faults > 0", CRITICAL, "5m",
              "a policy document of {{ $labels.instance }} is not active", "nodegate events shows the error."),
     PromRule("NodegateFailures",
              "sum by (job, instance, kind) (rate(nodegate_method_failures_total[5m]))"

@@ -6,7 +6,7 @@ The guard finds and checks the key (`guard/keys/`). Most requests without a key 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from nodegate.common.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX
 from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
@@ -182,17 +182,22 @@ def settling_lines(*, returned: bool) -> tuple[Words, ...]:
 
 
 def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Refuse all requests for a pool that requires a key, but has no policy to check it."""
+    """Refuse all requests for a pool whose policy cannot be loaded, or that requires a key without having a policy."""
+    yield from _refusing(sorted(gateway.guarded.closed), 503, "pool-closed", errors.POOL_CLOSED)
     requires_key = gateway.settings.gateway.requires_key
-    closed = [pool for pool in gateway.pools if requires_key(pool) and gateway.guarded.of(pool) is None]
-    if not closed:
-        return
-    for here in if_pools(closed):
-        yield set_var(Var.RULE, "str(key-required)", *here)
-    refused = if_found(Var.RULE)
+    unchecked = [pool for pool in gateway.pools if requires_key(pool) and gateway.guarded.of(pool) is None]
     reason = "an API key is required, but this pool has no policy that could check one"
-    body = errors.body(errors.Style.PLAIN, 401, f"{reason} (rule key-required)")
-    response = return_action(401, UNCACHED | {"X-Nodegate-Rule": "key-required"}, JSON, "string", body)
+    yield from _refusing(unchecked, 401, "key-required", reason)
+
+
+def _refusing(pools: Sequence[str], status: int, rule: str, reason: str) -> Iterator[Words]:
+    if not pools:
+        return
+    for here in if_pools(pools):
+        yield set_var(Var.RULE, f"str({rule})", *here)
+    refused = if_found(Var.RULE)
+    body = errors.body(errors.Style.PLAIN, status, f"{reason} (rule {rule})")
+    response = return_action(status, UNCACHED | {"X-Nodegate-Rule": rule}, JSON, "string", body)
     yield set_var_fmt(Var.REASON, reason, *refused)
     yield set_var(Var.VERDICT, "str(refused)", *refused)
     yield words("http-request", *response, "if", *refused)

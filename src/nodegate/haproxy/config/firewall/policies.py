@@ -134,6 +134,8 @@ class GuardedPools:
     plain: frozenset[str] = frozenset()
     """The pools that have no policy, but still have a separate lane for non-idempotent requests. These are REST pools,
     pools whose providers have rate limits, and pools with `Traffic.rewrites_host`."""
+    closed: frozenset[str] = frozenset()
+    """The pools whose policy cannot be loaded. They count as unavailable, so that clients use another gateway."""
     sharing: Sharing = field(default_factory=Sharing)
     """The peers with which bans and counters are shared."""
 

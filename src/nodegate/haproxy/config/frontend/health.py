@@ -10,8 +10,6 @@ internal listener.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from nodegate.common.model.lanes import MAIN_LANE, backend_name
 from nodegate.haproxy.config.frontend.client_address import speaks_proxy_protocol
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -45,7 +43,7 @@ def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
     options = gateway.settings.gateway
     if options.health is None:
         return ()
-    rules = _http_lines(gateway.pools)
+    rules = _http_lines(gateway)
     if not options.proxy_protocol:
         return (Frontend(name="health", lines=(words("bind", options.health), *rules)),)
     internal = words("bind", gateway.paths.health_socket, "mode", "600", "accept-proxy")
@@ -87,8 +85,9 @@ def _tcp_lines(address: str) -> tuple[Words, ...]:
     )
 
 
-def _http_lines(pools: Sequence[str]) -> tuple[Words, ...]:
-    ready = {pool: f"nbsrv({backend_name(pool, MAIN_LANE)})" for pool in pools}
+def _http_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    ready = {pool: f"nbsrv({backend_name(pool, MAIN_LANE)})" for pool in gateway.pools}
+    ready |= dict.fromkeys(sorted(gateway.guarded.closed), "int(0)")
     has_minimum = cond("url_param(ready)", "-m", "reg", "^[0-9]{1,6}$")
     return (
         words("maxconn", MAX_CONNECTIONS),
