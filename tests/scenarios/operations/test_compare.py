@@ -93,7 +93,7 @@ async def test_refusals_are_listed_with_their_rules_and_a_provider_is_spared():
     assert "refused by the rule arg-forbidden" in said.out
     assert f"for clients of {own.id} (alone, batch, websocket)" in said.out
     assert "unknown to the policy: eth_gasPrice\n" in said.out
-    assert "denied on purpose: eth_getBalance. The policy denies them." in said.out
+    assert "denied on purpose: eth_getBalance. The policy denies or restricts them." in said.out
     assert "eth_chainId" not in said.out  # a batch that is too long is split
     assert f"spared, because they count calls: {provider.id};" in said.out
     assert not provider.requests["eth_getTransactionByBlockNumberAndIndex"]

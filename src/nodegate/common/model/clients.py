@@ -5,13 +5,16 @@ A client id is an address (for IPv6, the first one of its /64), `key:NAME`, or `
 
 from __future__ import annotations
 
-CREDENTIAL_WORDS = ("cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc")
+CREDENTIAL_WORDS = ("cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc", "password", "cert")
 """Substrings that identify a header with credentials by its name, including headers that a proxy in front of the
 gateway adds."""
 
-ADDRESS_HEADERS = "(^cf-.*|ip|ipv[46]|addr|address|forwarded|forwarded-for)$"
-"""A regular expression for the headers in which proxies report the client's address, such as `True-Client-IP`.
-Cloudflare's also reveal its country."""
+ADDRESS_WORDS = ("ip", "addr", "cf-", "forwarded", "remote-", "viewer-")
+"""The name of each of the `ADDRESS_HEADERS` contains one of these, which is quicker to test."""
+
+ADDRESS_HEADERS = "(ip|ipv[46]|addr|address|forwarded|forwarded-for|remote-host)$|^cf-|-viewer-|geoip|-ip-"
+"""A regular expression for the headers in which proxies report the client's address, such as `True-Client-IP`, or the
+location that they derive from it."""
 
 KEY_CLIENT_PREFIX = "key:"
 

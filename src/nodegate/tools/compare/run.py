@@ -132,7 +132,7 @@ class Run:
                         self._note_closed(method, is_listed=rules is not None)
 
     def _note_closed(self, method: str, *, is_listed: bool) -> None:
-        if reason := self.reads.why_closed(method) or (is_listed and "The policy denies them."):
+        if reason := self.reads.why_closed(method) or (is_listed and "The policy denies or restricts them."):
             self.report.denied[method] = reason
         elif method not in self.report.unknown:
             self.report.unknown.append(method)

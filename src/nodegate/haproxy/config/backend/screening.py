@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from nodegate.common.model.clients import ADDRESS_HEADERS, CREDENTIAL_WORDS
+from nodegate.common.model.clients import ADDRESS_HEADERS, ADDRESS_WORDS, CREDENTIAL_WORDS
 from nodegate.common.model.responses import ERROR_STATUSES, ERROR_TYPES
 from nodegate.common.model.runtime_maps import SECRETS, UNSCREENED, VOLUNTEER
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -99,7 +99,7 @@ def pseudonym_lines(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
     network from the range for documentation, which no node trusts."""
     if pool not in gateway.screened:
         return
-    has_any = cond("req.hdr_names", "-m", "sub", "ip", "addr", "cf-", "forwarded")
+    has_any = cond("req.hdr_names", "-m", "sub", *ADDRESS_WORDS)
     yield words("http-request", "del-header", "X-Forwarded-For")
     yield words("http-request", "del-header", ADDRESS_HEADERS, "-m", "reg", "if", *has_any)
     digest = f"date,div(86400),concat(|,{_PSEUDONYM_KEY}),concat(|,{gateway.client_network}),sha1"
