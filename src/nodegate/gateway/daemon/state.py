@@ -17,15 +17,17 @@ from nodegate.common.systemfile.reserve import NO_SPACE
 SERVICE_STATE = Path("/var/lib/nodegate")
 """The state directory of the gateway that `nodegate install` or `provision` sets up."""
 
+_OWN_NAME = r"""(
+    (api-keys|events|gateways|key-usage|policy-history|portal|(backup-|shared-)?registry|suspensions|validators)
+        \.db(-wal|-shm|-journal)?
+  | (audit-.*\.v1|bans|chains|cluster(-sync)?|consensus|histories|pending-bans|provider-usage|scaling)\.json
+  | (kubernetes-)?inventory\.json | access\.log(\.[0-9]{1,2})? | cluster\.secret | portal\.key | (metrics-)?token
+  | admin | config | lock | passwords | cache | haproxy | keys | policies | reserve | restored-config | sources
+  | copied-from
+)"""
+
 OWN_ENTRIES = re.compile(
-    r"""\.?(
-        (api-keys|events|gateways|key-usage|policy-history|portal|(backup-|shared-)?registry|suspensions|validators)
-            \.db(-wal|-shm|-journal)?
-      | (audit-.*\.v1|bans|chains|cluster(-sync)?|consensus|histories|(.*-)?inventory|pending-bans|provider-usage|scaling)
-            \.json
-      | access\.log(\.[0-9]+)? | cluster\.secret | portal\.key | (metrics-)?token | admin | config | lock | passwords
-      | cache | haproxy | keys | policies | reserve | restored-config | sources | copied-from
-    )(\.damaged-[0-9]+)? | \.[a-z.-]+\.[a-z0-9_]{8} | \.replaced-.*""",
+    rf"""{_OWN_NAME}(\.damaged-[0-9]+)? | \.{_OWN_NAME}[.-][a-z0-9_]{{8}} | \.admin | \.(replaced|restore)-.*""",
     re.VERBOSE,
 )
 """Matches the names that a gateway writes into its state directory, with their temporary and damaged forms."""

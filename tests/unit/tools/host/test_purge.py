@@ -87,6 +87,10 @@ def test_the_owners_files_in_the_state_directory_stay_and_are_named(root: Path) 
         "state/registry.db.old",
         "state/mainnet/blocks.db",
         "state/.bashrc",
+        "state/.config/mine",
+        "state/.env.template",
+        "state/my-inventory.json",
+        "state/access.log.2025",
     }
     put(root, *GATEWAYS, *own)
     assert "state/notes.txt" in plan(root)
