@@ -258,7 +258,8 @@ def revoke(*, name: Name, options: JsonOptions) -> None:
     row = daemon.call(views.KeyRow, "DELETE", *_path(name))
     if UNCONFIRMED in daemon.last_warning:
         raise Unavailable(
-            f"the revocation is stored, but {name} may still work there; repeat this to check again"
+            f"the revocation is stored, but {name} may still work there. Repeat this once that gateway runs, or "
+            "after `cluster.forget_after`"
         )
     options.report(row, f"{name} is revoked")
 
