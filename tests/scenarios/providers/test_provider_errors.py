@@ -116,3 +116,19 @@ async def test_only_throttling_pauses_a_provider(policy: str) -> None:
             assert (await send(call, error(-32005, limit)))[0] != ""
             assert (await send(call, reply(result="0x1")))[0] != ""
             assert provider.script != []
+
+
+async def test_a_refusal_with_status_200_is_replaced_in_json_rpc_even_if_the_provider_has_no_limits() -> None:
+    async with Lab() as lab, aiohttp.ClientSession() as session:
+        (node,) = await lab.start(1, "evm")
+        async with ScriptedProvider(node.url) as provider, Gateway() as gateway:
+            declared = {"id": "paid", "kind": "evm", "url": provider.url, "ownership": "provider"}
+            await gateway.api("POST", "/api/v1/nodes", declared)
+            await gateway.until_serving("paid")
+            provider.script = [
+                error(-32000, "Unauthorized: the API key of acme is disabled") for _ in range(10)
+            ]
+            call = rpc("eth_estimateGas", {"to": ADDRESS, "data": MARK}, call_id=7)
+            async with session.post(gateway.url, json=call) as response:
+                body = await response.json()
+    assert (body["id"], body["error"]["code"], "acme" in str(body)) == (7, -32603, False)

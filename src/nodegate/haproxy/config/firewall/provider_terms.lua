@@ -124,7 +124,7 @@ core.register_fetches("nodegate_provider_refusal", function(txn)
   local rule = ERRORS[txn:get_var(Var.REFUSAL)]
   local text = rule[2] .. (txn:get_var(Var.REASON) or "")
   local terms = txn:get_var(Var.TERMS)
-  local pool = terms and terms_of(terms).pool
+  local pool = terms and terms_of(terms).pool or txn:get_var(Var.POOL)
   local form = pool and guard.form(pool)
   -- REST errors have `code` and `message` too, because the beacon API requires them.
   if form == "rest" then return '{"code":429,"message":"' .. text .. '","error":"' .. text .. '"}' end
