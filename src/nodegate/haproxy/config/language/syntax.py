@@ -29,6 +29,7 @@ class Line(str):
     __slots__ = ()
 
 
+_VERBATIM = frozenset({str, Line})
 _PLAIN = re.compile(r"[A-Za-z0-9_.,:;/@%+=\[\]{}()<>*^|!?&~-]+")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _NAME = re.compile(r"[A-Za-z0-9_.:-]+")
@@ -37,7 +38,7 @@ _SERVER_LINE = "    server "
 
 def words(*parts: object) -> Words:
     """Convert the arguments to the words of one directive. Numbers are written in decimal."""
-    return tuple(part if isinstance(part, Line) else str(part) for part in parts)
+    return tuple([part if type(part) in _VERBATIM else str(part) for part in parts])
 
 
 def stick_table(length: int, size: str, expire: str, store: str, *more: str) -> Words:
@@ -52,12 +53,12 @@ def quote(word: str) -> str:
     Single quotes make everything literal, including `$` and `\\`. Raises Unsafe for what cannot be quoted: control
     characters (a line break would start a new directive) and invalid Unicode.
     """
+    if _PLAIN.fullmatch(word) and not isinstance(word, Line):
+        return word
     if _CONTROL.search(word) or not _is_unicode(word):
         raise Unsafe(f"{word!r} has a character that HAProxy's configuration cannot carry: remove it")
     if isinstance(word, Line):
         return quote(str(word)) + r"\n"
-    if _PLAIN.fullmatch(word):
-        return word
     return "'" + word.replace("'", r"'\''") + "'"
 
 
@@ -139,7 +140,7 @@ def line_text(directive: Words) -> str:
     """Render one indented directive, without a newline."""
     if not 0 < len(directive) <= MAX_WORDS:
         raise Unsafe(f"a directive has 1 to {MAX_WORDS} words, this one {len(directive)}: {directive[:4]}")
-    return "    " + " ".join(quote(word) for word in directive)
+    return "    " + " ".join(map(quote, directive))
 
 
 def hash_config(config: Config) -> str:
@@ -175,7 +176,7 @@ def split_servers(text: str) -> tuple[str, dict[str, list[str]]]:
 
 
 def _block(header: Words, lines: Sequence[Words]) -> str:
-    return "\n".join([" ".join(header), *(line_text(line) for line in lines)]) + "\n"
+    return "\n".join([" ".join(header), *map(line_text, lines)]) + "\n"
 
 
 def _reject_duplicates(config: Config) -> None:
