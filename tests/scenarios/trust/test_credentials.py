@@ -37,7 +37,13 @@ async def test_a_volunteer_gets_one_pseudonym_for_each_client_and_no_address(tom
     async with mixed_pool(toml=toml) as pool:
         for body in FORMS.values():
             await pool.served({"True-Client-IP": "192.0.2.99", "Forwarded": "for=192.0.2.99"}, body)
-        for name in ("X-Remote-Host", "CloudFront-Viewer-City", "X-Vercel-IP-City", "X-Password", "X-Client-Cert"):
+        for name in (
+            "X-Remote-Host",
+            "CloudFront-Viewer-City",
+            "X-Vercel-IP-City",
+            "X-Password",
+            "X-Client-Cert",
+        ):
             await pool.served({name: "192.0.2.99"})
         # Without a policy, all clients behind a proxy count as one.
         assert (0 if toml else 1) < len(pool.volunteer.addresses) <= len(CLIENTS)

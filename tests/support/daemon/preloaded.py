@@ -1,8 +1,8 @@
 """A program for `starting.py`: it has nodegate's modules loaded, and forks a `nodegate` for each request that it gets.
 
 It is given the number of a socket. A request is a JSON object with `arguments`, `environ` and `folder`, and comes with
-files: a socket that receives the process id and later its exit code, the network namespace if the request says
-`has_network`, standard output, standard error, and standard input if the process has any.
+files: a socket that receives the process id and later its exit code, the network namespace,
+standard output, standard error, and standard input if the process has any.
 """
 
 from __future__ import annotations
@@ -17,17 +17,26 @@ import sys
 import time
 from contextlib import suppress
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 from nodegate.cli import COMMANDS, main, module_of
+from nodegate.common.settings import Settings
+from nodegate.core.policy.check import require_valid
+from nodegate.enforcement.compiler import compile_policy
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.static_config import build_static_config
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.web.api.app import api_router
+from support.namespaces import enter_network
 
 LONGEST = 200_000
 """Bytes of a request: mostly the environment."""
 LATE = (
+    "bs4",
     "cryptography.x509",
-    "httpcore",
     "nodegate.cli.common.detection",
     "nodegate.gateway.cluster.cluster",
     "nodegate.gateway.wiring.daemon",
@@ -78,11 +87,7 @@ def serve(requests: socket.socket) -> None:
 
 def become(request: dict[str, Any], files: list[int]) -> None:
     """Take over what a program gets from whoever starts it."""
-    # The tests of 0.7.0 use this program too. They send no namespace, and do not have this module.
-    if request.get("has_network"):
-        from support.namespaces import enter_network
-
-        enter_network(files.pop(1))
+    enter_network(files.pop(1))
     for file, number in zip(files[1:], (1, 2, 0), strict=False):
         os.dup2(file, number)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
@@ -99,8 +104,13 @@ def become(request: dict[str, Any], files: list[int]) -> None:
 
 def warm_caches() -> None:
     """Do once what each gateway would do at its start."""
-    for kind in ("beacon", "evm", "iri"):
-        load_policy(kind)
+    for kind in ("beacon", "evm", "iri", "rebased"):
+        loaded = load_policy(kind)
+        require_valid(loaded)
+        guarded = GuardedPools(names={"main": kind}, policies={kind: compile_policy(loaded.policy)})
+        build_static_config(
+            Settings(), ["main"], {"main": adapters()[kind].traffic}, Paths(directory=Path()), guarded
+        )
     for route in api_router().routes:
         route.matches({"type": "http", "method": "GET", "path": "/unknown", "headers": []})
 

@@ -60,7 +60,6 @@ async def start(
     request = {
         "arguments": arguments,
         "environ": {**os.environ, **(environ or {})},
-        "has_network": True,
         "folder": os.getcwd(),
     }
     reports, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

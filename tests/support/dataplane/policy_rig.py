@@ -157,8 +157,13 @@ class PolicyRig(Rig):
     async def serve(self, name: str = "one", answer: Answer | None = None) -> Node:
         """A node in every lane."""
         node = await self.node(name, answer)
-        for lane, shape in self.lanes.items():
-            await self.add(server(node, backend=backend_name("main", lane), maxconn=shape.concurrency))
+        lanes = self.lanes.items()
+        await self.add(
+            *(
+                server(node, backend=backend_name("main", lane), maxconn=each.concurrency)
+                for lane, each in lanes
+            )
+        )
         return node
 
     async def pass_(self) -> tuple[str, ...]:
