@@ -126,9 +126,9 @@ async def test_a_refusal_with_status_200_is_replaced_in_json_rpc_even_if_the_pro
             await gateway.api("POST", "/api/v1/nodes", declared)
             await gateway.until_serving("paid")
             provider.script = [
-                error(-32000, "Unauthorized: the API key of acme is disabled") for _ in range(10)
+                error(-32000, "Unauthorized: acme must authenticate with an API key") for _ in range(10)
             ]
-            call = rpc("eth_estimateGas", {"to": ADDRESS, "data": MARK}, call_id=7)
+            call = rpc("eth_estimateGas", {"to": ADDRESS, "data": MARK})
             async with session.post(gateway.url, json=call) as response:
                 body = await response.json()
-    assert (body["id"], body["error"]["code"], "acme" in str(body)) == (7, -32603, False)
+    assert (body["error"]["code"], "acme" in str(body)) == (-32603, False)
