@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, NamedTuple
 
@@ -91,6 +91,12 @@ def judge(
         return Verdict(Problem.WORSE, f"{difference.path} is missing or empty", best)
     expected, got = (compact(each)[:MAX_QUOTED_CHARS] for each in difference.values)
     return Verdict(Problem.WORSE, f"{difference.path} is {got} instead of {expected}", best)
+
+
+def as_null(outcome: Outcome, not_found: Collection[str]) -> Outcome:
+    """The outcome with null for a result that is one of a method's texts for "not found", such as geth's `"0x"`."""
+    is_missing = isinstance(outcome.result, str) and compact(outcome.result) in not_found
+    return replace(outcome, result=None) if is_missing else outcome
 
 
 def _without_complaints(value: Any) -> Any:

@@ -33,9 +33,7 @@ def chosen_nodes(rows: Sequence[NodeRow], notes: list[str], *, providers: bool) 
     """The nodes to compare if the operator names none. `notes` gets what was left out."""
     up = [row for row in rows if row.serving and row.status is not Status.DOWN]
     if out := [row.id for row in rows if not row.serving or row.status is Status.DOWN]:
-        notes.append(
-            f"out of service: {', '.join(out)}. Calls for data that they alone keep are refused on purpose"
-        )
+        notes.append(f"out of service: {', '.join(out)}. Calls that may need their history are refused")
     if metered := [row.id for row in up if not providers and record_of(row).paid_plan]:
         notes.append(f"spared, because they count calls: {', '.join(metered)}; --providers includes them")
     ranked = sorted((row for row in up if row.id not in metered), key=lambda row: sum(_limits(row)))

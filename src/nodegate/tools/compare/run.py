@@ -18,7 +18,7 @@ from nodegate.nodes.kinds.differences import differences_of
 from nodegate.nodes.kinds.reads import Reads, reads_of
 from nodegate.tools.compare.callers import Caller
 from nodegate.tools.compare.calls import Call, at_height, call_with, calls_of, found
-from nodegate.tools.compare.outcomes import Outcome, Problem, Reference, Verdict, judge
+from nodegate.tools.compare.outcomes import Outcome, Problem, Reference, Verdict, as_null, judge
 from nodegate.tools.compare.transports import Transport
 
 BATCH_SIZE = 10
@@ -199,7 +199,9 @@ class Run:
         if is_first:
             self._count(before, offered, len(sent))
         others = [node for node in self.nodes if node.name == OTHER]
-        sent += [(call, OTHER, Transport.ALONE, before[call][other]) for other in others for call in offered]
+        denied = {call for call, _, _, outcome in sent if outcome.rule in _DELIBERATE_RULES}
+        allowed = [call for call in offered if call not in denied]
+        sent += [(call, OTHER, Transport.ALONE, before[call][other]) for other in others for call in allowed]
         suspects = []
         for call, client, transport, outcome in sent:
             if outcome.rule in _DELIBERATE_RULES | _UNKNOWN_RULES and client in self.clients:
@@ -230,10 +232,12 @@ class Run:
         # Each node has its own way to say "not found".
         if call in self._absent and outcome in direct.values():
             return None
+        not_found = self.policy.method(call.method).not_found
+        direct = {node: as_null(each, not_found) for node, each in direct.items()}
         known = differences_of(self.report.kind, self.chain, call.method)
         differences = structs.replace(known, cosmetic=known.cosmetic | self.reads.ignored)
         varies, is_estimate = call.method in self.reads.varying, call.method in self.reads.estimates
-        return judge(outcome, direct, differences, varies=varies, is_estimate=is_estimate)
+        return judge(as_null(outcome, not_found), direct, differences, varies=varies, is_estimate=is_estimate)
 
     def _count(
         self, direct: Mapping[Call, Mapping[Reference, Outcome]], offered: Sequence[Call], sent: int

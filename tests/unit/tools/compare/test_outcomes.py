@@ -3,7 +3,7 @@
 import pytest
 
 from nodegate.nodes.kinds.differences import differences_of
-from nodegate.tools.compare.outcomes import Outcome, Problem, Reference, judge
+from nodegate.tools.compare.outcomes import Outcome, Problem, Reference, as_null, judge
 
 ARCHIVE = Reference("archive", "Geth")
 PRUNED = Reference("pruned", "Geth", pruned=1000)
@@ -92,3 +92,9 @@ def test_an_error_counts_only_if_a_node_has_a_result():
 
 def test_any_result_will_do_for_a_method_that_varies():
     assert verdict("0x0", {ARCHIVE: "0x5"}, varies=True) is None
+
+
+def test_a_transaction_is_better_than_geths_way_to_say_that_it_is_unknown():
+    unknown = as_null(Outcome(result="0x"), ['"0x"'])
+    assert verdict("0x02f890", {PRUNED: unknown}, "evm") is None
+    assert verdict(unknown, {ARCHIVE: "0x02f890"}, "evm").problem is Problem.WORSE
