@@ -727,3 +727,11 @@ async def test_a_client_whose_lookup_was_retried_reads_no_older_head_afterwards(
         for request in (api.lookup, api.head, api.head):
             response = await pool.rig.ask(**arguments(request))
             assert response.json == json.loads(api.found % (HEAD + 1)), request
+
+
+async def test_geths_empty_raw_transaction_counts_as_not_found() -> None:
+    async with rpc_pool(size=2) as pool:
+        await set_heights(pool, HEAD, HEAD + 1)
+        pool.reset(responding({"result": "0x"}), responding({"result": "0x02f8"}))
+        assert (await pool.call(rpc("eth_getRawTransactionByHash", hash_of(1))))["result"] == "0x02f8"
+        assert reached(pool) == [1, 1]
