@@ -7,6 +7,7 @@ import pytest
 
 from support import until
 from support.clients.programs import output_of
+from support.dataplane.rpc_nodes import rpc
 from support.gateway import ROUND_ROBIN, Gateway, ids
 from support.nodes.anvil import Peer, ask, needs_anvil
 
@@ -126,3 +127,31 @@ async def test_a_batchs_calls_for_the_latest_state_succeed_while_the_archive_nod
             await gateway.until_out(archive.id)
             # The two anvils' blocks have different hashes, so the client's floor must expire first.
             await until(lambda: has_results(NEW, None, NEW), what="only the call for old state fails")
+
+
+async def test_recent_state_and_traces_are_served_by_hash_while_the_archive_node_is_down() -> None:
+    async with Peer("archive") as archive, Pruned("pruned") as pruned, aiohttp.ClientSession() as session:
+
+        async def called(url: str, method: str, *params: object) -> dict:
+            async with session.post(
+                url, json=rpc(method, *params), headers={"Cache-Control": "no-cache"}
+            ) as response:
+                return await response.json()
+
+        for node in (archive, pruned):
+            await grow(node)
+        sender = (await called(pruned.url, "eth_accounts"))["result"][0]
+        sent = (await called(pruned.url, "eth_sendTransaction", {"from": sender, "to": sender}))["result"]
+        for node in (archive, pruned):
+            await ask(node, [("anvil_mine", hex(3))])
+        blocks = [await called(pruned.url, "eth_getBlockByNumber", hex(number), False) for number in (5, 301)]
+        old, recent = ({"blockHash": each["result"]["hash"]} for each in blocks)
+        policy = 'kind = "evm"\nmethods.debug_traceTransaction.deny = false\n'
+        async with Gateway([archive, pruned], policy=policy) as gateway:
+            await gateway.until_serving(archive.id)
+            await gateway.until_node(pruned.id, lambda row: row["pruned"], "is known to be pruned")
+            await archive.kill()
+            await gateway.until_out(archive.id)
+            assert (await called(gateway.url, "eth_getBalance", HOLDER, recent)).get("result") == hex(NEW)
+            assert "error" in await called(gateway.url, "eth_getBalance", HOLDER, old)
+            assert "result" in await called(gateway.url, "debug_traceTransaction", sent)

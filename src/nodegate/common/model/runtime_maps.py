@@ -32,6 +32,10 @@ FALLBACK_FIRST = ":fallback-first"
 """Forms the key `POOL:fallback-first` in the HAProxy map `HOLDINGS`. If the entry exists, calls try the fallback lane
 for receipts (`RECEIPTS_FALLBACK`) first, even while a node with the longest transaction index is up."""
 
+HIDES_PRUNING = ":hides-pruning"
+"""Forms the key `POOL:hides-pruning` in the HAProxy map `HOLDINGS`. If the entry exists, a node of the pool returns
+newer state instead of an error for state that it lacks."""
+
 LONGER_INDEXES = ":longer-indexes"
 """Forms the key `POOL:longer-indexes` in the HAProxy map `HOLDINGS`. The entry has comma-separated node ids. These
 nodes find older transactions by hash than the nodes that keep the most blocks do."""

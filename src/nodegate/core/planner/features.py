@@ -41,6 +41,7 @@ from nodegate.common.model.lanes import (
 )
 from nodegate.common.model.runtime_maps import (
     FALLBACK_FIRST,
+    HIDES_PRUNING,
     HOLDINGS,
     ISSUERS,
     LONGER_INDEXES,
@@ -135,12 +136,11 @@ def _short_nodes(feature: str, nodes: Sequence[Node], facts: ReconcileFacts) -> 
     return short_nodes(feature, [node for node in nodes if node.id in least_pruned], facts)
 
 
-def with_receipts_fallbacks(
-    wanted: Routing, eligible: Mapping[str, frozenset[str]], facts: ReconcileFacts
-) -> Routing:
-    """Add entries to HAProxy's `HOLDINGS` map for pools whose nodes have transaction indexes of different lengths.
+def with_stand_ins(wanted: Routing, eligible: Mapping[str, frozenset[str]], facts: ReconcileFacts) -> Routing:
+    """Add entries to HAProxy's `HOLDINGS` map that say which nodes may stand in for those with the most history.
 
-    A pool gets up to three entries:
+    A pool gets one entry if a node ignores the block parameter. It gets up to three if its nodes have transaction
+    indexes of different lengths:
 
     - A fallback lane that can serve receipts and logs in place of the nodes with the longest index.
     - A flag that makes calls try that fallback lane first.
@@ -152,6 +152,8 @@ def with_receipts_fallbacks(
         return wanted
     entries = dict(wanted.maps[HOLDINGS])
     for pool, members in facts.index.pools.items():
+        if any(map(facts.consensus_of(pool).ignores_block, facts.consensus_of(pool).block_parameter)):
+            entries[pool + HIDES_PRUNING] = "1"
         if not (longest := eligible.get(backend_name(pool, RECEIPTS_LANE))):
             continue
         nodes = [node for node in members if _keeps_history(node, facts)]

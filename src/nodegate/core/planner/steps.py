@@ -9,7 +9,7 @@ from nodegate.common.model.lanes import Topology
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.deprioritised import with_outvoted_nodes, with_unreliable_nodes
 from nodegate.core.planner.diff import diff
-from nodegate.core.planner.features import eligible_nodes, with_issuers, with_receipts_fallbacks
+from nodegate.core.planner.features import eligible_nodes, with_issuers, with_stand_ins
 from nodegate.core.planner.holdings import (
     holdings_of_pools,
     readings_of_pools,
@@ -56,7 +56,7 @@ def plan_changes(
     lanes = topology.lanes
     holdings = holdings_of_pools(facts, readings_of_pools(facts, lanes, wanted), wanted)
     eligible = with_volunteer_archives(eligible_nodes(lanes, facts), holdings, wanted)
-    wanted = with_receipts_fallbacks(wanted, eligible, facts)
+    wanted = with_stand_ins(wanted, eligible, facts)
     plan = withhold_unsafe(diff(facts.main, with_holdings(wanted, holdings)), facts)
     plan = with_lanes(plan, facts, lanes, eligible, topology.with_trusted_backends)
     return with_upstreams(plan, facts, topology), settled

@@ -38,7 +38,7 @@ from nodegate.core.planner.features import (
     heights_of_pools,
     longer_indexes_in,
     nodes_with_history,
-    with_receipts_fallbacks,
+    with_stand_ins,
 )
 from support.daemon.planning import facts_of
 
@@ -268,7 +268,7 @@ def with_fallbacks(readings: dict[str, Reading], provider: Provider | None = Non
     }
     dead = {name: NodeHealth(node_id=name, status=Status.DOWN, since=Instant(0.0)) for name in down}
     health = FleetHealth(nodes=dead, pools={"main": PoolView(pool="main", height=HEAD)})
-    return with_receipts_fallbacks(
+    return with_stand_ins(
         Routing(config_hash="s", maps={HOLDINGS: {}}),
         {"pool_main:receipts": frozenset("a")},
         facts_of(nodes, health=health, observations=seen),

@@ -80,6 +80,7 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     for name, here in crowded:
         yield from lane_rules(gateway, f"pool_{name}", MAIN_LANE, *if_outcome(Outcome.OTHER_LANE), *here)
     yield from pruned.destination_lines(gateway)
+    yield from pruned.state_lines(gateway)
     yield from pruned.fallback_lines(gateway)
     yield from history.destination_lines(gateway)
     for lane in _lanes_with_all_nodes(gateway):

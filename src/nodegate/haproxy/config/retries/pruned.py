@@ -13,8 +13,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
-from nodegate.common.model.runtime_maps import FALLBACK_FIRST, HOLDINGS, LONGER_INDEXES, RECEIPTS_FALLBACK
+from nodegate.common.model.lanes import (
+    ARCHIVE_LANE,
+    BLOCKS_LANE,
+    HEAVY_LANE,
+    MAIN_LANE,
+    RECEIPTS_LANE,
+    backend_name,
+)
+from nodegate.common.model.runtime_maps import (
+    FALLBACK_FIRST,
+    HIDES_PRUNING,
+    HOLDINGS,
+    LONGER_INDEXES,
+    RECEIPTS_FALLBACK,
+)
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -39,6 +52,10 @@ _LANES = (BLOCKS_LANE, RECEIPTS_LANE)
 
 _IS_BY_HASH = cond(guard_flag(DecisionField.NEWEST_BLOCK), "-m", "str", f"{ANY_BLOCK:016}")
 
+_IS_SINGLE = (*cond(from_guard(Part.BATCH_SIZE), "-m", "int", "eq", 1), *unless_found(Var.PICK))
+"""The condition for diverting an EVM call. A batch's other calls could get incomplete results. If the relay has chosen
+the node, as for a quorum, nothing would retry its "not found"."""
+
 
 def _methods(gateway: GatewaySpec, pool: str) -> tuple[str, ...]:
     policy = gateway.guarded.of(pool)
@@ -61,10 +78,7 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
         is_eligible: Words = ()
         if _has_fallback(gateway, pool):
             can_retry = False
-            # Batches are not diverted: the guard does not split lookups off, and the batch's other calls could get
-            # incomplete results. Nor are calls whose node the relay has chosen, as for a quorum, because nothing would
-            # retry their "not found".
-            is_eligible = (*cond(from_guard(Part.BATCH_SIZE), "-m", "int", "eq", 1), *unless_found(Var.PICK))
+            is_eligible = _IS_SINGLE
         # The methods go into a named ACL, because HAProxy limits the number of words in a line.
         acl = f"hash_lookup:{pool}"
         yield from acl_lines(acl, from_guard(Part.METHOD), "str", methods)
@@ -81,6 +95,34 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
                 yield from lane_rules(
                     gateway, backend_name(pool), HEAVY_LANE, *is_lookup, *if_lane(lane), *is_down
                 )
+
+
+def state_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Rules that let pruned nodes serve state and traces by hash while the archive nodes are down. The hash may be
+    recent, and for an old one the client gets the node's error."""
+    for pool in gateway.pools:
+        hides = cond(f"str({pool}{HIDES_PRUNING}),map_str({map_reference(HOLDINGS)})", "-m", "found")
+        for archive, lane in _state_fallbacks(gateway, pool).items():
+            yield from lane_rules(
+                gateway,
+                backend_name(pool),
+                lane,
+                *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
+                *_IS_BY_HASH,
+                *if_lane(archive),
+                *if_equals(Var.POOL, pool),
+                *_IS_SINGLE,
+                *cond(f"nbsrv({backend_name(pool, archive)})", "eq", 0),
+                "!",
+                *hides,
+            )
+
+
+def _state_fallbacks(gateway: GatewaySpec, pool: str) -> dict[str, str]:
+    """Map each lane of the pool's archive nodes to the lane that has the pruned nodes too."""
+    lanes = gateway.guarded.lanes(pool) if _has_fallback(gateway, pool) else {}
+    candidates = {ARCHIVE_LANE: HEAVY_LANE} | {f"{lane}.{ARCHIVE_LANE}": lane for lane in lanes}
+    return {archive: lane for archive, lane in candidates.items() if archive in lanes}
 
 
 def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -119,9 +161,10 @@ def _has_fallback(gateway: GatewaySpec, pool: str) -> bool:
 
 def _diverted_from(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
     """Return the lanes whose calls HAProxy may divert to `lane`."""
+    archives = tuple(archive for archive, own in _state_fallbacks(gateway, pool).items() if own == lane)
     if lane == HEAVY_LANE and _methods(gateway, pool):
-        return _LANES
-    return (RECEIPTS_LANE,) if lane == BLOCKS_LANE and _has_fallback(gateway, pool) else ()
+        return (*_LANES, *archives)
+    return (RECEIPTS_LANE,) if lane == BLOCKS_LANE and _has_fallback(gateway, pool) else archives
 
 
 def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
