@@ -52,8 +52,8 @@ def zig() -> str:
         f'pub const all_policies = "{clients.ALL_POLICIES}";',
         f"pub const max_client_id_bytes = {clients.MAX_CLIENT_ID_BYTES};",
         f"pub const max_session_addresses = {clients.MAX_SESSION_ADDRESSES};",
-        f"pub const credential_words = .{{ {', '.join(map(json.dumps, clients.CREDENTIAL_WORDS))} }};",
-        f"pub const last_key_columns = .{{ {', '.join(map(json.dumps, api_keys.LAST_COLUMNS))} }};",
+        _zig_strings("credential_words", clients.CREDENTIAL_WORDS),
+        _zig_strings("last_key_columns", api_keys.LAST_COLUMNS),
     ]
     sections = [
         f"//! {NOTICE}",
@@ -70,6 +70,11 @@ def zig() -> str:
         ),
     ]
     return "\n\n".join(sections) + "\n"
+
+
+def _zig_strings(name: str, texts: Iterable[str]) -> str:
+    lines = (f"{json.dumps(text)}," for text in texts)
+    return f"pub const {name} = .{{\n{_indented(lines, 4)}}};"
 
 
 def _zig_type(name: str, kind: str, lines: Iterable[str]) -> str:

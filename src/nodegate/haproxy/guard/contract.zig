@@ -16,8 +16,22 @@ pub const key_client_prefix = "key:";
 pub const all_policies = "*";
 pub const max_client_id_bytes = 112;
 pub const max_session_addresses = 100;
-pub const credential_words = .{ "cookie", "auth", "key", "token", "secret", "session", "jwt", "oidc", "password", "cert" };
-pub const last_key_columns = .{ "has_plan", "trusted_only" };
+pub const credential_words = .{
+    "cookie",
+    "auth",
+    "key",
+    "token",
+    "secret",
+    "session",
+    "jwt",
+    "oidc",
+    "password",
+    "cert",
+};
+pub const last_key_columns = .{
+    "has_plan",
+    "trusted_only",
+};
 
 pub const Outcome = enum(u16) {
     allowed = 'o' | 'k' << 8,
