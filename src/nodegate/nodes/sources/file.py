@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -24,7 +24,7 @@ for this long, since it may be half written."""
 
 
 class FileSource:
-    options = ("block",)
+    options: Collection[str] = ("block",)
 
     def __init__(self, settings: SourceSettings) -> None:
         host, slash, path = settings.url.partition("://")[2].partition("/")

@@ -29,7 +29,6 @@ class Line(str):
     __slots__ = ()
 
 
-_VERBATIM = frozenset({str, Line})
 _PLAIN = re.compile(r"[A-Za-z0-9_.,:;/@%+=\[\]{}()<>*^|!?&~-]+")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _NAME = re.compile(r"[A-Za-z0-9_.:-]+")
@@ -38,7 +37,7 @@ _SERVER_LINE = "    server "
 
 def words(*parts: object) -> Words:
     """Convert the arguments to the words of one directive. Numbers are written in decimal."""
-    return tuple([part if type(part) in _VERBATIM else str(part) for part in parts])
+    return tuple([part if type(part) is str or type(part) is Line else str(part) for part in parts])
 
 
 def stick_table(length: int, size: str, expire: str, store: str, *more: str) -> Words:
