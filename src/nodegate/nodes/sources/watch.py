@@ -148,7 +148,9 @@ def update_list(
     if outgoing:
         names = format_ids(sorted(outgoing))
         faults.insert(
-            0, f"{before.name}: no longer lists {names}, but they serve until a listed node is healthy"
+            0,
+            f"{before.name}: no longer lists {names}, but they serve until a listed node is healthy, or you run "
+            "`nodegate registry confirm`",
         )
     if reuses_addresses:
         gone = {node.id: now for node in delisted if node.id not in outgoing} | gone

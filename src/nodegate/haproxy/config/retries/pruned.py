@@ -43,7 +43,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import Words
+from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import ANY_BLOCK, DecisionField, Outcome, Part
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -101,8 +101,11 @@ def state_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Rules that let pruned nodes serve state and traces by hash while the archive nodes are down. The hash may be
     recent, and for an old one the client gets the node's error."""
     for pool in gateway.pools:
-        hides = cond(f"str({pool}{HIDES_PRUNING}),map_str({map_reference(HOLDINGS)})", "-m", "found")
-        for archive, lane in _state_fallbacks(gateway, pool).items():
+        if not (fallbacks := _state_fallbacks(gateway, pool)):
+            continue
+        hides = f"hides_pruning:{pool}"
+        yield words("acl", hides, f"str({pool}{HIDES_PRUNING}),map_str({map_reference(HOLDINGS)})", "-m", "found")
+        for archive, lane in fallbacks.items():
             yield from lane_rules(
                 gateway,
                 backend_name(pool),
@@ -113,8 +116,7 @@ def state_lines(gateway: GatewaySpec) -> Iterator[Words]:
                 *if_equals(Var.POOL, pool),
                 *_IS_SINGLE,
                 *cond(f"nbsrv({backend_name(pool, archive)})", "eq", 0),
-                "!",
-                *hides,
+                f"!{hides}",
             )
 
 
