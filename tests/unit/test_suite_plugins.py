@@ -84,10 +84,12 @@ def test_closes(tmp_path):
 @pytest.fixture(autouse=True)
 def support_in_path(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+    # Loading all installed plug-ins would take most of a run's time.
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
 
 
 def generated_values(pytester: pytest.Pytester, *options: str) -> list[str]:
-    result = pytester.runpytest_subprocess("-p", "support.plugins.seeds", *options)
+    result = pytester.runpytest_subprocess("-p", "randomly", "-p", "support.plugins.seeds", *options)
     result.assert_outcomes(passed=2)
     file = pytester.path / "examples.txt"
     values = file.read_text().splitlines()
@@ -140,7 +142,7 @@ def test_a_closed_tls_connection_whose_peer_has_not_responded_is_not_a_leak(
 
 def test_a_run_that_is_killed_has_named_its_failures(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_run=KILLED_RUN)
-    result = pytester.runpytest_subprocess("-p", "support.plugins.failures", "-p", "no:randomly")
+    result = pytester.runpytest_subprocess("-p", "support.plugins.failures")
     result.stdout.fnmatch_lines(["test_run.py::test_fails failed in call: ValueError: no leader"])
 
 

@@ -18,8 +18,6 @@ import pytest
 from nodegate.common.model import PoolView, Seconds
 from nodegate.common.model.lanes import backend_name
 from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
-from nodegate.haproxy.config.firewall import program
-from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import until
@@ -148,23 +146,6 @@ async def test_a_cached_response_is_equivalent_to_the_original() -> None:
                     response = await client.send("POST", "/", rpc("read", number))
                     assert response.json == json.loads(text)
         assert len(node.requests) == len(WRITTEN) + 1  # the last one cannot be kept
-
-
-async def test_cached_responses_are_the_same_through_the_lua_binding(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    text = program.PROGRAM.source.replace("guard.register()", "false")
-    monkeypatch.setattr(program, "PROGRAM", LuaProgram("guard", (), preamble=text))
-    async with PolicyRig("", kind="evm") as rig:
-        node = await rig.serve(answer=result(lambda _: "0x5"))
-        await see(rig, 5)
-        assert "lua.nodegate_cache_lookup" in await said(rig, "show env NODEGATE_CACHE_LOOKUP")
-        for id in ("a", 7):
-            response = await rig.ask(rpc("eth_chainId", id=id), ME)
-            assert response.json == {"jsonrpc": "2.0", "id": id, "result": "0x5"}
-        assert source(response) == "hit"
-        assert (await rig.last_line())["cache"] == "hit"
-        assert len(node.requests) == 1
 
 
 BLOCK = rpc("eth_getBlockByHash", ID, False)

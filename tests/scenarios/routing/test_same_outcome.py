@@ -185,6 +185,8 @@ def miss_of(policy: Policy, method: Method) -> Json:
     """How a node says that it lacks the item."""
     if method.not_found:
         phrase = method.not_found[0]
+        if policy.kind == "evm":  # the phrase is the whole result
+            return {"result": json.loads(phrase)}
         return {
             "result": json.loads(f"{{{phrase}}}") if policy.kind == "cometbft" and ":" in phrase else phrase
         }

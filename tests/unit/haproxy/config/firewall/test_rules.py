@@ -144,7 +144,9 @@ def test_a_lane_stores_responses_only_if_it_has_cached_methods_and_records_stick
     assert cache.cache_store_lines(found, "main", "write", sticky=False) == ()
     assert cache.cache_store_lines(found, "unknown", "read", sticky=False) == ()
     for affine in (True, False):
-        assert ("sc-set-gpt0(1) srv_id" in text(cache.cache_store_lines(found, "main", "read", sticky=affine))) is affine
+        assert (
+            "sc-set-gpt0(1) srv_id" in text(cache.cache_store_lines(found, "main", "read", sticky=affine))
+        ) is affine
 
 
 def test_temporary_refusals_and_no_others_have_a_retry_after_header() -> None:

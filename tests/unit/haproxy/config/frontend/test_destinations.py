@@ -24,5 +24,7 @@ def test_lanes_of_the_only_pool_are_looked_for_by_name_those_that_take_the_most_
     named = [place for place in places if str(place).startswith("pool_main") and "%" not in str(place)]
     lanes = ("eth_sendRawTransactionSync", "write", "eth_getLogs", "heavy")
     # While the nodes with old blocks or receipts are down, these get lookups by hash, and calls for old receipts.
-    diverted = [f"pool_main:{lane}" for lane in ("heavy", "heavy", *["blocks"] * 2, *["heavy"] * 2)]
+    # While the archive nodes are down, the lanes with pruned nodes get state and traces by hash.
+    by_hash = ("heavy", "heavy", "heavy", "heavy.debug", "heavy.trace")
+    diverted = [f"pool_main:{lane}" for lane in (*by_hash, *["blocks"] * 2, *["heavy"] * 2)]
     assert named == ["pool_main", *diverted, *(f"pool_main:{lane}" for lane in lanes), "pool_main"]

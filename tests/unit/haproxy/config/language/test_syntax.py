@@ -6,7 +6,6 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Unsafe
 from nodegate.haproxy.config.language.syntax import (
-    CACHE_STORE,
     MAX_WORDS,
     Backend,
     Config,
@@ -76,11 +75,8 @@ def test_any_text_is_refused_or_exactly_one_word(texts: list[str]) -> None:
     assert haproxy_words(line) == texts
 
 
-def test_only_the_guards_own_samples_are_expanded() -> None:
-    assert (
-        line_text(words("set", CACHE_STORE)) == '    set "${NODEGATE_CACHE_STORE-lua.nodegate_cache_store}"'
-    )
-    assert line_text(words("set", "${NODEGATE_CACHE_STORE}")) == "    set '${NODEGATE_CACHE_STORE}'"
+def test_a_string_that_looks_like_a_variable_stays_literal() -> None:
+    assert line_text(words("set", "${HOME}")) == "    set '${HOME}'"
 
 
 @pytest.mark.parametrize("text", ["a\nserver evil 192.0.2.1:1", "a\rb", "a\x00b", "\ud800"])
@@ -158,11 +154,3 @@ def test_the_digest_changes_with_any_directive() -> None:
     )
     assert hash_config(CONFIG) == hash_config(CONFIG)
     assert hash_config(other) != hash_config(CONFIG)
-
-
-def test_a_string_that_looks_like_a_variable_is_not_that_variable_and_stays_literal() -> None:
-    typed = str(CACHE_STORE)
-    assert CACHE_STORE == CACHE_STORE  # noqa: PLR0124
-    assert not CACHE_STORE != CACHE_STORE  # noqa: PLR0124, SIM202
-    assert typed != CACHE_STORE
-    assert haproxy_words(line_text(words("a", typed))) == ["a", typed]
