@@ -95,7 +95,7 @@ def _still_behind(sample: Sample, quorum: Quorum, old: NodeHealth | None) -> Fin
     gap = format_seconds(old.missed - sample.head_time)
     return down(
         "lag",
-        f"latest block is {gap} older than one that the pool has had; to accept that, add the node anew",
+        f"latest block is {gap} older than one that the pool has had; to accept that, remove and add the node",
     )
 
 

@@ -284,7 +284,7 @@ def _without_frozen(
     def is_frozen(vote: Sample) -> bool:
         if vote.head_time is None or not is_outdated(vote.head_time, [best], limit):
             return False
-        # Just after the daemon's start, only a stored verdict or the timestamps show that a node stands still.
+        # Just after the daemon's start, only a stored verdict or the timestamps show that a node has stalled.
         old = facts.health.nodes.get(vote.node_id)
         was_behind = old is not None and old.missed is not None
         has_stopped = was_behind or best.since - vote.since > limit or is_outdated(vote.head_time, [best])

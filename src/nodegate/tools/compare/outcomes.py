@@ -94,7 +94,7 @@ def judge(
 
 
 def as_null(outcome: Outcome, not_found: Collection[str]) -> Outcome:
-    """The outcome with null for a result that is one of a method's texts for "not found", such as geth's `"0x"`."""
+    """The outcome with null for a result that is one of a method's strings for "not found", such as geth's `"0x"`."""
     is_missing = isinstance(outcome.result, str) and compact(outcome.result) in not_found
     return replace(outcome, result=None) if is_missing else outcome
 

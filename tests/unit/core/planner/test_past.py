@@ -33,7 +33,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.lanes import HISTORY_FEATURES, OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneConfig
 from nodegate.common.model.reach import Reach
-from nodegate.common.model.runtime_maps import FALLBACK_FIRST, HOLDINGS, RECEIPTS_FALLBACK
+from nodegate.common.model.runtime_maps import FALLBACK_FIRST, HIDES_PRUNING, HOLDINGS, RECEIPTS_FALLBACK
 from nodegate.core.planner.features import (
     heights_of_pools,
     longer_indexes_in,
@@ -273,6 +273,17 @@ def with_fallbacks(readings: dict[str, Reading], provider: Provider | None = Non
         {"pool_main:receipts": frozenset("a")},
         facts_of(nodes, health=health, observations=seen),
     )
+
+
+@pytest.mark.parametrize("parameter", list(BlockParameter))
+def test_pruned_nodes_stand_in_for_an_archive_only_if_none_ignores_the_block(
+    parameter: BlockParameter,
+) -> None:
+    node = Node(id="a", url="http://192.0.2.1", kind="evm")
+    view = PoolView(pool="main", consensus=Consensus(block_parameter={"a": parameter}))
+    facts = facts_of([node], health=FleetHealth(pools={"main": view}))
+    entries = with_stand_ins(Routing(config_hash="s", maps={HOLDINGS: {}}), {}, facts).maps[HOLDINGS]
+    assert ("main" + HIDES_PRUNING in entries) is (parameter is not BlockParameter.HONOURED)
 
 
 SHORT = Reach(kept=100, lost=101)

@@ -104,7 +104,9 @@ def state_lines(gateway: GatewaySpec) -> Iterator[Words]:
         if not (fallbacks := _state_fallbacks(gateway, pool)):
             continue
         hides = f"hides_pruning:{pool}"
-        yield words("acl", hides, f"str({pool}{HIDES_PRUNING}),map_str({map_reference(HOLDINGS)})", "-m", "found")
+        yield words(
+            "acl", hides, f"str({pool}{HIDES_PRUNING}),map_str({map_reference(HOLDINGS)})", "-m", "found"
+        )
         for archive, lane in fallbacks.items():
             yield from lane_rules(
                 gateway,
