@@ -191,8 +191,9 @@ async def test_a_busy_client_gets_hits_between_its_misses() -> None:
                 await pool.send("eth_chainId")
             await pool.probe()
             new_call = ("eth_call", {"to": ADDRESS, "gas": hex(next(gas))}, "latest")
-            for _ in range(2):  # only its second occurrence is looked up
-                await pool.read(*new_call)
+            # Only a call's second occurrence is looked up. An entry lasts half a second, so it is made just before.
+            for call in (CALL, CALL, new_call, new_call):
+                await pool.read(*call)
             return (await pool.send(*CALL)).headers.get("x-cache") == "hit"
 
         node = pool.own_node
