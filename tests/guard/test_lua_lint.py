@@ -12,7 +12,7 @@ from nodegate import haproxy
 from nodegate.haproxy.config.firewall import program
 
 HAPROXY_GLOBALS = ("core", "act", "filter", "Map")
-PREPENDED = ("Var", "Header", "USERS", "is_true")
+PREPENDED = ("Var", "Header", "Frontend", "USERS", "is_true")
 """Python writes their definitions before the smaller programs."""
 
 
@@ -28,6 +28,8 @@ def test_the_programs_have_no_undefined_unused_or_shadowed_names(tmp_path: Path)
         "--no-color",
         "--no-max-line-length",
         "--no-self",
+        "--ignore",
+        "211/Frontend",  # of the programs that start with contract.lua, only screening.lua uses it
         "--read-globals",
         *HAPROXY_GLOBALS,
         *PREPENDED,

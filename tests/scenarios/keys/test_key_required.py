@@ -153,10 +153,9 @@ async def test_a_pool_of_another_kind_with_an_invalid_policy_is_closed_to_grpc_t
         ):
             await gateway.until_serving(node.id)
             assert (await gateway.api("GET", "/api/v1/policies"))["faults"]
-            async with session.post(gateway.url + path, data=bytes(5)) as response:
-                assert response.headers["X-Nodegate-Rule"] == "key-required"
-            async with session.post(await add_key(gateway, "acme") + path, data=bytes(5)) as response:
-                assert response.headers["X-Nodegate-Rule"] not in {"", "key-required"}
+            for url in (gateway.url, await add_key(gateway, "acme")):
+                async with session.post(url + path, data=bytes(5)) as response:
+                    assert (response.status, response.headers["X-Nodegate-Rule"]) == (503, "pool-closed")
 
 
 @needs_chromium
