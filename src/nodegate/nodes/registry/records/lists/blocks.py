@@ -21,9 +21,11 @@ def chosen(entries: Sequence[Entry], wanted: Collection[str], file: str) -> Sequ
     """Select the entries of the `wanted` blocks. If none is wanted, return all, provided that one block has them all.
     Raises BadDocument with the names to choose from."""
     blocks = [entry.blocks or _chain_of(entry) for entry in entries]
+    rest = (_REST,) if any(blocks) else ()
+    named = [(entry, names or rest) for entry, names in zip(entries, blocks, strict=True)]
     lines: dict[str, int] = {}
-    for entry, names in zip(entries, blocks, strict=True):
-        for name in names or (_REST,) * any(blocks):
+    for entry, names in named:
+        for name in names:
             lines.setdefault(name, entry.line)
     choice = ", ".join(f"{name} (line {line})" for name, line in lines.items()) or "none"
     # Chains' names are in lower case, however a row spells them.
@@ -31,8 +33,7 @@ def chosen(entries: Sequence[Entry], wanted: Collection[str], file: str) -> Sequ
     if unknown := [typed for name, typed in names_wanted.items() if name not in lines]:
         raise BadDocument.at(file, f"has no block {unknown[0]!r} with nodes; it has {choice}")
     if wanted:
-        pairs = zip(entries, blocks, strict=True)
-        return [entry for entry, names in pairs if not names_wanted.keys().isdisjoint(names or (_REST,))]
+        return [entry for entry, names in named if not names_wanted.keys().isdisjoint(names)]
     if lines and not set(lines).intersection(*filter(None, blocks)):
         advice = "Choose those of one pool with `--block NAME --pool POOL`, or with `block` in [[sources]]"
         raise BadDocument.at(
