@@ -152,7 +152,8 @@ def with_stand_ins(wanted: Routing, eligible: Mapping[str, frozenset[str]], fact
         return wanted
     entries = dict(wanted.maps[HOLDINGS])
     for pool, members in facts.index.pools.items():
-        if any(map(facts.consensus_of(pool).ignores_block, facts.consensus_of(pool).block_parameter)):
+        consensus = facts.consensus_of(pool)
+        if any(map(consensus.ignores_block, consensus.block_parameter)):
             entries[pool + HIDES_PRUNING] = "1"
         if not (longest := eligible.get(backend_name(pool, RECEIPTS_LANE))):
             continue

@@ -213,7 +213,8 @@ class Policies(active.Policies):
         for pool, companion in companion_pools(self._settings).items():
             if pool in self._names and companion in self._names:
                 self._inherit_access(self._names[companion], self._active[self._names[pool]])
-                closed |= {companion} if pool in closed else set()
+                if pool in closed:
+                    closed.add(companion)
         policies = {name: item.enforcement for name, item in self._active.items()}
         return GuardedPools(
             names=self._names, policies=policies, crowded=self._crowded, closed=frozenset(closed)

@@ -208,7 +208,7 @@ class TrustNeed(StrEnum):
 
 
 class Part(StrEnum):
-    """What HAProxy's rules extract from a decision, each with the converter `lua.nodegate_PART`."""
+    """What HAProxy's rules extract from a decision, each with the converter `nodegate_PART`."""
 
     # Numeric parts, each with the value of the `DecisionField` of the same name.
     CONCURRENT = auto()

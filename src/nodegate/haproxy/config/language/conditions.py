@@ -81,7 +81,7 @@ def stop_if_refused() -> Words:
 
 def from_guard(part: str) -> str:
     """Return the sample expression for one value from the guard's decision on the request, such as `lane` or `cost`. It
-    applies the converter `lua.nodegate_PART`, and has no value if the decision lacks that part."""
+    applies the converter `nodegate_PART`, and has no value if the decision lacks that part."""
     return f"var({Var.DECISION}),nodegate_{part}"
 
 
