@@ -67,6 +67,7 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         # Lua calls the relay with HAProxy's HTTP client, which must never repeat a request by itself.
         words("httpclient.retries", 0),
         words("httpclient.resolvers.disabled", "on"),
+        words("httpclient.ssl.verify", "none"),  # it uses no TLS, but each start would load all system CAs
         localpeer_line(gateway.guarded.sharing),
         *(words("h1-case-adjust", name.lower(), name) for name in gateway.spelled_headers),
     )
