@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import mmap
 import platform
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
@@ -240,7 +241,9 @@ class Guard:
         return out.raw[:length].decode() or None
 
     def _invoke(self, function: Callable[..., int], request: _Request, max_bytes: int) -> str:
-        out = ctypes.create_string_buffer(max_bytes)
+        # A mapping is zeroed only where it is used. Zeroing a batch's megabytes would take longer than validating it.
+        memory = bytearray(max_bytes) if max_bytes <= MAX_DECISION_BYTES else mmap.mmap(-1, max_bytes)
+        out = (ctypes.c_char * max_bytes).from_buffer(memory)
         length = function(self._policy, ctypes.byref(request), out, max_bytes)
         return ctypes.string_at(out, length).decode()
 
