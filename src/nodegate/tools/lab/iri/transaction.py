@@ -101,17 +101,12 @@ def _reordered(plane: int) -> int:
 def curl(trytes: str) -> str:
     """The Curl-P-81 hash (81 trytes) of `trytes`."""
     low = high = _FULL  # all trits are zero: neither -1 nor +1
-    keep = _FULL ^ ((1 << _RATE) - 1)
     # Skip leading blocks of nines (zero trits), which leave the initial state unchanged. Most transactions begin with
     # thousands of nines.
     begin = (len(trytes) - len(trytes.lstrip("9"))) // HASH_TRYTES * HASH_TRYTES
     for start in range(begin, len(trytes), HASH_TRYTES):
         block = trytes[start : start + HASH_TRYTES]
-        size = len(block) * 3
-        if size == _RATE:
-            kept = keep
-        else:
-            kept = _FULL ^ ((1 << size) - 1)
+        kept = _FULL ^ ((1 << len(block) * 3) - 1)
         # `low` holds "not +1" and `high` "not -1"; bit 0 is the first trit.
         low = (low & kept) | int(block.translate(_NOT_PLUS_TABLE)[::-1], 2)
         high = (high & kept) | int(block.translate(_NOT_MINUS_TABLE)[::-1], 2)
