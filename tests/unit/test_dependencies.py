@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import importlib
+import re
 import sys
 import tomllib
 from collections.abc import Iterable, Iterator
@@ -60,11 +61,18 @@ def third_party() -> set[str]:
     return {name for tree in modules().values() for name in imported(tree) if name.split(".")[0] not in own}
 
 
+def provided_by(distribution: str) -> set[str]:
+    """Its top-level packages and modules. `metadata.packages_distributions` takes seconds, because it lists all distributions."""
+    try:
+        record = metadata.distribution(distribution).read_text("RECORD") or ""
+    except metadata.PackageNotFoundError:
+        return {distribution.replace("-", "_")}
+    return {re.split("[/.]", line, maxsplit=1)[0] for line in record.splitlines()}
+
+
 def test_every_imported_package_is_declared() -> None:
-    providers = metadata.packages_distributions()
-    declared = names(RUNTIME)
     packages = {name.split(".")[0] for name in third_party()}
-    assert {name for name in packages if not names(providers.get(name, [name])) & declared} == set()
+    assert packages - {each for name in names(RUNTIME) for each in provided_by(name)} == set()
 
 
 def test_the_constraints_pin_each_requirement_once() -> None:

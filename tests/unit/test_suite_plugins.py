@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from support.hosts.hostimage import CACHE
+
 PROPERTY = """
 import random
 from hypothesis import given, settings, strategies as st
@@ -84,6 +86,8 @@ def test_closes(tmp_path):
 @pytest.fixture(autouse=True)
 def support_in_path(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+    # Hypothesis would build its Unicode tables again in each run's folder.
+    monkeypatch.setenv("HYPOTHESIS_STORAGE_DIRECTORY", str(CACHE / "hypothesis"))
     # Loading all installed plug-ins would take most of a run's time.
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
 
