@@ -5,23 +5,33 @@ from __future__ import annotations
 import os
 import platform
 import runpy
+import shutil
 import signal
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
 from hypothesis.configuration import set_hypothesis_home_dir
+from xdist.workermanage import WorkerController
 
+from nodegate import cli
 from nodegate.haproxy.guard import library
+from support import memory_folder, state_folder
+from support.daemon.starting import fork_server, use_fork_server
 from support.dataplane.haproxies import ALL_VERSIONS, ON_BOTH, VERSIONS, haproxy
 from support.hosts.hostimage import CACHE
 from support.plugins.order import long_first
 
 RECURSION_LIMIT = sys.getrecursionlimit()
 
+# Building a command's parser takes longer than most commands. A real process does it once too.
+cli.load = cache(cli.load)
+
 pytest_plugins = [
     "pytester",
+    "support.plugins.collection",
     "support.plugins.durations",
     "support.plugins.skips",
     "support.plugins.failures",
@@ -63,7 +73,8 @@ def haproxy_in_path(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
 
 
-def pytest_configure() -> None:
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
     """Tests press Ctrl-C, which shells have ignored in what they start in the background, and in all that it starts. And they need
     the native guard as its sources are."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -71,6 +82,18 @@ def pytest_configure() -> None:
     script = runpy.run_path(str(Path(__file__).parents[1] / "scripts/build_guard.py"))
     if not script["is_current"](library.FILE.parent, platform.machine()):
         raise pytest.UsageError("build the guard first: .venv/bin/python scripts/build_guard.py")
+    if hasattr(config, "workerinput"):
+        use_fork_server(config.workerinput["fork_server"])
+    # The quick suite's files are small, and syncing them to a disk is slow.
+    if config.getoption("suite") == ["quick"] and not config.option.basetemp and memory_folder():
+        config.option.basetemp = folder = state_folder("pytest-")
+        config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: WorkerController) -> None:
+    """The workers of a parallel run share one fork server."""
+    node.workerinput["fork_server"] = fork_server()
 
 
 def pytest_runtest_setup() -> None:

@@ -9,9 +9,11 @@ import os
 import shutil
 import signal
 import socket
+import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +26,8 @@ _LOWEST = 15_000
 """Above the ports that nodegate uses by itself."""
 _BLOCK = 200
 _OUTGOING = Path("/proc/sys/net/ipv4/ip_local_port_range")
+_MEMORY = Path("/dev/shm")
+_MIN_MEMORY_BYTES = 2 * 2**30
 
 
 class _Ports:
@@ -137,6 +141,22 @@ def until_sync(
         if time.monotonic() > deadline:
             raise AssertionError(f"not within {within} s: {what or condition}")
         time.sleep(every)
+
+
+def state_folder(prefix: str) -> Path:
+    """A new folder for a gateway's files. It is in memory if possible: a start syncs some hundred files, which is slow on a disk."""
+    return Path(tempfile.mkdtemp(prefix=prefix, dir=memory_folder()))
+
+
+@cache
+def memory_folder() -> Path | None:
+    """A file system in memory that has room, and from which HAProxy may load the guard. A container's usually has neither."""
+    with suppress(OSError):
+        found = os.statvfs(_MEMORY)
+        has_room = found.f_bavail * found.f_frsize >= _MIN_MEMORY_BYTES
+        if has_room and not found.f_flag & os.ST_NOEXEC and os.access(_MEMORY, os.W_OK):
+            return _MEMORY
+    return None
 
 
 async def remove_folder(folder: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import ssl
 import subprocess
@@ -19,8 +18,9 @@ import pytest
 from support import until
 from support.certificates import Authority
 from support.clients.keys import add_key, outcome
+from support.daemon.starting import Started, start
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import NODEGATE, QUICK, TRUSTING, Gateway, quick_lab
+from support.gateway import QUICK, TRUSTING, Gateway, quick_lab
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
 
@@ -106,12 +106,13 @@ class Furnished:
         self.as_service = as_service
         self.urls: dict[str, str] = {}
         """With each key, by its name."""
-        self._service: asyncio.subprocess.Process | None = None
+        self._service: Started | None = None
 
     async def start_haproxy(self) -> None:
         """Start HAProxy alone, and wait until it listens."""
         options = ("--config", self.gateway.config, "--state", self.gateway.state)
-        service = self._service = await asyncio.create_subprocess_exec(*NODEGATE, "haproxy", *options)
+        with (self.gateway.home / "log").open("ab") as log:
+            service = self._service = await start("haproxy", *map(str, options), stdout=log, stderr=log)
 
         async def listens() -> bool:
             assert service.returncode is None, "HAProxy does not start"

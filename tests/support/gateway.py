@@ -8,11 +8,9 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any, Protocol, Self
 
@@ -22,7 +20,7 @@ import psutil
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
-from support import TEST_TIMEOUT, free_port, is_running, remove_folder, until, until_sync
+from support import TEST_TIMEOUT, free_port, is_running, remove_folder, state_folder, until, until_sync
 from support.daemon.starting import Started, start
 
 QUICK = """
@@ -131,7 +129,7 @@ class Gateway:
         policy: str | None = None,
         trusted: bool = False,
     ) -> None:
-        self.home = Path(tempfile.mkdtemp(prefix="ngs-"))
+        self.home = state_folder("ngs-")
         self.state = self.home / "s"
         self.config = self.home / "nodegate.toml"
         if policy is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import socket
 from collections.abc import AsyncIterator
@@ -14,7 +13,8 @@ import pytest
 
 from nodegate.tools.lab.lab import Lab
 from support import TEST_TIMEOUT, free_port, freeze, until
-from support.gateway import NODEGATE, ONE_REQUEST, QUICK, Gateway, flowing, quick_lab, served_by, unharmed
+from support.daemon.starting import Started, start
+from support.gateway import ONE_REQUEST, QUICK, Gateway, flowing, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 
@@ -24,19 +24,17 @@ class Service:
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
-        self.process: asyncio.subprocess.Process | None = None
+        self.process: Started | None = None
 
     async def start(self) -> None:
         with (self._gateway.home / "haproxy.log").open("ab") as log:
-            self.process = await asyncio.create_subprocess_exec(
-                *NODEGATE,
+            self.process = await start(
                 "haproxy",
                 "--config",
                 str(self._gateway.config),
                 "--state",
                 str(self._gateway.state),
-                env={**os.environ, "NODEGATE_GATEWAY__LISTEN": self._gateway.listen},
-                stdin=asyncio.subprocess.DEVNULL,
+                environ={"NODEGATE_GATEWAY__LISTEN": self._gateway.listen},
                 stdout=log,
                 stderr=log,
             )

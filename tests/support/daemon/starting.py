@@ -1,25 +1,32 @@
 """Starts `nodegate` without reimporting its modules each time, which is most of what a start costs.
 
-The process is a real one with signals, files and an exit code of its own. It is forked by `preloaded.py`.
+The process is a real one with signals, files and an exit code of its own. It is forked by `preloaded.py`, and a daemon's relay by
+`preloaded_relay.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import atexit
-import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Mapping
-from functools import cache
 from pathlib import Path
 from typing import IO
 
-from support.daemon import preloaded
-from support.namespaces import open_network
+from support.daemon import forking
+from support.daemon.forking import MAX_REPORT_BYTES, request_fork
+
+RELAY_COMMAND_BYTES = 200
+
+_ENVIRON = dict(os.environ)
+"""The servers' environment. It lacks the changes of the test that happens to need them first."""
+_SERVER: list[str] = []
 
 
 class Started:
@@ -32,7 +39,7 @@ class Started:
 
     async def _follow(self, reports: socket.socket) -> int:
         with reports:
-            self.returncode = int(await asyncio.get_running_loop().sock_recv(reports, 32))
+            self.returncode = int(await asyncio.get_running_loop().sock_recv(reports, MAX_REPORT_BYTES))
         return self.returncode
 
     async def wait(self) -> int:
@@ -57,31 +64,43 @@ async def start(
     environ: Mapping[str, str] | None = None,
 ) -> Started:
     """`nodegate` with these arguments, in this folder, network namespace and environment, with `environ` on top."""
-    request = {
-        "arguments": arguments,
-        "environ": {**os.environ, **(environ or {})},
-        "folder": os.getcwd(),
-    }
-    reports, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    files = [file.fileno() for file in (stdout, stderr, *([stdin] if stdin else []))]
+    reports = request_fork(fork_server(), arguments, {**os.environ, **(environ or {})}, files)
     reports.setblocking(False)
-    with theirs, open_network() as network:
-        files = (theirs, network, stdout, stderr, *([stdin] if stdin else []))
-        socket.send_fds(_server(), [json.dumps(request).encode()], [file.fileno() for file in files])
-    return Started(int(await asyncio.get_running_loop().sock_recv(reports, 32)), reports)
+    return Started(int(await asyncio.get_running_loop().sock_recv(reports, MAX_REPORT_BYTES)), reports)
 
 
-@cache
-def _server() -> socket.socket:
-    requests, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with theirs:
-        command = [sys.executable, "-m", preloaded.__name__, str(theirs.fileno())]
+def fork_server() -> str:
+    """The path of the fork server for `nodegate`, which is started unless this process has been given one."""
+    if not _SERVER:
+        use_fork_server(
+            _start_server("preloaded", _start_server("preloaded_relay", " " * RELAY_COMMAND_BYTES))
+        )
+    return _SERVER[0]
+
+
+def use_fork_server(path: str) -> None:
+    """Share another process's fork server."""
+    _SERVER[:] = [path]
+
+
+def _start_server(module: str, argument: str) -> str:
+    """Start a fork server, and return the path of its socket."""
+    folder = tempfile.mkdtemp(prefix="ngf-")
+    path = f"{folder}/requests"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as requests:
+        requests.bind(path)
         process = subprocess.Popen(
-            command, pass_fds=[theirs.fileno()], stdin=subprocess.DEVNULL, cwd=Path(__file__).parents[2]
+            [sys.executable, "-m", forking.__name__, f"{__package__}.{module}", argument],
+            stdin=requests,
+            cwd=Path(__file__).parents[2],
+            env=_ENVIRON,
         )
 
     def end() -> None:
-        requests.close()
+        process.kill()
         process.wait()
+        shutil.rmtree(folder, ignore_errors=True)
 
     atexit.register(end)
-    return requests
+    return path

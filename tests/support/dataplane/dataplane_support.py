@@ -9,17 +9,15 @@ import gzip
 import hashlib
 import json
 import ssl
-import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any
 
 from nodegate.common.model import Change, ChangeKind, Plan, Routing, Server, ServerState, Traffic
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from support import TEST_TIMEOUT, free_port, remove_folder, until
+from support import TEST_TIMEOUT, free_port, remove_folder, state_folder, until
 
 IRI = Traffic(method_key="command", idempotent=frozenset({"getNodeInfo", "findTransactions"}))
 EVM = Traffic(method_key="method", idempotent=frozenset({"eth_blockNumber"}))
@@ -250,7 +248,7 @@ class Rig:
 
     def __init__(self, document: Mapping[str, Any] | None = None, **traffic: Traffic) -> None:
         self.port = free_port()
-        self.state = Path(tempfile.mkdtemp(prefix="ng-"))
+        self.state = state_folder("ng-")
         data = dict(document or {})
         data["gateway"] = {"listen": [f"127.0.0.1:{self.port}"]} | dict(data.get("gateway", {}))
         self.settings = Settings.model_validate(data)
