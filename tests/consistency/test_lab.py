@@ -23,6 +23,7 @@ class PatientRebasedWorkload(RebasedWorkload):
     request_type = "WaitForLocalExecution"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "workload",
     [PatientRebasedWorkload, HornetWorkload, IriWorkload, BeaconWorkload, BitcoinWorkload, CometbftWorkload],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,15 @@ def test_property(number, text):
 
 def test_with_a_seed(seed):
     record(random.Random(seed).random())
+"""
+
+SAMPLED = """
+import pytest
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("letter", "ab")
+@pytest.mark.parametrize("number", [1, 2])
+def test_long(number, letter): ...
 """
 
 LEAK = """
@@ -123,6 +133,18 @@ def test_a_limit_reduces_a_propertys_examples_and_never_adds_any(
 ) -> None:
     pytester.makepyfile(test_random=PROPERTY)
     assert len(generated_values(pytester, f"--max-examples={limit}")) == examples + 1
+
+
+@pytest.mark.parametrize(("suite", "cases"), [("quick", ["1-a"]), ("extended", ["1-b", "2-a", "2-b"])])
+def test_each_case_of_a_sampled_test_is_in_one_suite(
+    pytester: pytest.Pytester, suite: str, cases: list[str]
+) -> None:
+    pytester.makeconftest(
+        "import pathlib, support.plugins.suites as suites; suites.TESTS = pathlib.Path.cwd()"
+    )
+    pytester.makepyfile(test_cases=SAMPLED)
+    result = pytester.runpytest_subprocess("-p", "support.plugins.suites", "--suite", suite, "--co", "-q")
+    assert re.findall(r"^test_cases.py::test_long\[(.*)\]$", str(result.stdout), re.MULTILINE) == cases
 
 
 def test_a_leaked_socket_fails_the_test_that_leaked_it(pytester: pytest.Pytester) -> None:

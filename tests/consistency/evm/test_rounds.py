@@ -15,6 +15,7 @@ def test_only_wrong_nodes_are_ejected_and_within_ten_seconds(seed: int, index: i
     assert check_rounds(seed + index) == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("index", range(8))
 def test_a_reorg_every_second_ejects_no_correct_node(seed: int, index: int) -> None:
     assert check_rounds(seed + index, frequency=4, limits=Limits(ejection=math.inf)) == []

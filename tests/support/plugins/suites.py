@@ -2,7 +2,7 @@
 
 - quick: the unit tests and a few scenarios. They need no root, no system packages and no npm packages.
 - extended: the gateway's other scenarios, and tests with the mark `extended`. It repeats the quick suite's properties with all
-  their examples.
+  their examples, and has the cases that the mark `sampled` keeps out of the quick suite.
 - consistency: the checker's fault schedules and the scenarios under load, whose time limits need an otherwise idle machine.
 - system: tests with the mark `system`, in whichever file.
 
@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 from fnmatch import fnmatch
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -53,6 +54,7 @@ CONSISTENCY = (
 )
 
 
+@cache
 def suite_of_file(file: str) -> str:
     """The suite of a file's tests that have no mark of another one. The path is relative to `tests`."""
     if file in CONSISTENCY:
@@ -67,9 +69,16 @@ def _suites_of(item: pytest.Function) -> set[str]:
         if item.get_closest_marker(suite):
             return {suite}
     suite = suite_of_file(item.path.relative_to(TESTS).as_posix())
+    if suite == "quick" and item.get_closest_marker("sampled") and not _is_in_sample(item):
+        return {"extended"}
     if suite == "quick" and is_hypothesis_test(item.obj):
         return {"quick", "extended"}
     return {suite}
+
+
+def _is_in_sample(item: pytest.Function) -> bool:
+    """Whether this is its test's first case."""
+    return not any(item.callspec.indices.values())
 
 
 def _may_have_tests(file: str, suite: str) -> bool:

@@ -69,6 +69,7 @@ def test_a_node_that_is_minutes_behind_is_down_at_its_first_probe(fleet: Build, 
     assert pool.statuses() == "up up down"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("frozen", PROBE_OFFSETS)
 @pytest.mark.parametrize("block_time", [0.25, 1, 6, 600])
 def test_a_frozen_node_is_out_within_ten_seconds_or_three_blocks(

@@ -303,6 +303,7 @@ def test_newcomers_do_not_unsettle_a_known_pool(fleet: Build) -> None:
 # --- heights that are read at different times ---
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("step", [0.2, 0.5, 1.0, 12.0, 60.0])
 @pytest.mark.parametrize("interval", [0.5, 2.0, 10.0])
 def test_honest_nodes_that_are_probed_at_different_times_never_lag(

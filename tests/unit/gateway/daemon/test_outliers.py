@@ -159,6 +159,7 @@ async def test_a_broken_node_stays_out_until_it_works_and_then_returns_gradually
     assert list(dict.fromkeys(filter(None, weights))) == [10, 25, 50, 100]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("outcome", [each for each in CallOutcome if each is not CallOutcome.OK])
 async def test_clients_that_provoke_errors_for_half_an_hour_get_no_node_ejected(outcome: CallOutcome) -> None:
     pool = Pool()

@@ -102,6 +102,7 @@ def run(
     return [each.said for each in gateways]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("late", [0, 1, 5, 10])
 @pytest.mark.parametrize("which", ["a", "b", "c"])
 def test_one_gateway_notifies_of_a_shared_alert_however_late_each_detects_it(late: int, which: str) -> None:

@@ -141,6 +141,7 @@ def test_without_a_lab_the_commands_say_so(run: Run) -> None:
     assert "nodegate lab nodes" in done.stderr
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_people_get_a_table_and_commands_to_try_and_a_signal_ends_it(
     start: Callable[..., Any], number: signal.Signals

@@ -25,6 +25,7 @@ from nodegate.tools.lab.evm.habits import Habit
 from support.daemon.consensus import Pool
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["fork", "no-logs", "wrong-state", "false-finality"])
 @pytest.mark.parametrize("block_time", [0.25, 1.0, 2.0, 12.0])
 @pytest.mark.parametrize("offset", [0.0, 1.25, 3.5])
@@ -210,6 +211,7 @@ def test_in_a_large_pool_a_round_is_bounded_forks_go_first_and_every_node_gets_i
     assert pool.ever_ejected == {"n5", "n240", "n249"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["fork", "no-logs", "wrong-state"])
 def test_in_a_large_pool_a_bad_node_with_clients_is_out_as_soon_as_in_a_small_one(kind: str) -> None:
     pool = Pool(300, tick=1.0)
@@ -223,6 +225,7 @@ def test_in_a_large_pool_a_bad_node_with_clients_is_out_as_soon_as_in_a_small_on
     assert pool.ever_ejected == {"n299", "n150"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("quota", [300, 1_000_000])
 def test_checks_take_about_a_hundredth_of_a_quota_also_during_a_fork(quota: int) -> None:
     pool = Pool(tick=120.0, block_time=120.0)

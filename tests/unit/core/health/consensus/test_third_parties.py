@@ -22,6 +22,7 @@ def pool_of(owners):
     return pool
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("owners", POOLS)
 @pytest.mark.parametrize("lie", ["fork", "no-logs", "wrong-state", "false-finality"])
 def test_an_owner_with_most_nodes_is_ejected_alone(owners, lie):

@@ -67,6 +67,7 @@ def test_a_node_that_drops_one_log_is_out_within_ten_seconds(bloom: str) -> None
     assert pool.ever_ejected == {"n0"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("bloom", BLOOMS)
 @pytest.mark.parametrize("delays", [(8, 0, 0), (8, 8, 0), (30, 25, 20)])
 def test_late_indexes_eject_no_node(bloom: str, delays: tuple[int, ...]) -> None:

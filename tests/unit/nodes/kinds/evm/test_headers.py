@@ -62,6 +62,7 @@ def test_without_a_header_or_a_body_the_same_probe_reads_the_block(method: str) 
     assert probe(pool) == ProbeResult(first.reading, {**first.learned, HAS_HEADERS: False})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["fork", "no-logs", "wrong-state", "false-finality"])
 def test_a_fault_is_found_as_soon_with_far_fewer_blocks(fault: str) -> None:
     seconds = {}

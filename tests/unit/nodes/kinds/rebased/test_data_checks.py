@@ -154,6 +154,7 @@ def with_field(name: str, value: object) -> Callable[[Any], Any]:
 # ---- State
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("names", ["ab", "abc", "aB", "ABC"])
 @pytest.mark.parametrize("methods", [OBJECTS, INDEXES, ("iotax_getOwnedObjects",)])
 async def test_a_node_whose_state_freezes_is_ejected_until_it_is_repaired(
@@ -215,6 +216,7 @@ async def test_a_node_with_wrong_state_is_ejected_and_stays_out_while_nobody_pay
     assert pool.state.disputes.ejected == pool.suspected == {"c"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("share", [0.02, 0.6])
 async def test_no_honest_node_is_even_suspected(share: float, seed: int) -> None:
     pool = Pool("abcdeFG", seed=seed, share=share, b=10, F=1)
@@ -230,6 +232,7 @@ async def test_no_honest_node_is_even_suspected(share: float, seed: int) -> None
     assert pool.passed == pool.nodes.keys()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("share", [0.02, 0.1, 0.6])
 @pytest.mark.parametrize("methods", [OBJECTS, INDEXES, ("iotax_getBalance",)])
 async def test_a_url_whose_servers_differ_by_the_permitted_lag_stays_up(

@@ -168,6 +168,7 @@ def test_a_restore_and_a_rebuild_are_noticed() -> None:
         assert probed.settled().has_state_index is (name != "restored-bare")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("method", [SYSTEM_STATE, FIELD])
 @pytest.mark.parametrize("name", ["restored-bare", "restored"])
 @pytest.mark.parametrize(
