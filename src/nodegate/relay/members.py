@@ -36,6 +36,8 @@ class Members(msgspec.Struct, frozen=True, kw_only=True):
     price."""
     is_paid: bool = False
     """Whether a provider that counts calls is in the pool."""
+    has_retries: bool = True
+    """False if the pool's setting `retries` is 0."""
     unchecked: frozenset[str] = frozenset()
     """HAProxy's server names of the providers that are spared the calls which check a block's logs."""
     holdings: dict[str, Holdings] = {}

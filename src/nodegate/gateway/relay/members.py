@@ -45,6 +45,7 @@ def members_of(facts: ReconcileFacts, routing: Routing, holdings: PoolHoldings) 
             backups=backups,
             spares_calls=pool in providers and _spares_calls(nodes, view, facts, routing),
             is_paid=pool in paid,
+            has_retries=facts.settings.pool(pool).retries > 0,
             unchecked=frozenset(names[node.id] for node in spared if node.id in names),
             holdings={
                 # Key each node by its server name in HAProxy. A node that has been down since HAProxy's start has none,

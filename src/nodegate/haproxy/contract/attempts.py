@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from enum import StrEnum, auto
 from typing import NamedTuple
 
 from nodegate.common.model.call_stats import RetryReason
@@ -42,6 +43,17 @@ class Advice(NamedTuple):
     need: tuple[str, ...] = ()
     """The kinds of old data, such as blocks or state (`holdings.Data`), that the nodes tried so far may have pruned.
     The next attempt should go to a node that keeps them."""
+
+
+class Preference(StrEnum):
+    """Which node is to get an attempt at a call with `prefer_trusted`."""
+
+    TRUSTED = auto()
+    """A trusted node. The name of its server follows, unless the call has bypassed the relay."""
+    OWN = auto()
+    """The client's sticky node, because no trusted node can serve the call."""
+    OVERDUE = auto()
+    """The client's sticky node, while an attempt at a trusted node is still running."""
 
 
 class Responder(NamedTuple):

@@ -107,6 +107,9 @@ responds with a 404 that has this header."""
 TRIED = "x-nodegate-tried"
 """A request's discarded attempts (`contract.attempts`). In a response, it asks the relay to retry the request."""
 
+PREFERENCE = "x-nodegate-preference"
+"""From the relay: which node is to get a call with `prefer_trusted` (`attempts.Preference`)."""
+
 WAITED = "x-nodegate-waited"
 """Milliseconds for which a request has waited for nodes that are behind. The relay sends it with each attempt of a
 request that it can retry, and HAProxy returns the new total in the response, so that one time limit covers all

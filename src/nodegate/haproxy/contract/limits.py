@@ -25,6 +25,10 @@ MAX_WHOLE_CALLS = 1000
 """Maximum number of calls in a batch to a node. The relay validates and serves a longer batch in slices of this
 size."""
 
+MAX_PREFERRED_IN_RELAY = 256
+"""The most calls with `prefer_trusted` that HAProxy hands to the relay at a time, per policy, and for all gRPC pools
+together. Further ones go straight to the trusted nodes."""
+
 HITS_PER_UNIT = 10
 """Number of cache hits that together cost a client one compute unit."""
 

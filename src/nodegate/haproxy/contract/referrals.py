@@ -38,12 +38,14 @@ class Cause(StrEnum):
     """Why HAProxy asks the relay for a routing decision."""
 
     UNDECIDED = auto()
-    """Before an attempt: no node is known to suit the request."""
+    """Before an attempt: no node is known to suit the request, or the relay has stated a `Preference`."""
     OWN_NODE = auto()
     """Before an attempt, in a pool with third parties: HAProxy needs to know which node load balancing would choose for
     the client."""
     FAULT = auto()
     """The node has returned an error that another node may not return. `Referral.fault` has the error's class."""
+    DECLINED = auto()
+    """A trusted node has returned an error for a diverted request (`Var.DIVERTED`), perhaps because it is overloaded."""
     LOOKUP = auto()
     """The responding node has not found an item that another node may have."""
     HISTORY = auto()
@@ -115,6 +117,9 @@ class RecordText(Struct, frozen=True, kw_only=True):
     listing: str = ""
     """The names of the servers in the request's lane, separated by spaces, if the relay has asked only for these. No
     other field is then set."""
+    trusted: str | None = None
+    """A line `SERVER FLAGS` for each trusted node of the request's lane, up to a limit, if the relay has asked only for
+    these. The node that has last served the client comes first."""
     tagged_height: int = 0
     """The height of the newest block that the client has received for a block tag such as `finalized`, if the relay has
     asked about that tag."""
@@ -129,9 +134,12 @@ class Flag(StrEnum):
     UP = "u"
     """The server is up in the request's lane."""
     TRUSTED = "t"
+    IN_DOUBT = "d"
+    """The server is trusted, but has recently failed or delayed `prefer_trusted` calls of the request's class."""
     LOST_PREFERENCE = "l"
-    """The server is trusted, but gets no `prefer_trusted` calls of the request's class, because it has failed such
-    calls. Its recovery is not being tested yet."""
+    """The server is in doubt and gets no such calls, or it is on trial and busy with one."""
+    HAS_ROOM = "r"
+    """The server is trusted, and has a free slot. Set only in `RecordText.trusted`."""
     HAS_BLOCK = "k"
     BALANCED = "b"
     """Load balancing may choose the server in the request's lane."""
@@ -208,10 +216,12 @@ class Referral(RecordText, frozen=True, kw_only=True):
     resent: str = ""
     waited: int = 0
     diverted: str = ""
+    preference: str = ""
 
     # The node's response, if an attempt has been made.
     server: str = ""
     status: int = 0
+    grpc_status: str = ""
     text: bytes = b""
     """The beginning of the response's body, which may be compressed."""
     is_whole: bool = False
@@ -286,6 +296,11 @@ class RecordQuery(Struct, frozen=True, kw_only=True):
     listing: str = ""
     """If set, HAProxy returns only the names of the servers in the request's lane, trusted primaries first. `all`
     includes the backups. `balanced` includes them only if no primary is up."""
+    trusted: bool = False
+    """Asks only for `RecordText.trusted`."""
+    counts: str = ""
+    """Outcomes of `prefer_trusted` calls to count for the daemon, each as a line `SERVER OUTCOME SUBJECT`
+    (`runtime/outcomes.py`)."""
     seed: int = 0
     """The offset by which HAProxy rotates equally ranked servers when it lists a lane's servers, which spreads the load
     over them."""

@@ -131,18 +131,13 @@ class Var(StrEnum):
     TRUST = "txn.trust"
     """Whether the request prefers or requires trusted nodes (`TrustNeed`), in a pool with third parties."""
 
-    OWN_KEY = "txn.own_key"
-    """A copy of the client's sticky session key, for a call that prefers trusted nodes. Steering a retry overwrites the
-    original, and this copy lets the call fall back to the client's sticky node (`retries.preference`)."""
+    # Calls that prefer trusted nodes (`retries.preference`).
+    PREFERENCE = "txn.preference"
+    """Which node is to get the call (`attempts.Preference`)."""
     DIVERTED = "txn.diverted"
-    """Set if the request is *diverted* to a trusted node: it prefers trusted nodes, or follows a transaction that did
-    to the same node. The value says whether it may move to another node if it waits too long: `movable` if so,
-    `streamed` if only its size prevents that, and otherwise `once`."""
-    WATCHED = "txn.watched"
-    """The current attempt of a request that prefers trusted nodes: its server, its start time, and the milliseconds
-    after which it is overdue."""
-    ABANDONED = "txn.abandoned"
-    """The retry reason, if a request that prefers trusted nodes has given up waiting for such a node."""
+    """Set if the request follows a transaction that preferred trusted nodes to the same node."""
+    OWN_KEY = "txn.own_key"
+    """A copy of the client's sticky session key, which the steering of a retry overwrites."""
 
     # Requests that return from the relay (`relay.handover`).
     PEER = "txn.peer"

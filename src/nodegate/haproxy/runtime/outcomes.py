@@ -164,8 +164,8 @@ def _load(file: Path) -> ErrorCounts:
 
 
 def _preferred_outcomes(rows: Mapping[Row, int], node_ids: NodeIds) -> Iterator[PreferredOutcome]:
-    """Yield the outcomes of `prefer_trusted` calls among the guard's counters. `config/retries/preferred_attempts.lua`
-    counts them."""
+    """Yield the outcomes of `prefer_trusted` calls among the guard's counters. The relay reports them
+    (`relay/requests/sending/preference.py`)."""
     for (backend, server, name, subject), count in rows.items():
         if (node_id := node_ids.get((backend, server))) is None:
             continue

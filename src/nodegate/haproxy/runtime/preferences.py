@@ -1,5 +1,5 @@
 """Sends HAProxy the trusted nodes that have recently failed `prefer_trusted` calls, and so should get fewer or none of
-them (`config/retries/preference.lua`)."""
+them (`config/retries/record.lua`)."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ import base64
 import binascii
 import re
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 
@@ -17,6 +17,7 @@ from nodegate.common.errors import Malformed
 from nodegate.haproxy.contract.headers import (
     CALL,
     CLIENT_NETWORK,
+    DECISION,
     GRPC,
     RESUMED,
     STREAM,
@@ -29,6 +30,7 @@ from nodegate.nodes.kinds.rebased_grpc.cursor import Cursor, begins_checkpoint
 from nodegate.nodes.kinds.rebased_grpc.requests import SERVICE_INFO
 from nodegate.relay.billing import Bill
 from nodegate.relay.grpc.lookups import Lookup
+from nodegate.relay.grpc.preference import send_preferred
 from nodegate.relay.grpc.resumption import ResumedStream, has_begun
 from nodegate.relay.grpc.upstream import CHUNK_BYTES, MAX_MESSAGE_BYTES, NODE_LOST, Pairs, Upstream
 from nodegate.relay.grpc.whereabouts import Whereabouts
@@ -36,6 +38,8 @@ from nodegate.relay.http.client import StreamClient
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
 from nodegate.relay.requests.results.gaps import NO_HISTORY
+from nodegate.relay.requests.sending.chosen_nodes import Lanes
+from nodegate.relay.requests.sending.job import decision_in
 
 CALL_BYTES = 65_536
 """Bytes of the relay's memory budget that each gRPC call reserves besides its messages: for its Python objects, and for
@@ -72,13 +76,14 @@ _REPEATED = ((RESUMED.encode(), b"1"),)
 
 _DROPPED_REQUEST_HEADERS = frozenset(
     {b"accept", b"accept-encoding", b"connection", b"content-length", b"content-type", b"expect", b"keep-alive", b"te",
-     b"transfer-encoding", b"x-grpc-web", GRPC.encode()}
+     b"transfer-encoding", b"x-grpc-web", GRPC.encode(), DECISION.encode()}
 )  # fmt: skip
 """Request headers that are not forwarded to the node."""
 
 
 class GrpcProxy:
     def __init__(self, paths: Paths, budget: MemoryBudget, whereabouts: Whereabouts) -> None:
+        self._lanes = Lanes(paths.reads_socket)
         self._whereabouts = whereabouts
         self._clients = {
             STREAM: StreamClient(paths.grpc_streams_socket),
@@ -163,13 +168,22 @@ class GrpcProxy:
             with _free_bill(request) as free:
                 return await attempt(free, path, body, [*headers, *_REPEATED, *further])
 
+        async def first(further: Pairs = ()) -> Upstream:
+            return await attempt(bill, request.path_qs, body, [*headers, *further])
+
+        again = partial(repeat, request.path_qs, body)
+        send: Callable[[], Awaitable[Upstream]] = first
+        # HAProxy attaches the decision only to calls with `prefer_trusted`.
+        if request.headers[GRPC] == CALL and (decision := decision_in(request.headers.get(DECISION, ""))):
+            members = self._whereabouts.members(bill.pool)
+            send = partial(send_preferred, self._lanes, members, decision, bill, first, again)
         return await Lookup(
             pool=bill.pool,
             path=request.path,
             message=body[GRPC_PREFIX_BYTES:],
             is_stream=request.headers[GRPC] == STREAM,
-            send=partial(attempt, bill, request.path_qs, body, headers),
-            repeat=partial(repeat, request.path_qs, body),
+            send=send,
+            repeat=again,
             read_head=partial(repeat, SERVICE_INFO, framed(b"")),
             whereabouts=self._whereabouts,
         ).run()
@@ -212,6 +226,7 @@ class GrpcProxy:
             stream.stop_resuming()
         for client in self._clients.values():
             client.close()
+        self._lanes.close()
 
 
 def _free_bill(request: web.BaseRequest) -> Bill:

@@ -90,6 +90,9 @@ class Upstream:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
         if self._reply is not None:
             self._reply.content.abandon()
         self._reservation.release()

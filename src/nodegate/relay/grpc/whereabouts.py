@@ -73,6 +73,9 @@ class Whereabouts:
         server name."""
         self._rounds: defaultdict[str, HeadsRound] = defaultdict(HeadsRound)
 
+    def members(self, pool: str) -> Members:
+        return self._members_of(pool)
+
     def note_sent(self, pool: str, digests: Sequence[bytes]) -> None:
         self._note(self._sent, pool, digests, _Sighting("", self._now() + SENT_SECONDS))
 

@@ -14,7 +14,7 @@ from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.haproxy.contract.decision import Decision, Refusal, Route
 from nodegate.haproxy.contract.errors import LARGE_BODY_ERRORS
 from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT_NETWORK, FILL, SIZED
-from nodegate.haproxy.contract.limits import MAX_PART_CALLS
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES, MAX_PART_CALLS
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
@@ -117,7 +117,7 @@ class Dispatcher:
             request.before_write = bill.commit
             if SIZED in request.headers:
                 request = SizedRequest(request, self._directory, self._spool_budget.reserve(client), files)
-            sender = Sender(self._gateway, request, reservation, self.guards, bill)
+            sender = Sender(self._gateway, request, reservation, self.guards, bill, self._lanes)
             try:
                 return await self._dispatch(sender)
             except OverBudget:
@@ -135,7 +135,7 @@ class Dispatcher:
     async def _dispatch(self, sender: Sender) -> None:
         request = sender.request
         attached = attached_decision(request)
-        if attached is not None and (attached.route is Route.HELD or FILL in request.headers):
+        if attached is not None and _is_held(request, attached):
             return await _hold(sender, attached)
         await sender.reservation.grow(REQUEST_BYTES)
         body = request.content.read_if_complete(_SMALL_BODY_BYTES)
@@ -145,6 +145,8 @@ class Dispatcher:
                 body = await read_body(request.content, sender.reservation, max_bytes)
             except TimeoutError:
                 return await self._refuse(sender, "body-late")
+        if attached is not None and attached.route is Route.NODE:
+            return await sender.forward(for_nodes(attached, sender, body).as_already_counted(), body)
         decision = attached or await self._validator.validate(request, body)
         if _needs_splitting(request, decision):
             decision = replace(decision, route=Route.BATCH)
@@ -162,6 +164,14 @@ class Dispatcher:
         refusal = Refusal(rule=rule, status=status, code=code, reason=reason)
         decision = await self._validator.validate(sender.request, b"")
         await sender.forward(decision.refused(refusal), b"")
+
+
+def _is_held(request: Request, attached: Decision) -> bool:
+    """Whether a request is served without the memory budget: a read with a large result, or a small call with
+    `prefer_trusted`. Such a call is the only one for a node that HAProxy hands over with a decision."""
+    if attached.route is Route.NODE and 0 < (request.content_length or 0) <= MAX_BUFFERED_BODY_BYTES:
+        return True
+    return attached.route is Route.HELD or FILL in request.headers
 
 
 def _needs_splitting(request: Request, decision: Decision) -> bool:
@@ -189,7 +199,7 @@ async def _forward(sender: Sender, request: ParsedRequest) -> None:
 async def _hold(sender: Sender, decision: Decision) -> None:
     """Forward a request unchanged, and buffer its large response, so that it can be retried if the node fails halfway.
 
-    These are ordinary reads, so they are served even if the memory budget is exhausted. HAProxy bounds their
+    These are ordinary calls, so they are served even if the memory budget is exhausted. HAProxy bounds their
     number and size instead."""
     body = b""
     while chunk := await sender.request.content.readany():

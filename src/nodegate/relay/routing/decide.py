@@ -42,12 +42,12 @@ async def decide(ctx: RoutingContext) -> Instruction:
     """Decide what HAProxy is to do with a request or response that it has asked the relay about. Raises OSError if
     HAProxy does not respond."""
     _note_refused_connection(ctx)
+    if ctx.referral.cause is Cause.DECLINED and not preference.recognise_refusal(ctx):
+        return Instruction()
     policy = _POLICIES[ctx.referral.cause]
     try:
         history.require_state_index(ctx)
-        instruction = (
-            await preference.select_first(ctx) or await policy(ctx) or await preference.fall_back(ctx)
-        )
+        instruction = await preference.direct(ctx) or await policy(ctx) or await preference.fall_back(ctx)
     except Unavailable as error:
         instruction = steps.refuse(str(error)) if ctx.referral.server else Instruction(refusal=str(error))
     return replace(instruction or Instruction(), has_late_node=ctx.has_late_node, waited=ctx.waited_ms)

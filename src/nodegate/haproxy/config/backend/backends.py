@@ -139,7 +139,7 @@ class _LaneRules:
             is_hurried=bool(self.hedging.check),
         )
         self.queue_timeout = (self.config and self.config.queue_timeout) or self.pool.queue_timeout
-        self.preference = self._preference()
+        self.has_preference = self.has_referrals and name in gateway.mixed
 
     def lines(self) -> Iterator[Words]:
         yield from pruned.request_lines(self.gateway, self.name, self.lane)
@@ -172,17 +172,8 @@ class _LaneRules:
             return ()
         return conditions
 
-    def _preference(self) -> preference.Preference:
-        if self.is_trusted or not self.has_referrals or self.name not in self.gateway.mixed:
-            return preference.Preference()
-        # Moving a request closes its connection, which over HTTP/2 would also end other clients' streams.
-        can_move = self.retries > 0 and not (self.traffic.http2 and self.streams)
-        movable = self.repeatable if can_move else ()
-        return preference.preference_of(self.referrals, movable, is_rest=self.traffic.method_key is None)
-
     def _failover_and_cache(self) -> Iterator[Words]:
         yield from self.hedging.timer
-        yield from self.preference.timer
         by_status = status_retries.rules(self.config, self.referrals)
         if self.retries_503_by_rule:
             by_status += (self.referrals.review("elsewhere", *cond("status", 503)),)
@@ -193,7 +184,7 @@ class _LaneRules:
             self.referrals,
             slow=self.hedging.check,
             by_status=by_status,
-            last=(*self.preference.check, *self._last_checks()),
+            last=tuple(self._last_checks()),
             streams=self.streams,
         )
         has_delay = any(line[:2] == ("tcp-response", "inspect-delay") for line in checks)
@@ -217,7 +208,6 @@ class _LaneRules:
             yield failover.finishing_line(self.referrals)
         if self.is_monotonic and self.traffic.grpc:
             yield monotonic.grpc_line()
-        yield from self.preference.counting
         yield from cache_store_lines(self.gateway, self.name, self.lane, sticky=self.sticky)
         if tips.are_exchanged(self.gateway, self.name, self.lane):
             yield from tips.publishing_lines(self.gateway, "http-response")
@@ -226,6 +216,8 @@ class _LaneRules:
         """Yield the rules that check a response which is not a node failure, but may still be unfit for the client.
         They detect pruned data, the result of a resent transaction, an incomplete block range, and a block older than
         one that the client has seen."""
+        if self.has_preference and not self.is_trusted:
+            yield self.referrals.review("declined", *if_found(Var.DIVERTED), *cond("status", "-m", "found"))
         if self.history_methods and self.config is not None:
             yield from history.review_rules(self.name, self.config, self.referrals)
         if self.resends:
@@ -338,8 +330,10 @@ class _LaneRules:
         undecided = [monotonic.IS_UNDECIDED] if self.is_monotonic else []
         if self.history_methods and self.config is not None and self.config.partial:
             undecided.append(if_found(Var.MAY_HIDE_GAP))
+        if self.has_preference:
+            yield from preference.lane_lines(is_trusted=self.is_trusted)
+            undecided.append(preference.IS_DIRECTED)
         yield from selection_lines(self.gateway, self.name, self.referrals, undecided)
-        yield from self.preference.request
 
     def _response_headers(self) -> Iterator[Words]:
         # The node's Keep-Alive header (500 s for IOTA's IRI) describes its connection to HAProxy, and would mislead the

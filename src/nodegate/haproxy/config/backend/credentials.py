@@ -4,7 +4,7 @@ HAProxy cannot change headers between attempts, and may retry on any server of a
 parties, each lane has a second backend with only its trusted nodes. A request with credentials goes to the trusted
 backend if any server is up there. Otherwise it goes to the lane's usual backend, which removes the credentials. A
 request with `trusted_only` always goes to the trusted backend, so neither a retry nor the relay's choice of a node can
-reach a third party. See docs/concepts/trust.md.
+reach a third party. A call with `prefer_trusted` starts there too (`retries.preference`). See docs/concepts/trust.md.
 """
 
 from __future__ import annotations
@@ -33,12 +33,13 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract.attempts import Preference
 from nodegate.haproxy.contract.decision import Part, TrustNeed
 from nodegate.haproxy.contract.variables import Var
 
 _AUTHORIZATION = "authorization"
 
-_ACL = "has_credentials"
+_ACL = "prefers_trusted"
 
 _IS_TRUSTED_ONLY = if_equals(Var.TRUST, TrustNeed.ONLY)
 
@@ -62,8 +63,10 @@ def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Declare the ACL `has_credentials`, by which `lane_rules` choose a backend without third parties. HAProxy
+    """Declare the ACL `prefers_trusted`, by which `lane_rules` choose a backend without third parties. HAProxy
     evaluates it after the gateway's own API keys have been removed from the request."""
+    if gateway.mixed:
+        yield words("acl", _ACL, f"var({Var.PREFERENCE})", "-m", "beg", Preference.TRUSTED)
     all_hide = gateway.hiding_credentials == gateway.with_trusted_backends
     if gateway.hiding_credentials and all_hide:
         yield words("acl", _ACL, f"req.fhdr({_AUTHORIZATION})", "-m", "found")
@@ -91,7 +94,7 @@ def lane_rules(gateway: GatewaySpec, main_backend: str, lane: str | None, *when:
         trusted_backend = f"{of_pool},concat({suffix}{TRUSTED_SUFFIX})"
     if gateway.mixed:
         yield words("use_backend", f"%[{trusted_backend}]", "if", *_IS_TRUSTED_ONLY, *when, *name_lane)
-    if gateway.hiding_credentials:
+    if gateway.with_trusted_backends:
         has_server = cond(f"{trusted_backend},nbsrv", "-m", "bool")
         applies = (_ACL, *when, *unless_found(Var.PINNED_THIRD_PARTY), *name_lane, *has_server)
         # HAProxy builds the name of the trusted nodes' backend per request. Some pools lack that backend, and a literal

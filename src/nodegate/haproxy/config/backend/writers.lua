@@ -55,12 +55,13 @@ do
     local own = destination(txn, backend)
     local least = own and load_of(backend, own) or 0
     if least < LONG_QUEUE_LOAD then return end
+    local _, tried = attempts.of(txn)
     -- Move the transaction only to a trusted node. If third parties were candidates, one could flood another node's
     -- queue in order to receive that node's transactions.
-    for _, server in ipairs(preference.trusted_servers(txn, own)) do
+    for _, server in ipairs(servers.balanced(backend)) do
       local load = load_of(backend, server.name)
-      local is_deprioritised = server.weight == 1
-      if load < least and not is_deprioritised then
+      local is_suitable = server.weight > 1 and not tried[server.name] and can_serve(txn, server.name)
+      if load < least and is_suitable and is_trusted(txn, server.id) then
         least = load
         txn:set_var(Var.NEXT_SERVER, server.name)
       end

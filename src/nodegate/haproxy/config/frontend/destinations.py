@@ -29,7 +29,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, subscriptions
-from nodegate.haproxy.config.retries import history, pruned
+from nodegate.haproxy.config.retries import history, preference, pruned
 from nodegate.haproxy.contract.decision import DecisionField, Outcome
 from nodegate.haproxy.contract.paths import METHODS, map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -88,6 +88,8 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     yield from lane_rules(gateway, pool, None, *if_outcome(Outcome.OTHER_LANE))
     # The next rules cover the requests that the relay handles, and those that the guard has refused.
     for policy, here in under:
+        if preference.applies(gateway, policy):
+            yield _to(preference.BACKEND + policy.name, *preference.if_handed_over(), *here)
         yield from _to_relay(policy, here, returned=returned)
     closed = sorted(name for name in gateway.pools if not gateway.settings.pool(name).websocket)
     yield from pools_acl_lines("no_websocket", closed)

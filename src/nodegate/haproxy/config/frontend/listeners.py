@@ -18,7 +18,7 @@ from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.responses import TEXT, return_action
 from nodegate.haproxy.config.language.syntax import Frontend, Words, milliseconds, words
 from nodegate.haproxy.config.relay import finalized, grpc, handover
-from nodegate.haproxy.config.retries import failover, referrals
+from nodegate.haproxy.config.retries import failover, preference, referrals
 from nodegate.haproxy.contract.headers import DECISION, STREAM
 from nodegate.haproxy.contract.paths import certificate_name
 from nodegate.haproxy.contract.variables import Var
@@ -90,6 +90,7 @@ def calls(gateway: GatewaySpec) -> Frontend:
             *finalized.report_lines(),
             *failover.header_lines(),
             *referrals.header_lines(),
+            *preference.header_lines(gateway),
             *cache.fill_header_lines(gateway),
             *handover.client_lines(),
             *finalized.source_lines(gateway),
@@ -127,6 +128,7 @@ def grpc_calls(gateway: GatewaySpec) -> Frontend:
             *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
             *grpc.pause_lines(gateway),
             *grpc.return_lines(gateway),
+            *preference.header_lines(gateway),
             *handover.client_lines(),
             *request_rules(gateway, speaks_grpc=True, returned=True),
         ),

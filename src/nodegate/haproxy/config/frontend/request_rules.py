@@ -25,7 +25,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.relay import events, grpc, unbuffered
-from nodegate.haproxy.config.retries import failover
+from nodegate.haproxy.config.retries import failover, preference
 from nodegate.haproxy.config.service_routes.rules import forwarding_lines
 from nodegate.haproxy.contract.variables import Var
 
@@ -136,6 +136,7 @@ def _admission_lines(
     if gateway.policies:
         yield from rules.limit_lines(gateway)
         yield from credentials.trust_lines(gateway)
+        yield from preference.handover_lines(gateway, returned=returned)
     if late:
         yield from uploads.wait_lines(gateway, IS_GRPC_POOL, *grpc.if_admitted())
     if not returned:

@@ -127,7 +127,12 @@ def reports_backend() -> Backend:
 
 
 def with_fallback(
-    gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend, socket: Path | None = None
+    gateway: GatewaySpec,
+    policy: EnforcedPolicy,
+    relay: Backend,
+    socket: Path | None = None,
+    *,
+    reuses: bool = True,
 ) -> Backend:
     """Return a variant of the backend `relay` that sends requests on to a node while the relay is down.
 
@@ -136,12 +141,13 @@ def with_fallback(
     is to broadcast may exceed HAProxy's buffer, and so could not be retried.
 
     - `socket`: the relay's socket; by default the one that it shares with its workers.
+    - `reuses`: false if some requests may not be retried, and so need a new connection.
     """
     direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
     replaced: tuple[Words, ...] = ()
     is_direct = cond("srv_name", "-m", "beg", FALLBACK)
     reuse: tuple[Words, ...] = ()
-    if not policy.is_rest:
+    if reuses and not policy.is_rest:
         replaced = (words("http-reuse", "never"), words("option", "http-server-close"))
         reuse = (words("http-reuse", "always"),)
     lines = (

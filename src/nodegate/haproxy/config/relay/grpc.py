@@ -35,7 +35,7 @@ from nodegate.haproxy.config.relay.handover import relay_backend, with_fallback_
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract import frontends
-from nodegate.haproxy.contract.decision import Outcome, Part, RefusalField
+from nodegate.haproxy.contract.decision import Outcome, Part, RefusalField, TrustNeed
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.grpc import GRPC_RESPONSE_HEADERS
 from nodegate.haproxy.contract.headers import (
@@ -43,6 +43,7 @@ from nodegate.haproxy.contract.headers import (
     CALL,
     CLIENT,
     CLIENT_NETWORK,
+    DECISION,
     GRPC,
     HISTORY_RETRY,
     PICK,
@@ -53,6 +54,7 @@ from nodegate.haproxy.contract.headers import (
     SUBSCRIPTION_LIMIT,
     TRIED,
 )
+from nodegate.haproxy.contract.limits import MAX_PREFERRED_IN_RELAY
 from nodegate.haproxy.contract.samples import WITHOUT_LIMITS
 from nodegate.haproxy.contract.variables import Var
 
@@ -63,6 +65,10 @@ OPTIONAL_BACKEND = f"{BACKEND}optional"
 """The name of the backend for the gRPC calls that can do without the relay: lookups and small transaction executions.
 They bypass the relay while it is down."""
 
+PREFERRED_BACKEND = f"{BACKEND}preferred"
+"""The name of the backend for gRPC calls with `prefer_trusted` (`retries.preference`). They too bypass the relay while
+it is down, but are not sent again if it dies with them."""
+
 MAX_OPTIONAL_RATE = 500
 """The maximum calls per second that go through `OPTIONAL_BACKEND`. Further ones go straight to a node, so that the
 relay does not limit a pool's throughput."""
@@ -72,7 +78,10 @@ MAX_OPTIONAL_CLIENT_RATE = 100
 capacity for others."""
 
 _OPTIONAL = "optional"
-"""The value of `txn.grpc` for calls that go through `OPTIONAL_BACKEND`. Its other values are `CALL` and `STREAM`."""
+"""The value of `txn.grpc` for calls that go through `OPTIONAL_BACKEND`. Its other values are `CALL`, `STREAM` and
+`TrustNeed.PREFERRED`."""
+
+_IS_PREFERRED = cond(from_guard(Part.TRUST), "-m", "str", TrustNeed.PREFERRED)
 
 FRONTEND = frontends.GRPC
 """The name of the frontend through which the relay sends gRPC calls back to HAProxy, on their way to a node."""
@@ -138,7 +147,7 @@ def exposed_headers_line() -> Words:
 
 def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules that select the gRPC calls which go through the relay: gRPC-Web calls, long-lived streams,
-    lookups, and the transactions that clients will look up.
+    lookups, the transactions that clients will look up, and calls that prefer trusted nodes.
 
     HAProxy itself refuses invalid calls and those of banned clients, so that the relay never reads their bodies. The
     other calls are rate limited and logged only when the relay sends them back to HAProxy.
@@ -149,6 +158,11 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
     posted = (IS_GRPC_POOL, *cond("method", "POST"))
     handed = if_found(Var.GRPC)
     yield from _optional_lines(gateway)
+    has_room = cond(f"be_conn({PREFERRED_BACKEND})", "lt", MAX_PREFERRED_IN_RELAY)
+    for pool in _mixed_pools(gateway):
+        is_preferred = (*_IS_PREFERRED, *if_equals(Var.POOL, pool), *posted)
+        yield words("http-request", f"unset-var({Var.GRPC})", "if", *handed, *is_preferred)
+        yield set_var(Var.GRPC, f"str({TrustNeed.PREFERRED})", *is_preferred, *has_room)
     yield set_var(Var.GRPC, f"str({CALL})", *posted, *if_found(Var.GRPC_WEB))
     for pool in gateway.grpc:
         if historic and HISTORY_LANE in gateway.guarded.lanes(pool):
@@ -197,10 +211,16 @@ def _sharing_pools(gateway: GatewaySpec) -> list[str]:
     ]
 
 
+def _mixed_pools(gateway: GatewaySpec) -> list[str]:
+    return [pool for pool in gateway.mixed if pool in gateway.grpc]
+
+
 def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the `use_backend` rules for the calls that `relay_lines` has selected."""
     if _sharing_pools(gateway):
         yield words("use_backend", OPTIONAL_BACKEND, "if", *if_equals(Var.GRPC, _OPTIONAL))
+    if _mixed_pools(gateway):
+        yield words("use_backend", PREFERRED_BACKEND, "if", *if_equals(Var.GRPC, TrustNeed.PREFERRED))
     yield words("use_backend", BACKEND, "if", *if_found(Var.GRPC))
 
 
@@ -216,14 +236,13 @@ def _handover_lines() -> Iterator[Words]:
     yield words("http-request", "allow", "if", *if_found(Var.GRPC))
 
 
-def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    """Return the backend that hands gRPC calls to the relay. It needs no real timeout, because a lane's timeout applies
+def backends(gateway: GatewaySpec) -> Iterator[Backend]:
+    """Yield the backends that hand gRPC calls to the relay. They need no real timeout, because a lane's timeout applies
     when the call comes back through HAProxy."""
     if not gateway.grpc:
-        return ()
+        return
     lines: tuple[Words, ...] = (
         words("timeout", "server", "1d"),
-        words("http-reuse", "always"),
         NO_DELAY,
         *http_errors(Style.GRPC),
     )
@@ -244,20 +263,31 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
             ),
             *api_keys.stream_lines(),
         )
-    needed = relay_backend(BACKEND, gateway, headers, *lines)
-    if not _sharing_pools(gateway):
-        return (needed,)
-    optional = relay_backend(OPTIONAL_BACKEND, gateway, headers | {GRPC: CALL}, *lines)
-    lines = (
-        *optional.lines,
-        stick_table(48, "10k", "2s", "http_req_rate(1s)"),
-        # Reuse the method's stick counter slot: the method is counted only when the relay sends the call back.
-        words("http-request", f"track-sc{TRACK_METHOD}", f"var({gateway.client_network})"),
+    if _mixed_pools(gateway):
+        # A large request may leave no room for the decision. It then goes to the trusted nodes only.
+        lines += (
+            words("http-request", "strict-mode", "off"),
+            words(
+                "http-request", "set-header", DECISION, f"%[var({Var.DECISION}),base64]", "if", *_IS_PREFERRED
+            ),
+        )
+    reuse = words("http-reuse", "always")
+    yield relay_backend(BACKEND, gateway, headers, reuse, *lines)
+
+    def bypassing(name: str, *own: Words) -> Backend:
+        relay = relay_backend(name, gateway, headers | {GRPC: CALL}, *lines, *own)
         # The relay removes these internal headers, but it may be bypassed.
-        *(words("http-response", "del-header", name) for name in GRPC_RESPONSE_HEADERS),
-    )
-    lines = with_fallback_lines(lines, gateway.paths.subscriptions_socket, gateway.paths.grpc_socket)
-    return needed, Backend(name=OPTIONAL_BACKEND, lines=lines)
+        removals = (words("http-response", "del-header", header) for header in GRPC_RESPONSE_HEADERS)
+        sockets = (gateway.paths.subscriptions_socket, gateway.paths.grpc_socket)
+        return Backend(name=name, lines=with_fallback_lines((*relay.lines, *removals), *sockets))
+
+    if _sharing_pools(gateway):
+        # Reuse the method's stick counter slot: the method is counted only when the relay sends the call back.
+        track = words("http-request", f"track-sc{TRACK_METHOD}", f"var({gateway.client_network})")
+        yield bypassing(OPTIONAL_BACKEND, reuse, stick_table(48, "10k", "2s", "http_req_rate(1s)"), track)
+    if _mixed_pools(gateway):
+        once = (words("http-reuse", "never"), words("option", "http-server-close"))
+        yield bypassing(PREFERRED_BACKEND, *once, words("http-request", "disable-l7-retry"))
 
 
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:

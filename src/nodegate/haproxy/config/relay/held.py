@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, from_guard, if_outcome, set_var
+from nodegate.haproxy.config.language.conditions import cond, from_guard, if_outcome, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.config.relay import finalized
 from nodegate.haproxy.contract.decision import Outcome, Part, Route
@@ -29,6 +29,9 @@ def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Yield the rules that send a client's read with a possibly large result to the relay, unless the relay is busy.
     They must precede the rules that charge the request."""
     is_held = (*cond(from_guard(Part.ROUTE), "-m", "str", Route.HELD), *if_outcome(Outcome.EXTRA_RULES))
+    if gateway.mixed:
+        # Calls that prefer trusted nodes have their own way to the relay, and their own limit.
+        is_held += unless_found(Var.PREFERENCE)
     # A request through the relay counts as two concurrent ones, so clients with a low concurrency limit bypass the
     # relay.
     has_headroom = cond(from_guard(Part.CONCURRENT), "ge", DEFAULT_MAX_CONCURRENT)

@@ -15,7 +15,7 @@ from nodegate.haproxy.config.language.conditions import cond, from_guard
 from nodegate.haproxy.config.language.syntax import Backend, words
 from nodegate.haproxy.config.relay import finalized, restarts
 from nodegate.haproxy.config.relay.handover import relay_backend
-from nodegate.haproxy.config.retries import failover
+from nodegate.haproxy.config.retries import failover, preference
 from nodegate.haproxy.contract.decision import Outcome, Part
 from nodegate.haproxy.contract.headers import (
     CACHED_CALLS,
@@ -42,10 +42,11 @@ _SERVER_TIMEOUT = "2h"
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     plain = [_backend(gateway, policy) for policy in gateway.policies]
-    pairs = zip(gateway.policies, plain, strict=True)
+    pairs = list(zip(gateway.policies, plain, strict=True))
     return (
         *(restarts.surviving_restart(gateway, relay, restarts.repeat_lines_for_reads()) for relay in plain),
         *(finalized.with_fallback(gateway, policy, relay) for policy, relay in pairs),
+        *(preference.backend(gateway, *pair) for pair in pairs if preference.applies(gateway, pair[0])),
     )
 
 

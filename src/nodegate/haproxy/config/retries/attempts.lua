@@ -54,14 +54,6 @@ do
     attempts.log(txn)
   end
 
-  -- Identify a request across its trips through HAProxy. It has no unique id if the access log is off.
-  function attempts.request_key(txn)
-    local decision = txn:get_var(Var.DECISION)
-    local parts = { txn.f:unique_id() or "" }
-    for _, part in ipairs({ "client", "method", "id" }) do table.insert(parts, guard.cut(decision, part) or "") end
-    return txn.c:crc32(concat(parts, " "), 1) .. "|" .. txn:get_var(Var.POOL)
-  end
-
   local NODE_FAULTS = { internal = true, missing = true, pruned = true, unsupported = true, refused = true }
 
   -- Update the nodes' statistics once a retried request has its final response. If that is a success, the call counts

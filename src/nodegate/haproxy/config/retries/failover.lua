@@ -93,7 +93,6 @@ do
   -- Third parties are eligible only if `takes_third_party` is set, because they could invent a result where correct
   -- nodes return an error.
   function failover.next_server(txn, takes_third_party)
-    if takes_third_party and preference.applies(txn) and failover.next_server(txn, false) then takes_third_party = false end
     local _, tried = attempts.of(txn)
     local ranks, current, best = floor_ranks(txn), txn.f:srv_name(), nil
     for _, server in ipairs(servers.ranked(txn:get_var(Var.POOL), servers.balanced(txn.f:be_name()), math.random(1000))) do
@@ -150,12 +149,10 @@ do
       return
     end
     if not is_unavailable and has_timed_out(txn) then return end
-    if preference.applies(txn) then
-      preference.steer(txn, current)
     -- Choose the retry's node, unless any will do. In a pool with third parties, a request that has only had connection
     -- failures just goes to the next node on HAProxy's hash ring. An explicit choice prefers trusted nodes, so those
     -- few would get all clients of a dead node.
-    elseif not takes_any_node(txn) and (failover.has_discarded_response(txn) or not has_third_parties(txn)) then
+    if not takes_any_node(txn) and (failover.has_discarded_response(txn) or not has_third_parties(txn)) then
       local server = failover.next_server(txn, true)
       if server then servers.steer(txn, server.id) end
     end
@@ -232,9 +229,6 @@ do
     if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.NEXT_SERVER) then return 0 end
     if txn.f:srv_name() == txn:get_var(Var.PINNED) then return 0 end
     if failover.may_detour_to_third_party(txn) then return 0 end
-    -- Accept the third party if a `prefer_trusted` call has run out of trusted nodes, and fallen back to the client's
-    -- sticky node.
-    if preference.applies(txn) and txn:get_var(Var.OWN_KEY) and txn:get_var(Var.HASH_KEY) == txn:get_var(Var.OWN_KEY) then return 0 end
     for _, attempt in ipairs((attempts.of(txn))) do
       if not TRANSPORT[attempt.reason] then return attempt.server == txn.f:srv_name() and 0 or 1 end
     end

@@ -1,93 +1,111 @@
-"""Routes calls with `prefer_trusted` to a trusted node, or to the client's sticky node if all trusted nodes are down,
-failing, too slow or full.
+"""Hands calls with `prefer_trusted` to the relay, in pools with third parties.
 
-Such a call uses its lane's usual backend, not a separate one with only trusted nodes. So HAProxy's own retry can reach
-a third party when the last trusted node dies, and the call counts against the lane's usual connection limits.
+The relay chooses each attempt's node (`relay/requests/sending/preference.py`), and states that in the header
+`PREFERENCE`. An attempt at a trusted node takes the lane's backend without third parties (`backend.credentials`), so
+HAProxy's own retries cannot leave those nodes. So does a call that bypasses the relay, because that is down or full.
 
-`preference.lua` chooses the node, and `preferred_attempts.lua` monitors the attempt. After a transaction with
-`prefer_trusted`, the client's next requests go to the same node (read-your-writes). They too fall back to another node
-after an error, but not because the node is slow.
-"""
+After such a transaction, the client's next requests go to the same node (`backend.writers`). They are *diverted*, and
+return to the client's sticky node after an error."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import replace
 
 from nodegate.haproxy.config.backend.writers import PREFERRED_WRITE
+from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
+from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
-    any_of,
     cond,
+    from_guard,
     if_equals,
     if_found,
+    if_guard,
+    if_route,
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.retries import hedging
-from nodegate.haproxy.config.retries.referrals import Referrals
-from nodegate.haproxy.contract.decision import TrustNeed
-from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.relay import finalized, grpc, unbuffered
+from nodegate.haproxy.contract.attempts import Preference
+from nodegate.haproxy.contract.decision import Outcome, Part, Route, TrustNeed
+from nodegate.haproxy.contract.errors import Style
+from nodegate.haproxy.contract.headers import PREFERENCE
+from nodegate.haproxy.contract.limits import MAX_PREFERRED_IN_RELAY
 from nodegate.haproxy.contract.variables import Var
 
+BACKEND = "bodies:preferred."
+"""The name prefix of the backends that hand these calls to the relay, one per policy."""
+
+IS_DIRECTED = (*if_found(Var.PREFERENCE), "!", *if_equals(Var.PREFERENCE, Preference.TRUSTED))
+"""The condition that the relay has said which node is to get this attempt."""
+
 _IS_PREFERRED = if_equals(Var.TRUST, TrustNeed.PREFERRED)
-_IS_DIVERTED = if_found(Var.DIVERTED)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Preference:
-    """A lane's rules for calls with `prefer_trusted`, grouped by their position in the backend."""
-
-    request: tuple[Words, ...] = ()
-    """Rules that choose a trusted node. They follow all other rules that set `Var.NEXT_SERVER`."""
-    timer: tuple[Words, ...] = ()
-    """Rules that move a request to another node if it waits too long. They precede all rules that wait for the
-    response."""
-    check: tuple[Words, ...] = ()
-    """Rules that detect when a trusted node declines a call, as for a rate limit. They follow the check for node
-    errors."""
-    counting: tuple[Words, ...] = ()
-    """Rules that count for the daemon which trusted nodes have served or failed the call. They follow the rule that may
-    replace the response."""
+def applies(gateway: GatewaySpec, policy: EnforcedPolicy) -> bool:
+    """Whether the policy needs a backend for these calls. Those of gRPC have their own (`relay.grpc`)."""
+    is_mixed = any(gateway.guarded.names[pool] == policy.name for pool in gateway.mixed)
+    return is_mixed and policy.style is not Style.GRPC
 
 
-def preference_of(referrals: Referrals, movable: Sequence[Words], *, is_rest: bool) -> Preference:
-    """Build the rules for `prefer_trusted` calls in a lane with third parties. `movable` lists alternative conditions
-    under which a waiting request may be moved to another node."""
-    on_response = ("tcp-response", "content")
-    return Preference(
-        request=tuple(_request_lines(referrals, movable, is_rest=is_rest)),
-        timer=(
-            words(*on_response, "lua.nodegate_watch_attempt", *referrals.arguments, "if", *_IS_DIVERTED),
-            hedging.timer_line(),
-            words(*on_response, "lua.nodegate_abandon_attempt", *referrals.arguments, "if", *hedging.IS_DUE),
-            words(*on_response, "close", "if", *if_equals(Var.ABANDONED, "failed")),
-            words(*on_response, "accept", "if", *if_found(Var.ABANDONED)),
-        ),
-        check=(referrals.review("declined", *_IS_DIVERTED, *cond("status", "-m", "found")),),
-        counting=(words("http-response", "lua.nodegate_count_preferred", "if", *_IS_DIVERTED),),
-    )
+def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Yield the rule that reads the relay's choice. It must precede the removal of internal headers."""
+    if gateway.mixed:
+        yield set_var(Var.PREFERENCE, f"req.fhdr({PREFERENCE})")
 
 
-def _request_lines(referrals: Referrals, movable: Sequence[Words], *, is_rest: bool) -> Iterator[Words]:
-    # Skip the gateway's own calls, which have no arrival time, and pinned requests, which need the node that the relay
-    # has chosen.
-    is_routable = (*if_found(Var.ARRIVAL), *unless_found(Var.PINNED))
-    last_write = f"var({Var.HASH_KEY}),concat({PREFERRED_WRITE}|,{Var.POOL}),nodegate_last_write"
-    causes = (_IS_PREFERRED, cond(last_write, "-m", "found"))
-    yield set_var(Var.DIVERTED, "str(once)", *any_of((*cause, *is_routable) for cause in causes))
-    if movable:
-        yield set_var(Var.DIVERTED, "str(movable)", *any_of((*_IS_DIVERTED, *each) for each in movable))
-    if is_rest:
-        # Mark a call as "streamed" if it cannot move only because of its size: a large REST or gRPC body that bypasses
-        # the relay cannot be resent. An incomplete body counts as large, because without a Content-Length only its size
-        # so far is known.
-        is_direct = (*if_equals(Var.DIVERTED, "movable"), *unless_found(Var.HAS_EXECUTOR))
-        signs = (cond("req.body_size", "gt", MAX_BUFFERED_BODY_BYTES), ("!", *cond("internal.htx.has_eom")))
-        yield set_var(Var.DIVERTED, "str(streamed)", *any_of((*is_direct, *sign) for sign in signs))
-    yield set_var(Var.OWN_KEY, f"var({Var.HASH_KEY})", *_IS_DIVERTED)
-    is_open = (*unless_found(Var.PINNED), *unless_found(Var.STEERED_TO))
-    yield words("http-request", "lua.nodegate_prefer_trusted", "if", *_IS_PREFERRED, *is_open)
-    if is_rest:
-        is_left_to_balancing = (*if_equals(Var.DIVERTED, "streamed"), *unless_found(Var.NEXT_SERVER))
-        yield referrals.action("http-request", "avoid_failing", *_IS_PREFERRED, *is_left_to_balancing)
+def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
+    """Yield the rules that send a call to the relay if that has room, and otherwise to the trusted nodes. They must
+    follow `credentials.trust_lines`.
+
+    - `returned`: the requests come from the relay, which has yet to see the decision only for a WebSocket's calls."""
+    if not gateway.mixed:
+        return
+    is_new = (*_IS_PREFERRED, *unless_found(Var.PREFERENCE))
+    for policy in gateway.policies:
+        if not applies(gateway, policy) or (returned and policy.is_rest):
+            continue
+        when = [*is_new, *gateway.under(policy), *grpc.if_admitted()]
+        when += cond(f"be_conn({BACKEND}{policy.name})", "lt", MAX_PREFERRED_IN_RELAY)
+        when += cond("req.body_size", "le", unbuffered.MAX_RELAYED_REST_BYTES)
+        if streams := sorted(name for name, lane in policy.lanes.items() if lane.streams):
+            when += ("!", *cond(from_guard(Part.LANE), "-m", "str", *streams))
+        if returned:
+            via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
+            when += (*via_websocket, *unless_found(Var.DECIDED), *finalized.IF_ROOM)
+        yield set_var(Var.DECISION, f"var({Var.DECISION}),regsub(^..,{Outcome.FAN_OUT})", *when)
+    yield set_var(Var.PREFERENCE, f"str({Preference.TRUSTED})", *is_new)
+
+
+def if_handed_over() -> Words:
+    return (*_IS_PREFERRED, *if_route(Route.NODE, Route.HELD))
+
+
+def backend(gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend) -> Backend:
+    """Return the variant of the backend `relay` for these calls. A call bypasses a relay that refuses the connection.
+    If the relay dies with the call, only a read is sent again, because a node may have a payment already."""
+    once = words("http-request", "disable-l7-retry")
+    # In a REST API, one idempotent method may carry both reads and payments.
+    if not policy.is_rest:
+        once += (
+            "unless",
+            *if_guard(Part.IDEMPOTENT),
+            "!",
+            *cond(from_guard(Part.CLASS), "-m", "str", "write"),
+        )
+    bypassing = finalized.with_fallback(gateway, policy, relay, reuses=False)
+    return replace(bypassing, name=BACKEND + policy.name, lines=(once, *bypassing.lines))
+
+
+def lane_lines(*, is_trusted: bool) -> Iterator[Words]:
+    """Yield the rules that mark a diverted request, and save the key of the client's sticky session.
+
+    - `is_trusted`: the backend has no third parties, so no request can return to one."""
+    own_key = f"var({Var.HASH_KEY})"
+    if not is_trusted:
+        last_write = f"{own_key},concat({PREFERRED_WRITE}|,{Var.POOL}),nodegate_last_write"
+        # The gateway's own calls have no arrival time, and pinned requests need the node that the relay has chosen.
+        is_routable = (*if_found(Var.ARRIVAL), *unless_found(Var.PINNED), *unless_found(Var.PREFERENCE))
+        yield set_var(Var.DIVERTED, "int(1)", *cond(last_write, "-m", "found"), *is_routable)
+    yield set_var(Var.OWN_KEY, own_key, *if_found(Var.DIVERTED), "or", *_IS_PREFERRED)

@@ -14,6 +14,10 @@ do
   -- Maximum number of each backend's servers that the relay gets as candidates for a retry.
   local MAX_MEMBERS = 16
 
+  -- The daemon's map of the trusted servers that have recently failed `prefer_trusted` calls: from
+  -- `POOL/SERVER/CLASS/STATE` to the Unix time at which the state ends. Its path must match contract/paths.py.
+  local doubts = Map.new("maps/unpreferred.map", Map._str)
+
   function record.encode(fields)
     local parts = {}
     for name, value in pairs(fields) do
@@ -53,17 +57,41 @@ do
     return guard.nodes_by_block(query.pool, block, servers.ids(query.backend), named, query.logs_method and 0 or now_ms() // TURN_MS)
   end
 
+  -- Return a trusted server's flags `d` (in doubt) and `l` (gets no `prefer_trusted` calls). A server on trial gets one
+  -- such call at a time.
+  local function doubt_flags(query, name, is_busy)
+    local subject = concat({ query.pool, name, guard.cut(query.decision, "class") or "", "" }, "/")
+    local function is_in(state) return os.time() < tonumber(doubts:lookup(subject .. state) or 0) end
+    if is_in("lost") or (is_busy and is_in("trial")) then return "dl" end
+    return (is_in("trial") or is_in("strain")) and "d" or ""
+  end
+
+  -- Describe the servers in the backend without third parties of the request's lane; nil if the pool has none.
+  local function trusted_lines(query)
+    local backend, home = servers.backend_of(query.pool, query.decision) .. "::trusted", guard.home_of(query.pool, query.decision)
+    if not core.backends[backend] then return end
+    local lines = {}
+    for index, server in ipairs(servers.ranked(query.pool, servers.balanced(backend), tonumber(query.seed) or 0)) do
+      local state = (index <= MAX_MEMBERS or server.id == home) and core.backends[backend].servers[server.name]
+      if state then
+        local load, limit = state:get_cur_sess() + state:get_pend_conn(), state:get_maxconn()
+        local flags = "t" .. ((limit == 0 or load < limit) and "r" or "") .. doubt_flags(query, server.name, load > 0)
+        table.insert(lines, server.id == home and 1 or #lines + 1, server.name .. " " .. flags .. "\n")
+      end
+    end
+    return concat(lines)
+  end
+
   -- Create a collector for the servers that are described to the relay. Return an empty list, an empty table of flags
   -- by server name, and a function `add(id, name)` that enters a server in both. The flags are `u` (up), `t` (trusted),
-  -- `l` (gets no `prefer_trusted` calls, after failures) and `k` (has `block`).
+  -- `k` (has `block`), and those of `doubt_flags`.
   local function server_list(f, query, block)
     local list, flags = {}, {}
     local function add(id, name)
       if flags[name] then return end
       table.insert(list, { id = id, name = name })
       flags[name] = (servers.is_up(f, query.backend, name) and "u" or "") .. (guard.is_trusted(query.pool, tonumber(id)) and "t" or "")
-      local is_lost = match(flags[name], "t") and preference.state_of(query.pool, query.decision, name) == "lost"
-      if is_lost then flags[name] = flags[name] .. "l" end
+      if query.preference and match(flags[name], "t") then flags[name] = flags[name] .. doubt_flags(query, name) end
       if block and guard.has_block(query.pool, block, name) then flags[name] = flags[name] .. "k" end
     end
     return list, flags, add
@@ -134,14 +162,19 @@ do
     local query, out = record.decode(applet:receive()), {}
     if query.unreachable then guard.report_unreachable(query.pool, query.unreachable) end
     if query.learn then out.learned = guard.learn_block(query.pool .. "|" .. query.learn, query.text or "") end
+    for server, outcome, subject in string.gmatch(query.counts or "", "(%S+) (%S+) ([^\n]+)") do
+      guard.count(query.backend, server, outcome, subject)
+    end
     -- A reload may have removed the request's backend.
     local has_lane = query.listing or core.backends[query.backend] ~= nil
     if query.listing then
       out.listing = concat(servers.listing(query.pool, query.decision, tonumber(query.seed) or 0, query.listing == "balanced"), " ")
+    elseif query.trusted then
+      out.trusted = trusted_lines(query)
     elseif query.tagged then
       local height, digest = math.tointeger(tonumber(query.block or 0)), math.tointeger(tonumber(query.digest or 0))
       out.tagged_height, out.tagged_digest = guard.see_tagged(query.pool, query.tagged, height, digest, query.release ~= nil)
-    elseif has_lane then
+    elseif has_lane and not query.counts then
       record.write(applet.f, query, out)
     end
     local text = record.encode(out)

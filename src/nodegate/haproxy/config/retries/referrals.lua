@@ -32,7 +32,7 @@ do
   local SENT = {
     "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
     "has_executor", "may_hide_gap", "referred", "tried", "pinned", "serving", "doubtful", "resent", "waited",
-    "diverted",
+    "diverted", "preference",
   }
 
   function referrals.lane_of(socket, retries, max_bytes, traits)
@@ -59,7 +59,7 @@ do
   -- get their state even in a large pool, where it gets only a subset of the nodes.
   local function named_in(referral)
     local named = { match(referral.own_node or "", "%S+$") }
-    for _, field in ipairs({ "server", "pinned", "ahead", "serving", "tried" }) do
+    for _, field in ipairs({ "server", "pinned", "ahead", "serving", "tried", "preference" }) do
       for word in string.gmatch(referral[field] or "", "[^ ,>]+") do named[#named + 1] = match(word, "^[^#=]+") end
     end
     return concat(named, " ")
@@ -108,7 +108,7 @@ do
     if not txn:get_var(Var.ARRIVAL) then return end
     describe_request(txn, lane, referral)
     local timeout = RELAY_TIMEOUT_MS + (referral.server and tonumber(guard.cut(referral.decision, "timeout")) or 0)
-    local needs_members = referral.tried or (referral.server and referral.cause ~= "range")
+    local needs_members = referral.tried or referral.preference or (referral.server and referral.cause ~= "range")
     for _ in referrals.relay_tries(referral.logs_method and LOG_CHECK_WAIT_MS or RELAY_WAIT_MS) do
       record.write(txn.f, referral, referral, needs_members)
       local started = now_ms()
@@ -187,7 +187,8 @@ do
     local lane, is_repeat = referrals.lane_of(...), txn:get_var(Var.TRIED)
     local logs_method = checked_logs_method(txn)
     local needs_body = logs_method or txn:get_var(Var.MAY_HIDE_GAP)
-    if not (needs_body or is_repeat or txn:get_var(Var.REQUIRED) or match(txn:get_var(Var.FLOOR) or "", "^ask")) then return end
+    local is_undecided = txn:get_var(Var.REQUIRED) or txn:get_var(Var.PREFERENCE) or match(txn:get_var(Var.FLOOR) or "", "^ask")
+    if not (needs_body or is_repeat or is_undecided) then return end
     if is_repeat then attempts.log(txn) end
     local referral = { cause = "undecided", logs_method = logs_method }
     -- Send the relay the body of a retried request if the pool has third parties, the data may be pruned, or it is a

@@ -101,15 +101,17 @@ do
   -- that is not idempotent may be retried on another node.
   function checks.unready() return { cause = "fault", fault = "elsewhere", is_repeatable = true } end
 
-  -- Check whether a trusted node has declined the call, as for a rate limit or timeout. That error must not reach a
-  -- client whose call went there only because of `prefer_trusted`.
+  -- The check for any error of a trusted node, in a request that went there only to follow a transaction. The relay
+  -- decides whether the node has declined the request, as for a rate limit.
   function checks.declined(txn)
-    if not txn:get_var(Var.DIVERTED) or not failover.is_repeatable(txn) or not is_trusted(txn, txn.f:srv_id()) then return end
-    local fault = has_third_parties(txn) and preference.fault_of(txn)
-    if not fault then return end
+    local f, grpc_status = txn.f, txn.f:res_hdr("grpc-status")
+    if not txn:get_var(Var.DIVERTED) or not failover.is_repeatable(txn) or not is_trusted(txn, f:srv_id()) then return end
+    local body = f:res_body() or ""
+    local is_ok = guard.classify(txn:get_var(Var.DECISION), f:be_name(), f:status(), body) == "ok"
+    if f:status() == failover.RETRIED_STATUS or (is_ok and (grpc_status or "0") == "0" and not match(body, '"errors"')) then return end
     -- If the request is a transaction, the node may have accepted it before its own timeout.
     txn:set_var(Var.DOUBTFUL, 1)
-    return { cause = "fault", fault = fault }
+    return { grpc_status = grpc_status }
   end
 
   function checks.invalid(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "invalid" } end
@@ -214,13 +216,7 @@ do
     local untried = is_miss and alternative_for(txn, referral)
     if not untried and is_worth_retry then untried = failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault)) end
     local server = referral.can_retry and untried
-    local own = not server and referral.can_retry and (cause == "fault" or is_miss) and preference.passed_over(txn)
-    server = server or own
-    if server then
-      local instruction = retry_at(txn, server, referral, referral.fault or (is_miss and "behind" or "older"))
-      instruction.ahead = own and own.name
-      return instruction
-    end
+    if server then return retry_at(txn, server, referral, referral.fault or (is_miss and "behind" or "older")) end
     -- Refuse a "not found" that should have been retried at another node, but arrived so late that HAProxy no longer
     -- has the request.
     local is_unconfirmed_miss = is_miss and untried and #attempts.of(txn) < lane.retries

@@ -88,7 +88,7 @@ do
   -- Return the name of the backend for the lane in the guard's `decision`, or the pool's default backend if that lane
   -- has none. For a call that requires trusted nodes, return the copy of that backend without third parties
   -- (backend/credentials.py).
-  local function backend_of(pool, decision)
+  function servers.backend_of(pool, decision)
     local lane = "pool_" .. pool .. ":" .. (guard.cut(decision, "lane") or "")
     local backend = core.backends[lane] and lane or "pool_" .. pool
     local trusted = backend .. "::trusted"
@@ -100,7 +100,7 @@ do
   function servers.listing(pool, decision, seed, only_balanced)
     local list_of = only_balanced and servers.balanced or servers.of
     local listed = {}
-    for index, server in ipairs(servers.ranked(pool, list_of(backend_of(pool, decision)), seed)) do listed[index] = server.name end
+    for index, server in ipairs(servers.ranked(pool, list_of(servers.backend_of(pool, decision)), seed)) do listed[index] = server.name end
     return listed
   end
 
@@ -184,7 +184,7 @@ do
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
     local pool, decision, pick = txn:get_var(Var.POOL), txn:get_var(Var.DECISION), txn:get_var(Var.PICK)
     local named, _, tried = match(pick, " =(.+)"), attempts.of(txn)
-    for _, server in ipairs(servers.of(backend_of(pool, decision))) do
+    for _, server in ipairs(servers.of(servers.backend_of(pool, decision))) do
       if server.name == named and not tried[named] then
         if not is_trusted(txn, server.id) then txn:set_var(Var.PINNED_THIRD_PARTY, 1) end
         return txn:set_var(Var.PINNED, named)

@@ -120,15 +120,6 @@ fn timerFor(request: Request, store: *const Store) error{OutOfMemory}!?i64 {
     return tracker.hedgeDelay(request.kind);
 }
 
-fn recordStandIn(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
-    try tracker.recordStandIn(request.kind, request.elapsed, clock.monotonic());
-    return null;
-}
-
-fn waitLimitFor(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
-    return tracker.waitLimit(request.kind, clock.monotonic());
-}
-
 /// Return 1 if the request is to be hedged now, and otherwise null. A hedge is charged to the pool's budget for hedges.
 /// The time waited so far is recorded as the first node's latency, so that hedging does not hide a slow node.
 fn startHedge(request: Request, _: *const Store) error{OutOfMemory}!?i64 {
@@ -260,7 +251,5 @@ fn luaSlowClients(lua: *Lua) callconv(.c) c_int {
 pub const functions = .{
     .{ "record_write", Bound(recordWrite).lua },
     .{ "last_write", Bound(lastWrite).lua },
-    .{ "record_stand_in", Bound(locked(recordStandIn)).lua },
-    .{ "wait_limit", Bound(locked(waitLimitFor)).lua },
     .{ "slow_clients", luaSlowClients },
 };

@@ -28,10 +28,6 @@ const long_delay_ms = 2000;
 /// Milliseconds after a client's last measured response from a node during which that client still counts when the
 /// gateway judges whether the node is slow.
 const client_ttl_ms = 30_000;
-/// The length, in ms, of the periods in which third parties' response times are collected for calls that prefer trusted
-/// nodes. Only the last two periods count. These measurements must expire by time, because they are too rare for new
-/// ones to displace the old.
-const stand_in_period_ms = 120_000;
 /// The most entries in each of two tables: the latency histograms by method, and the clients' slow responses by node. A
 /// full table is cleared.
 const max_entries = 10_000;
@@ -99,12 +95,6 @@ pub const Kind = struct {
     fn hash(self: Kind) u64 {
         return std.hash.Wyhash.hash(std.hash.Wyhash.hash(@clz(self.calls), self.pool), self.method);
     }
-
-    /// The key of the histogram for third parties' response times to such requests, when they serve in place of a
-    /// trusted node. The key changes every `stand_in_period_ms`, so that old measurements expire.
-    fn standInHash(self: Kind, now: i64) u64 {
-        return std.hash.Wyhash.hash(self.hash(), std.mem.asBytes(&@divFloor(now, stand_in_period_ms)));
-    }
 };
 
 /// For one node and class of methods, whether each client finds the node slow. Each client has one vote, so that one
@@ -148,23 +138,6 @@ pub const Tracker = struct {
     /// The milliseconds after which a request of this kind is unusually slow; null while its latency is unknown.
     pub fn hedgeDelay(self: *const Tracker, kind: Kind) ?i64 {
         return (self.histograms.getPtr(kind.hash()) orelse return null).hedgeDelay();
-    }
-
-    /// Record the response time of a third party for a call that prefers trusted nodes.
-    pub fn recordStandIn(self: *Tracker, kind: Kind, ms: i64, now: i64) !void {
-        (try self.histogramOf(kind.standInHash(now))).add(ms);
-    }
-
-    /// Return the milliseconds after which a call that prefers trusted nodes is overdue at such a node; null while the
-    /// latency of such calls is unknown. The limit rises quickly if third parties are slow too, as on a congested
-    /// network. A trusted node's own backlog barely raises the limit.
-    pub fn waitLimit(self: *const Tracker, kind: Kind, now: i64) ?i64 {
-        var limit = if (self.histograms.getPtr(kind.hash())) |histogram| histogram.slowLimit() else null;
-        for ([_]i64{ now, now - stand_in_period_ms }) |time| {
-            const histogram = self.histograms.getPtr(kind.standInHash(time)) orelse continue;
-            limit = @max(limit orelse 0, histogram.hedgeDelay() orelse continue);
-        }
-        return limit;
     }
 
     /// Add tokens for a request's calls to the pool's token bucket, which limits hedges to a percentage of calls.

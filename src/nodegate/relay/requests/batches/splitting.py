@@ -145,7 +145,7 @@ class Batches:
         Closing `resources` releases its memory and its connection."""
         reservation = resources.enter_context(batch.reservation.budget.reserve(batch.reservation.client))
         with Bill(batch.pool) as bill:
-            sender = Sender(self._gateway, batch.request, reservation, batch.guards, bill)
+            sender = Sender(self._gateway, batch.request, reservation, batch.guards, bill, batch.nodes)
             part = await self._send(sender, calls, resources, paid)
             if paid is not Paid.EVERYTHING:
                 batch.bill.merge(bill)

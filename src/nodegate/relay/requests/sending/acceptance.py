@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from http import HTTPStatus
 
 from msgspec import Struct
 
-from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.call_stats import CallOutcome, RetryReason
+from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, parse_attempts, parse_responder
-from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
+from nodegate.haproxy.contract.headers import ANSWERED, PICK, RULE, TRIED
 
 MAX_SENDS = 6
 """The most attempts that the relay makes for one request. The pool's setting `retries` usually ends them sooner.
@@ -37,6 +39,26 @@ _DOUBTFUL = frozenset(
 
 `ELSEWHERE` stands for an HTTP status that the method's policy retries. It is included because in a pool with third
 parties it also covers a node's 503, which does not prove that the node has dropped the transaction."""
+
+_DECLINING_STATUSES = frozenset({401, 402, 403, 408, 429, 503, 504})
+"""The HTTP statuses with which a node or its proxy declines a call, although another node may take it."""
+
+_GRPC_FAULTS = {
+    # CANCELLED, DEADLINE_EXCEEDED, PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAVAILABLE and UNAUTHENTICATED
+    **dict.fromkeys(("1", "4", "7", "8", "14", "16"), RetryReason.REFUSED),
+    # UNKNOWN, INTERNAL and DATA_LOSS
+    **dict.fromkeys(("2", "13", "15"), RetryReason.INTERNAL),
+    "12": RetryReason.UNSUPPORTED,
+}
+
+_GRAPHQL_ERRORS = re.compile(rb'"errors"\s*:\s*\[\s*\{')
+_GRAPHQL_CODE = re.compile(rb'"code"\s*:\s*"(INTERNAL_SERVER_ERROR|REQUEST_TIMEOUT)"')
+
+NO_ERROR = Classification(outcome=CallOutcome.OK)
+"""The classification of a response that the guard does not read."""
+
+_UNSENT_RULES = frozenset({"queue", "no-node"})
+_RULE_FAULTS = {"node-failed": RetryReason.FAILED, "block-unavailable": RetryReason.OLDER}
 
 
 class Rejection(Struct, frozen=True):
@@ -85,6 +107,47 @@ def rejection_of_unsent(headers: Mapping[str, str]) -> Rejection:
     """Return the rejection for HAProxy's report that it could not connect to the attempt's node."""
     _, server, tried = parse_responder(headers.get(ANSWERED, ""))
     return Rejection((*parse_attempts(tried), Attempt(server, RetryReason.FAILED)), is_unsent=True)
+
+
+class Verdict(Struct, frozen=True, kw_only=True):
+    """How an attempt at a call with `prefer_trusted` has ended. Without a result or a fault, the error is the client's."""
+
+    server: str = ""
+    earlier: tuple[Attempt, ...] = ()
+    """The attempts that were discarded before this response."""
+    is_result: bool = False
+    fault: RetryReason | None = None
+    is_unsent: bool = False
+    """True if HAProxy had no node for the attempt."""
+
+
+def declined_as(status: int, grpc_status: str, body: bytes, found: Classification) -> RetryReason | None:
+    """Return the fault if a node has declined a call, as for a rate limit or its own timeout. Such an error normally
+    reaches the client, but not if only `prefer_trusted` has taken the call to that node."""
+    if status in _DECLINING_STATUSES or found.error_class in {ErrorClass.RATE_LIMIT, ErrorClass.TIMEOUT}:
+        return RetryReason.REFUSED
+    if (errors := _GRAPHQL_ERRORS.search(body)) and (code := _GRAPHQL_CODE.search(body, errors.start())):
+        return RetryReason.REFUSED if code[1] == b"REQUEST_TIMEOUT" else RetryReason.INTERNAL
+    return _GRPC_FAULTS.get(grpc_status)
+
+
+def verdict_on(
+    status: int, headers: Mapping[str, str], body: bytes, found: Classification, grpc_status: str = ""
+) -> Verdict:
+    """Judge HAProxy's response to a call with `prefer_trusted`. `found` is the guard's classification of `body`."""
+    _, server, tried = parse_responder(headers.get(ANSWERED, ""))
+    earlier = parse_attempts(tried)
+    if PICK in headers or headers.get(RULE) in _UNSENT_RULES:
+        return Verdict(earlier=earlier, fault=RetryReason.FAILED, is_unsent=True)
+    if rule := headers.get(RULE):
+        fault = RetryReason.REFUSED if rule.startswith("provider-") else _RULE_FAULTS.get(rule)
+    elif status == HTTPStatus.BAD_GATEWAY:
+        fault = RetryReason.FAILED
+    elif not (fault := declined_as(status, grpc_status, body, found)) and found.outcome.is_fault:
+        fault = RetryReason(found.outcome)
+    is_error = rule or fault or grpc_status not in {"", "0"} or _GRAPHQL_ERRORS.search(body)
+    is_result = found.outcome is CallOutcome.OK and not is_error
+    return Verdict(server=server, earlier=earlier, is_result=is_result, fault=fault)
 
 
 class Spent(Struct, frozen=True):

@@ -4,7 +4,8 @@ A *pick* is the value of a request header with which the relay makes HAProxy sen
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from nodegate.common.model.lanes import backend_name
@@ -48,6 +49,20 @@ class Lanes:
         except OSError:
             return []
         return [named_pick(server) for server in record.listing.split()]
+
+    async def trusted(self, pool: str, decision: Decision, seed: int) -> dict[str, str] | None:
+        query = RecordQuery(
+            pool=pool, backend=backend_name(pool), decision=decision.serialize(), trusted=True, seed=seed
+        )
+        with suppress(OSError):
+            if (lines := (await read_record(self._reads, query)).trusted) is not None:
+                return dict(line.split(" ") for line in lines.splitlines())
+        return None
+
+    async def count(self, pool: str, lines: Sequence[str]) -> None:
+        query = RecordQuery(pool=pool, backend=backend_name(pool), decision="", counts="\n".join(lines))
+        with suppress(OSError):
+            await read_record(self._reads, query)
 
 
 class OneCharge:

@@ -74,7 +74,8 @@ class Executor:
         self.waited_ms = 0
         """Milliseconds that the client's request has waited so far for lagging nodes to catch up, over all its
         attempts."""
-        self._has_receipt = False
+        self.has_receipt = False
+        """Whether an attempt has had a response, from which the bill learns what to charge."""
         self._returned_decision = ""
 
     async def run(
@@ -132,7 +133,7 @@ class Executor:
             reply = await self.gateway.request(job.method, job.target, fields, job.body, reuse=job.reuse)
         except OSError:
             return _Outcome(None, Rejection())
-        self._has_receipt = True
+        self.has_receipt = True
         self.bill.add(reply.headers.pop(CHARGED, ""))
         self._returned_decision = reply.headers.pop(DECISION, "")
         self.waited_ms = max(self.waited_ms, waited_in(reply.headers.pop(WAITED, "")))
@@ -170,7 +171,7 @@ class Executor:
         advice = rejection.advice._replace(need=judge.needed_data if judge else ())
         headers = tried_header(rejection.attempts, advice)
         if not decision.allowed.idempotent:
-            transaction = self._transaction_in(job, decision)
+            transaction = self.transaction_in(job, decision)
             if transaction is None and not rejection.is_unsent:
                 return None
             if transaction is not None and rejection.may_have_arrived:
@@ -181,7 +182,7 @@ class Executor:
             job = replace(job, decision=decision.in_lane(advice.lane))
         return self._without_cost(job, headers)
 
-    def _transaction_in(self, job: Job, decision: Decision) -> str | None:
+    def transaction_in(self, job: Job, decision: Decision) -> str | None:
         """Return the hash of the request's transaction, or None unless it is a single one that may be resent."""
         if decision.is_batch or (guard := self.guard()) is None:
             return None
@@ -195,7 +196,7 @@ class Executor:
         decision = job.decision
         if decision is None:
             headers[CHARGED] = receipts.CHARGED
-        elif self._has_receipt:
+        elif self.has_receipt:
             decision = decision.without_cost()
         else:
             decision = billed_only(decision)

@@ -6,9 +6,10 @@ client is not charged for the further requests of either."""
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -16,8 +17,10 @@ from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_attempts
 from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, FILL, PICK, RESENT, RULE, TRIED
+from nodegate.haproxy.contract.limits import INSPECTED_BYTES
 from nodegate.haproxy.contract.result_rules import FillRule
 from nodegate.haproxy.guard import receipts
+from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.billing import Bill
 from nodegate.relay.jsonrpc import join_batch
 from nodegate.relay.memory.budget import OverBudget
@@ -26,6 +29,7 @@ from nodegate.relay.requests.messages.scanner import is_array
 from nodegate.relay.requests.results.gaps import Gaps, ResponseKind
 from nodegate.relay.requests.results.pools import Results
 from nodegate.relay.requests.results.transactions import resend_executed, with_missing_fields
+from nodegate.relay.requests.sending.acceptance import NO_ERROR, Verdict, verdict_on
 from nodegate.relay.requests.sending.batch_repeats import (
     BatchCalls,
     checked_bytes,
@@ -35,6 +39,7 @@ from nodegate.relay.requests.sending.batch_repeats import (
 from nodegate.relay.requests.sending.executor import Executor
 from nodegate.relay.requests.sending.job import NO_ADVICE, Job, tried_header
 from nodegate.relay.requests.sending.judge import GapJudge
+from nodegate.relay.requests.sending.preference import PreferredCall, Sent, TrustedNodes
 
 _NOT_FOR_PARTS = frozenset({CHARGED, FILL, TRIED, "accept-encoding"})
 """Headers of a batch that are left out when some of its calls are repeated."""
@@ -49,19 +54,80 @@ async def run_job(
     - `results`: the pool's rules for recognising incomplete results. Without them, results are not checked.
     - `advice`: routing hints. For eth_getLogs, they may give a height that replaces `toBlock: "latest"` in the first
       attempt."""
+    return await (await _send(executor, job, results, advice)).completed()
+
+
+async def run_preferred(executor: Executor, job: Job, results: Results, nodes: TrustedNodes) -> HttpResponse:
+    """Like `run_job`, for a call with `prefer_trusted`. The job must have the guard's decision."""
+    decision = job.decision
+    assert decision is not None
+    assert decision.allowed is not None
+    transaction = executor.transaction_in(job, decision)
+    executors: list[Executor] = []
+
+    async def send(headers: Mapping[str, str]) -> Sent[_Response | None]:
+        attempt = replace(job, fields=[*job.fields, *headers.items()])
+        sender = executor
+        if executors:
+            resent = [(RESENT, transaction)] if transaction and TRIED in headers else []
+            attempt = replace(
+                attempt,
+                fields=[*attempt.fields, *resent],
+                decision=decision.without_cost().as_already_counted(),
+                waited_ms=executors[-1].waited_ms,
+            )
+            sender = Executor(executor.gateway, executor.reservation, executor.bill, executor.guard)
+        executors.append(sender)
+        try:
+            sent = await _send(sender, attempt, results, NO_ADVICE)
+        except OSError:
+            return Sent(None, Verdict(fault=RetryReason.FAILED), lambda: None)
+        return Sent(sent, _verdict_on(sent.response, executor.guard()), sent.response.close)
+
+    is_repeatable = decision.allowed.idempotent or transaction is not None
+    has_retries = results.pools.members.of(results.pool).has_retries
+    sent = await PreferredCall(
+        nodes, results.pool, decision, send, is_repeatable=is_repeatable and has_retries
+    ).run()
+    if sent is None:
+        raise ConnectionResetError("no node has completed a response")
+    if not executor.has_receipt and not dict(job.fields).get(CHARGED):
+        executor.bill.replace(decision)
+    return await sent.completed()
+
+
+class _Response(NamedTuple):
+    """The response that an executor has accepted."""
+
+    response: HttpResponse
+    completed: Callable[[], Awaitable[HttpResponse]]
+    """Repeats a batch's failed calls, or adds a transaction's missing fields."""
+
+
+async def _send(executor: Executor, job: Job, results: Results | None, advice: Advice) -> _Response:
     started = time.monotonic()
     is_batch = is_array(job.body)
     judge = _judge_for(executor, job, results) if results and not is_batch else None
     response, gaps = await executor.run(job, advice, judge)
-    try:
-        if is_batch:
-            return await _repeat_failed_calls(executor, job, response, started)
-        if judge and gaps and (rule := judge.query.rules.fill) and response.rest is None:
-            await _complete_transaction(executor, job, response, rule, gaps)
-    except BaseException:
-        response.close()
-        raise
-    return response
+
+    async def completed() -> HttpResponse:
+        try:
+            if is_batch:
+                return await _repeat_failed_calls(executor, job, response, started)
+            if judge and gaps and (rule := judge.query.rules.fill) and response.rest is None:
+                await _complete_transaction(executor, job, response, rule, gaps)
+        except BaseException:
+            response.close()
+            raise
+        return response
+
+    return _Response(response, completed)
+
+
+def _verdict_on(response: HttpResponse, guard: Guard | None) -> Verdict:
+    body = response.plain_body()
+    found = guard.classify(response.status, body[:INSPECTED_BYTES]) if guard else NO_ERROR
+    return verdict_on(response.status, response.headers, body, found)
 
 
 def _judge_for(executor: Executor, job: Job, results: Results) -> GapJudge | None:

@@ -11,7 +11,7 @@ from functools import lru_cache, partial
 from multidict import CIMultiDict
 
 from nodegate.common.model import Heights, Retention
-from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.decision import Decision, TrustNeed
 from nodegate.haproxy.contract.headers import (
     CHARGED,
     CLIENT,
@@ -22,6 +22,7 @@ from nodegate.haproxy.contract.headers import (
     ID,
     LOGGED,
     PEER,
+    PICK,
     PROTO,
     ROUTE,
     WAITED,
@@ -37,7 +38,8 @@ from nodegate.relay.requests.messages.responses import as_response_to
 from nodegate.relay.requests.results.pools import Pools, Results
 from nodegate.relay.requests.sending.executor import Executor
 from nodegate.relay.requests.sending.job import Job, decision_header, waited_in
-from nodegate.relay.requests.sending.pipeline import run_job
+from nodegate.relay.requests.sending.pipeline import run_job, run_preferred
+from nodegate.relay.requests.sending.preference import TrustedNodes
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
 """The headers of a response that the relay has assembled. One of them keeps HAProxy from logging it, because HAProxy
@@ -132,7 +134,8 @@ class Sender:
     - `gateway`: the HTTP client for HAProxy.
     - `reservation`: the share of the memory budget against which responses count.
     - `guards`: the pools' policies, for checking responses. Without them, incomplete results are not retried.
-    - `bill`: collects the calls' charges to the API key, which the caller commits or cancels. Free calls need none."""
+    - `bill`: collects the calls' charges to the API key, which the caller commits or cancels. Free calls need none.
+    - `nodes`: the trusted nodes' state. Without it, a call with `prefer_trusted` stays with those nodes."""
 
     def __init__(
         self,
@@ -141,7 +144,9 @@ class Sender:
         reservation: Reservation,
         guards: Pools | None = None,
         bill: Bill | None = None,
+        nodes: TrustedNodes | None = None,
     ) -> None:
+        self.nodes = nodes
         self.guards = guards
         self.request = request
         self.reservation = reservation
@@ -285,7 +290,10 @@ class Sender:
         )
         executor = Executor(self._gateway, self.reservation, self.bill, self._optional_guard)
         try:
-            return await run_job(executor, job, self.results)
+            results = self.results
+            if results and self.nodes and _prefers_trusted(job, results):
+                return await run_preferred(executor, job, results, self.nodes)
+            return await run_job(executor, job, results)
         finally:
             self.request.headers[WAITED] = str(max(self._waited_ms, executor.waited_ms))
 
@@ -303,6 +311,13 @@ class Sender:
 
     def _optional_guard(self) -> Guard | None:
         return self.guard if self.guards else None
+
+
+def _prefers_trusted(job: Job, results: Results) -> bool:
+    """Whether an allowed call has `prefer_trusted` in a pool with third parties, and its node is yet to be chosen."""
+    if not (job.decision and job.decision.call.trust is TrustNeed.PREFERRED and job.decision.allowed):
+        return False
+    return bool(results.pools.members.of(results.pool).trust.owners) and PICK not in dict(job.fields)
 
 
 def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:

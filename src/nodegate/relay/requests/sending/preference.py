@@ -1,0 +1,223 @@
+"""Sends a call with `prefer_trusted` to a trusted node, or else to its client's sticky node, which may be a third party.
+
+For example, a client of the volunteer V pays, and the trusted node T gets the call. If T declines it, the next trusted
+node gets it, and finally V. If T has not responded after seven seconds, V gets it too. T's attempt continues, and the
+client gets the first result.
+
+Each attempt passes through HAProxy with the usual checks and retries, and `routing/preference.py` steers it. The
+outcomes are counted for the daemon, which puts a failing node *in doubt* (`core/health/preferences.py`)."""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Generic, NamedTuple, Protocol, TypeVar
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import Attempt, Preference
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import PREFERENCE
+from nodegate.haproxy.contract.referrals import Flag
+from nodegate.relay.requests.sending.acceptance import Verdict
+from nodegate.relay.requests.sending.job import NO_ADVICE, tried_header
+from nodegate.relay.tasks import cancel_all
+
+T = TypeVar("T")
+
+OVERDUE_SECONDS = 4.0
+"""How long a call waits at a trusted node that is in doubt, before the client's own node gets it too."""
+
+PATIENCE_SECONDS = 7.0
+"""The same for any other trusted node. It is as long as possible for clients that give up after ten seconds."""
+
+READ_PATIENCE_SECONDS = 2.0
+"""The same for a call of the class `read`."""
+
+DOUBT_INTERVAL = 0.5
+"""Seconds between checks whether the node of an overdue call has come into doubt."""
+
+CLIENT_SLOTS = 64
+"""Failures are counted by client. Clients are hashed into this many slots, which bounds the number of counters."""
+
+_EXCUSED = frozenset({RetryReason.BEHIND, RetryReason.OLDER, RetryReason.PRUNED})
+"""The failures that a trusted node's lag or pruning explains."""
+
+_NO_WITNESS = "-"
+
+
+class TrustedNodes(Protocol):
+    """What HAProxy knows about the trusted nodes. Neither method raises if HAProxy does not respond."""
+
+    async def trusted(self, pool: str, decision: Decision, seed: int) -> Mapping[str, str] | None:
+        """Return the `Flag`s of the trusted servers in a call's lane, best first; None if they are unknown."""
+
+    async def count(self, pool: str, lines: Sequence[str]) -> None:
+        """Count outcomes for the daemon (`RecordQuery.counts`)."""
+
+
+class Sent(NamedTuple, Generic[T]):
+    """An attempt that has ended."""
+
+    response: T
+    verdict: Verdict
+    close: Callable[[], None]
+
+
+def first_choice(nodes: Mapping[str, str], tried: Collection[str], *, is_repeatable: bool) -> str:
+    """Choose an untried trusted server with a free slot; "" if there is none. A node in doubt gets only calls that can
+    go on, so that a further failure reaches no client."""
+    for server, flags in nodes.items():
+        is_barred = Flag.LOST_PREFERENCE in flags or (Flag.IN_DOUBT in flags and not is_repeatable)
+        if server not in tried and Flag.HAS_ROOM in flags and not is_barred:
+            return server
+    return ""
+
+
+class PreferredCall(Generic[T]):
+    """One call with `prefer_trusted`.
+
+    - `send`: makes an attempt with these further headers. Only the first one is to be charged.
+    - `is_repeatable`: the call may be sent again after a node has received it."""
+
+    def __init__(
+        self,
+        nodes: TrustedNodes,
+        pool: str,
+        decision: Decision,
+        send: Callable[[Mapping[str, str]], Awaitable[Sent[T]]],
+        *,
+        is_repeatable: bool,
+    ) -> None:
+        self._nodes = nodes
+        self._pool = pool
+        self._decision = decision
+        self._send = send
+        self._is_repeatable = is_repeatable
+        self._seed = zlib.crc32(decision.client.encode())
+        self._trusted: Mapping[str, str] = {}
+        self._failed: dict[str, RetryReason] = {}
+        self._ended: list[Sent[T]] = []
+
+    async def run(self) -> T:
+        """Return the response for the client, and close all others."""
+        chosen = None
+        try:
+            chosen = await self._go_on() if await self._refresh() else await self._send({})
+            return chosen.response
+        finally:
+            for each in self._ended:
+                if each is not chosen:
+                    each.close()
+
+    async def _go_on(self) -> Sent[T]:
+        """Try the trusted nodes in turn, and then the client's own, until one does not fail the call."""
+        asked: set[str] = set()
+        while server := first_choice(
+            self._trusted, {*asked, *self._failed}, is_repeatable=self._is_repeatable
+        ):
+            asked.add(server)
+            sent, has_raced = await self._at_trusted(server)
+            if sent.verdict.is_unsent and not has_raced:
+                break
+            if not sent.verdict.fault or has_raced or not self._is_repeatable:
+                return sent
+            await self._refresh()
+        sent = await self._attempt(Preference.OWN)
+        # If the client's own node is a trusted one, it may be failing because of other clients' calls.
+        if sent.verdict.fault and sent.verdict.server in self._trusted.keys() - asked and self._is_repeatable:
+            sent = await self._attempt(Preference.OWN)
+        return _last_response(self._ended) if sent.verdict.fault else sent
+
+    async def _at_trusted(self, server: str) -> tuple[Sent[T], bool]:
+        """Make an attempt at a trusted server, and one at the client's own node if that takes too long. Return the
+        better one, and whether both have reached a node."""
+        first = asyncio.create_task(self._attempt(f"{Preference.TRUSTED} {server}", server))
+        tasks = [first]
+        try:
+            if not await self._is_stalled(first, server):
+                return await first, False
+            if not self._is_repeatable:
+                await self._count(self._failure(server, RetryReason.FAILED, _NO_WITNESS))
+                return await first, False
+            self._failed[server] = RetryReason.FAILED
+            tasks.append(second := asyncio.create_task(self._attempt(Preference.OVERDUE)))
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            # Only a result of the client's node ends the wait. Its error may be caused by the first attempt.
+            if not first.done() and not second.exception() and second.result().verdict.is_result:
+                return second.result(), True
+            if not (await first).verdict.fault:
+                return first.result(), True
+            has_raced = not (await second).verdict.is_unsent
+            return (second if has_raced else first).result(), has_raced
+        finally:
+            await cancel_all(tasks)
+
+    async def _is_stalled(self, attempt: asyncio.Task[Sent[T]], server: str) -> bool:
+        """Wait for an attempt at a trusted server. Return True if it has not ended in time."""
+        assert self._decision.allowed is not None
+        usual = READ_PATIENCE_SECONDS if self._decision.call.class_ == "read" else PATIENCE_SECONDS
+        # At least half of the method's timeout is left for the other node.
+        patience = min(usual, self._decision.allowed.timeout_ms / 2000)
+        now = asyncio.get_running_loop().time
+        deadline = now() + patience
+        await asyncio.wait([attempt], timeout=min(OVERDUE_SECONDS, patience))
+        if not attempt.done():
+            await self._count(f"{server} preferred-overdue {self._decision.call.class_} {self._slot}")
+        while not attempt.done() and now() < deadline:
+            await self._refresh()
+            if Flag.IN_DOUBT in self._trusted.get(server, ""):
+                break
+            await asyncio.wait([attempt], timeout=min(DOUBT_INTERVAL, deadline - now()))
+        return not attempt.done()
+
+    async def _attempt(self, preference: str, server: str = "") -> Sent[T]:
+        attempts = [Attempt(*each) for each in self._failed.items()]
+        now = asyncio.get_running_loop().time
+        started = now()
+        sent = await self._send({PREFERENCE: preference, **tried_header(attempts, NO_ADVICE)})
+        self._ended.append(sent)
+        verdict = sent.verdict
+        self._failed.update((each.server, each.reason) for each in verdict.earlier)
+        if verdict.fault and not verdict.is_unsent and (failing := verdict.server or server):
+            self._failed[failing] = verdict.fault
+        await self._count(*self._outcomes(verdict, is_prompt=now() - started < OVERDUE_SECONDS))
+        return sent
+
+    def _outcomes(self, verdict: Verdict, *, is_prompt: bool) -> list[str]:
+        """List what an attempt shows about the trusted nodes. A failure counts only if another node, its *witness*,
+        has served the call promptly: the call may be invalid or heavy. One that cannot be repeated needs no witness."""
+        lines = []
+        if verdict.is_result and verdict.server in self._trusted:
+            lines.append(f"{verdict.server} preferred-served {self._decision.call.class_}")
+        if (verdict.is_result and is_prompt) or not self._is_repeatable:
+            witness = verdict.server if verdict.is_result else _NO_WITNESS
+            lines += [
+                self._failure(server, reason, witness)
+                for server, reason in self._failed.items()
+                if server in self._trusted and server != witness and reason not in _EXCUSED
+            ]
+        return lines
+
+    def _failure(self, server: str, reason: RetryReason, witness: str) -> str:
+        return f"{server} preferred-failed {self._decision.call.class_} {reason} {self._slot} {witness}"
+
+    @property
+    def _slot(self) -> int:
+        return self._seed % CLIENT_SLOTS
+
+    async def _count(self, *lines: str) -> None:
+        if lines:
+            await self._nodes.count(self._pool, lines)
+
+    async def _refresh(self) -> bool:
+        """Read the trusted nodes' state again. Return False if it is unknown."""
+        nodes = await self._nodes.trusted(self._pool, self._decision, self._seed)
+        self._trusted = nodes or {}
+        return nodes is not None
+
+
+def _last_response(ended: Sequence[Sent[T]]) -> Sent[T]:
+    """Choose among failed attempts: the last that has reached a node, because its error may say that a payment is
+    pending. Without one, take the first, since a later one may only report that no node is left."""
+    return next((each for each in reversed(ended) if not each.verdict.is_unsent), ended[0])
