@@ -87,20 +87,22 @@ do
     end
   end
 
-  -- Choose an untried server for a retry, preferably one with the newest block that the client has seen. Return nil if
-  -- none is left. Otherwise return the server, and a second value that is truthy if it has that block.
+  -- Choose an untried server for a retry: one whose id is in the optional set `favourites`, or else one with the newest
+  -- block that the client has seen. Return nil if none is left. Otherwise return the server, and whether it is of either
+  -- kind.
   --
   -- Third parties are eligible only if `takes_third_party` is set, because they could invent a result where correct
   -- nodes return an error.
-  function failover.next_server(txn, takes_third_party)
+  function failover.next_server(txn, takes_third_party, favourites)
     local _, tried = attempts.of(txn)
-    local ranks, current, best = floor_ranks(txn), txn.f:srv_name(), nil
+    local ranks, current, best, best_rank = floor_ranks(txn), txn.f:srv_name(), nil, -1
     for _, server in ipairs(servers.ranked(txn:get_var(Var.POOL), servers.balanced(txn.f:be_name()), math.random(1000))) do
       local name = server.name
       local is_eligible = name ~= current and not tried[name] and (takes_third_party or is_trusted(txn, server.id))
-      if is_eligible and can_serve(txn, name) and (not best or (ranks[name] or 0) > (ranks[best.name] or 0)) then best = server end
+      local rank = (ranks[name] or 0) + (favourites and favourites[server.id] and 3 or 0)
+      if is_eligible and rank > best_rank and can_serve(txn, name) then best, best_rank = server, rank end
     end
-    return best, best and ranks[best.name]
+    return best, best_rank > 0
   end
 
   -- True if a retry can be left to HAProxy, which takes the next node on its hash ring: it is the first retry, and all

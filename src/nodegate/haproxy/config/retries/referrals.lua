@@ -166,21 +166,41 @@ do
     return txn:get_var(Var.READS_LOGS) and depth_of(txn) < MAX_INDEXING_BLOCKS and guard.logs_method(txn:get_var(Var.POOL))
   end
 
-  -- Choose the request's node while the relay is unavailable, and return the choice in the form of the relay's reply. A
-  -- wrong guess is safe, because HAProxy still checks the response for staleness and missing blocks.
-  local function select_without_relay(txn, logs_method)
-    if logs_method then
-      -- Only the relay knows how many final blocks a node may still be indexing. Ethereum's are all deeper than this.
-      local depth, is_final = depth_of(txn)
-      if not (is_final and depth >= MAX_INDEXING_BLOCKS // 2) then return { refusal = referrals.NOT_INDEXED } end
+  -- The set of ids of the servers with the most history, if the request may need them.
+  function referrals.least_pruned(txn)
+    local lane, ids = txn:get_var(Var.HISTORY_LANE) or ((txn:get_var(Var.MAY_LACK) or txn:get_var(Var.MAY_HIDE_GAP)) and "history"), {}
+    for _, server in ipairs(lane and servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":" .. lane) or {}) do ids[server.id] = true end
+    return ids
+  end
+
+  -- The one rule for a referral that the relay does not take, in the form of its instruction: the best node that HAProxy
+  -- knows gets the request, but only one response is discarded for it. Then a node's error reaches the client, and a
+  -- response that may mislead is refused. A wrong guess is safe, because each response is checked.
+  --
+  -- `doubt` is the message for that refusal; nil if the response cannot mislead. Before an attempt, it says that no
+  -- response could be checked.
+  function referrals.without_relay(txn, referral, doubt)
+    local favourites = referrals.least_pruned(txn)
+    for id in string.gmatch(next(favourites) and "" or referral.alternatives or "", "%d+") do favourites[tonumber(id)] = true end
+    local server, is_better = failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault), favourites)
+    if not referral.server then
+      local moves = server and (is_better or txn:get_var(Var.REQUIRED) or txn:get_var(Var.TRIED)) and not txn:get_var(Var.PINNED)
+      return { refusal = doubt, ahead = moves and server.name }
     end
-    failover.close_lost_reads(txn)
-    for _, oldest in ipairs(txn:get_var(Var.MAY_HIDE_GAP) and servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":history") or {}) do
-      if servers.is_up(txn.f, txn.f:be_name(), oldest.name) then return { ahead = oldest.name } end
+    if (doubt or referral.fault) and server and referral.can_retry and not failover.has_discarded_response(txn) then
+      local reason = referral.fault or ((referral.cause == "older" or referral.cause == "range") and "older" or "behind")
+      local tried = (txn:get_var(Var.TRIED) or "") .. " " .. referral.server .. "=" .. reason
+      return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
     end
-    local server, has_floor = failover.next_server(txn, false)
-    local is_better = server and (has_floor or txn:get_var(Var.REQUIRED) or txn:get_var(Var.TRIED))
-    return { ahead = is_better and not txn:get_var(Var.PINNED) and server.name }
+    -- A transaction may have taken effect, so its response is never refused.
+    return doubt and not txn:get_var(Var.TRANSACTION) and { action = "repeat", refusal = doubt } or { action = "proceed" }
+  end
+
+  -- Only the relay can check that a node has indexed a block's logs, and knows how many final blocks a node may still be
+  -- indexing. Ethereum's are all deeper than this.
+  local function doubt_about_logs(txn)
+    local depth, is_final = depth_of(txn)
+    return not (is_final and depth >= MAX_INDEXING_BLOCKS // 2) and referrals.NOT_INDEXED or nil
   end
 
   core.register_action("nodegate_select", { "http-req" }, function(txn, ...)
@@ -196,7 +216,11 @@ do
     -- lagging node.
     local depends_on_calls = is_repeat and (has_third_parties(txn) or txn:get_var(Var.HISTORIC) or txn:get_var(Var.LOOKUPS)) and not txn:get_var(Var.UNBUFFERED)
     if needs_body or depends_on_calls then referral.body = txn.f:req_body() end
-    local instruction = referrals.refer(txn, lane, referral) or select_without_relay(txn, logs_method)
+    local instruction = referrals.refer(txn, lane, referral)
+    if not instruction then
+      failover.close_lost_reads(txn)
+      instruction = referrals.without_relay(txn, referral, logs_method and doubt_about_logs(txn))
+    end
     referrals.take_variables(txn, instruction)
     if instruction.refusal then txn:set_var(Var.UNAVAILABLE, (referrals.error_body(txn, instruction.refusal))) end
     if instruction.action ~= "exhausted" then return end

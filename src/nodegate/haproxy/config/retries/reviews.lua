@@ -146,87 +146,28 @@ do
 
   local function reads_pending(txn) return tonumber(guard.cut(txn:get_var(Var.DECISION), "newest") or 0) == PENDING_BLOCK end
 
-  local function retry_at(txn, server, referral, reason)
-    local tried = (txn:get_var(Var.TRIED) or "") .. " " .. referral.server .. "=" .. reason
-    return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
-  end
-
-  -- Return the instruction to retry on an untried, trusted server among the least-pruned ones (`oldest`). If there is
-  -- none, or HAProxy cannot retry, return the instruction to refuse the response.
-  local function retry_at_oldest(txn, referral, oldest)
-    local _, tried = attempts.of(txn)
-    for _, server in ipairs(referral.can_retry and oldest or {}) do
-      if server.name ~= referral.server and not tried[server.name] and is_trusted(txn, server.id) then
-        return retry_at(txn, server, referral, "behind")
-      end
-    end
-    return { action = "repeat", refusal = NO_HISTORY }
-  end
-
-  -- Handle a response that may lack old data while the relay is unavailable. IRI's responses are accepted, because IRI
-  -- nodes do not report their history, so no node is known to keep more.
-  local function history_without_relay(txn, referral)
-    local is_doubted = txn:get_var(Var.MAY_LACK) == referral.server and referral.form ~= "command"
-    if not is_doubted or referral.is_just_sent then return { action = "proceed" } end
-    return retry_at_oldest(txn, referral, servers.balanced("pool_" .. referral.pool .. ":history"))
-  end
-
-  -- Decide on the "not found" of a lookup that was diverted from the least-pruned nodes' lane, while the relay is
-  -- unavailable. The response is accepted only if it comes from a trusted least-pruned node, and no other node may be
-  -- ahead.
-  local function old_item_without_relay(txn, referral)
-    local oldest = servers.balanced("pool_" .. txn:get_var(Var.POOL) .. ":" .. txn:get_var(Var.HISTORY_LANE))
-    for _, server in ipairs(referral.alternatives == "" and oldest or {}) do
-      if server.name == referral.server and is_trusted(txn, server.id) then return { action = "proceed" } end
-    end
-    return retry_at_oldest(txn, referral, oldest)
-  end
-
-  -- Choose the server for a retry after a node has not found an item, such as a transaction. Return the first trusted,
-  -- untried server among those that the guard thinks may have the item, or nil. A server counts as untried if its
-  -- response was only discarded as possibly stale, because that may well have had the item.
-  local function alternative_for(txn, referral)
-    local _, tried = attempts.of(txn)
-    local balanced = servers.balanced(txn.f:be_name())
-    for id in string.gmatch(referral.alternatives or "", "%d+") do
-      for _, server in ipairs(balanced) do
-        local is_untried = (tried[server.name] or "older") == "older"
-        local is_new = server.id == tonumber(id) and server.name ~= referral.server and is_untried
-        if is_new and is_trusted(txn, server.id) and can_serve(txn, server.name) then return server end
-      end
-    end
-  end
-
-  -- Decide on a doubtful response while the relay is unavailable. Retry in HAProxy if possible; otherwise refuse a
-  -- response that may be wrong, and accept any other.
-  local function review_without_relay(txn, lane, referral)
+  -- Return the message with which to refuse a referred response if the relay does not decide on it; nil or false if the
+  -- response cannot mislead the client.
+  local function doubt_about(txn, referral)
     local cause = referral.cause
-    if cause == "history" and referral.pool then return history_without_relay(txn, referral) end
-    if cause == "lookup" and may_be_unindexed(txn, referral) then return { action = "repeat", refusal = NO_HISTORY } end
-    if cause == "lookup" and referral.lacks_old_item then return old_item_without_relay(txn, referral) end
     if cause == "older" then
       failover.close_lost_reads(txn)
-      if not is_older(txn) then return { action = "proceed" } end
+      -- Another node does not know the client's pending transactions.
+      referral.can_retry = referral.can_retry and not reads_pending(txn)
+      return is_older(txn) and UNAVAILABLE
     end
-    local is_miss = cause == "lookup" and not referral.is_usable
-    -- A stale response is normally retried at another node. It is refused instead if that node could silently return an
-    -- incomplete result, because it has pruned old data or does not know the client's pending transactions.
-    local is_older_worth_retry = cause == "older" and not txn:get_var(Var.MAY_HIDE_GAP) and not reads_pending(txn)
-    local is_worth_retry = is_older_worth_retry or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
-    local untried = is_miss and alternative_for(txn, referral)
-    if not untried and is_worth_retry then untried = failover.next_server(txn, failover.may_detour_to_third_party(txn, referral.fault)) end
-    local server = referral.can_retry and untried
-    if server then return retry_at(txn, server, referral, referral.fault or (is_miss and "behind" or "older")) end
-    -- Refuse a "not found" that should have been retried at another node, but arrived so late that HAProxy no longer
-    -- has the request.
-    local is_unconfirmed_miss = is_miss and untried and #attempts.of(txn) < lane.retries
-    -- A transaction's response is never refused as stale, so its error reaches the client even from a lagging node.
-    local is_stale = cause == "older" and not txn:get_var(Var.TRANSACTION)
+    if cause == "range" then return referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE end
     -- Only the relay can count a list of blobs.
-    local is_uncounted = referral.fault == "elsewhere" and txn.f:status() == 200
-    local may_be_wrong = is_stale or cause == "range" or is_unconfirmed_miss or is_uncounted
-    if not may_be_wrong then return { action = "proceed" } end
-    return { action = "repeat", refusal = referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE }
+    if cause == "fault" then return referral.fault == "elsewhere" and referral.status == 200 and UNAVAILABLE end
+    -- Nodes of the form `command` do not report their history, so none is known to keep more.
+    if cause == "history" and referral.pool then
+      return txn:get_var(Var.MAY_LACK) == referral.server and referral.form ~= "command" and not referral.is_just_sent and NO_HISTORY
+    end
+    if cause ~= "lookup" then return end
+    local id = tonumber(txn.f:srv_id())
+    local is_pruned = referral.lacks_old_item and not (referrals.least_pruned(txn)[id] and is_trusted(txn, id))
+    if is_pruned or may_be_unindexed(txn, referral) then return NO_HISTORY end
+    return referral.alternatives ~= "" and not referral.is_usable and UNAVAILABLE
   end
 
   local function describe_response(txn, lane, referral, is_inspecting)
@@ -281,7 +222,7 @@ do
       referral.is_rechecked = is_rechecked
       describe_response(txn, lane, referral, is_inspecting)
       txn:set_var(Var.IN_DOUBT, REFERRED)
-      local instruction = refer_response(txn, lane, referral) or review_without_relay(txn, lane, referral)
+      local instruction = refer_response(txn, lane, referral) or referrals.without_relay(txn, referral, doubt_about(txn, referral))
       local action = instruction.action
       instruction.server = referral.server
       instruction.is_fault = referral.fault ~= nil
