@@ -119,7 +119,7 @@ end
 
 function Fill:http_end(txn, message)
   if not (self.chunks and message:is_resp()) then return end
-  guard.store(self.id .. "|" .. txn:get_var(Var.CACHE), self.server, self.headers, table.concat(self.chunks), true)
+  guard.store(self.id .. "|" .. txn:get_var(Var.CACHE), self.server, self.headers, table.concat(self.chunks))
   self.chunks = nil
 end
 

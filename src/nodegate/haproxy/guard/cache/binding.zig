@@ -79,42 +79,30 @@ fn convert(sample: *Sample, kind: Mode) c_int {
     const body = if (haproxy.fetch(.@"req.body", sample)) sample.bytes() else "";
     const headers = if (haproxy.fetch(.@"req.hdrs", sample)) sample.bytes() else "";
     const target = if (haproxy.fetch(.pathq, sample)) sample.bytes() else "";
-    const found = lookupRequest(kind, input, last_server, target, headers, body);
-    haproxy.setString(sample, found);
-    return @intFromBool(found.len > 0);
-}
-
-fn lookupRequest(
-    kind: Mode,
-    input: []const u8,
-    last_server: i64,
-    target: []const u8,
-    headers: []const u8,
-    body: []const u8,
-) []const u8 {
     var each = std.mem.splitScalar(u8, input, '|');
     const pool = each.first();
     const decision = each.rest();
     // Trusted clients, recognised by having no rate limit account, bypass the head cache: see
     // docs/decisions/caching.md.
-    if (decisions.extract(decision, .account).len == 0) return "";
+    if (decisions.extract(decision, .account).len == 0) return 0;
     var digits: [20]u8 = undefined;
-    const policy = pools.policyOf(pool) orelse return "";
+    const policy = pools.policyOf(pool) orelse return 0;
     const requester: cache.Requester = .{
-        .last_server = std.fmt.bufPrint(&digits, "{d}", .{last_server}) catch return "",
+        .last_server = std.fmt.bufPrint(&digits, "{d}", .{last_server}) catch return 0,
         .client = sessions.of(decision),
         .pool = pool,
         .method = if (policy.form == .rest) decisions.extract(decision, .method) else "",
         .path = target,
         .headers = headers,
     };
-    if (kind == .lookup) {
-        return executeLookup(policy, .{ .lookup = .{ .policy = policy, .requester = requester, .body = body } });
-    }
-    const mixed = decisions.isMixed(decision);
-    return executeLookup(policy, .{
-        .split = .{ .policy = policy, .requester = requester, .body = body, .mixed = mixed },
+    const found = executeLookup(policy, switch (kind) {
+        .lookup => .{ .lookup = .{ .policy = policy, .requester = requester, .body = body } },
+        .split => .{
+            .split = .{ .policy = policy, .requester = requester, .body = body, .mixed = decisions.isMixed(decision) },
+        },
     });
+    haproxy.setString(sample, found);
+    return @intFromBool(found.len > 0);
 }
 
 /// Converter: rewrite a request's access log fields for a cache hit, setting the cost to 0 and adding a field `cache`.
@@ -161,12 +149,10 @@ fn storeFrom(route: cache.Route, input: []const u8, server: []const u8, headers:
 
 // ---- Lua
 
-/// store(INPUT, SERVER, HEADERS, BODY, FILLED): cache a node's response. INPUT is the node's server id, `|`, and the
-/// string that the request's cache lookup has returned. FILLED is true if a Lua filter has collected the whole body,
-/// and false if BODY is only what fits into HAProxy's buffer.
+/// store(INPUT, SERVER, HEADERS, BODY): cache a node's response, whose whole body a Lua filter has collected. INPUT is
+/// the node's server id, `|`, and the string that the request's cache lookup has returned.
 fn luaStore(lua: *Lua) callconv(.c) c_int {
-    const route: cache.Route = if (api.toBoolean(lua, 5)) .fill else .lane;
-    storeFrom(route, toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
+    storeFrom(.fill, toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
     return 0;
 }
 
