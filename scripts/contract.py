@@ -11,7 +11,7 @@ from pathlib import Path
 
 from nodegate.common.model import api_keys, clients
 from nodegate.core.policy.reasons import REFUSED_UNITS
-from nodegate.haproxy.contract import decision, frontends, headers, limits
+from nodegate.haproxy.contract import decision, headers, limits
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Part, Route, Rules
 from nodegate.haproxy.contract.variables import Var
 
@@ -89,7 +89,6 @@ def lua() -> str:
         f"local PENDING_BLOCK = {decision.PENDING_BLOCK}",
         f"local FULL_BUFFER_FREE_BYTES = {limits.FULL_BUFFER_FREE_BYTES}",
         f"local MAX_INDEXING_BLOCKS = {limits.MAX_INDEXING_BLOCKS}",
-        _lua_table("Frontend", (f'{each.upper()} = "{each}"' for each in frontends.OF_RELAY)),
         _lua_table("Var", (f'{each.name} = "{each}"' for each in Var)),
         _lua_table(
             "Header",

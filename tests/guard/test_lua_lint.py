@@ -28,8 +28,6 @@ def test_the_programs_have_no_undefined_unused_or_shadowed_names(tmp_path: Path)
         "--no-color",
         "--no-max-line-length",
         "--no-self",
-        "--ignore",
-        "211/Frontend",  # of the programs that start with contract.lua, only screening.lua uses it
         "--read-globals",
         *HAPROXY_GLOBALS,
         *PREPENDED,

@@ -9,13 +9,6 @@ local FULL_BUFFER_FREE_BYTES = 1536
 
 local MAX_INDEXING_BLOCKS = 128
 
-local Frontend = {
-  READS = "reads",
-  EVIDENCE = "evidence",
-  CALLS = "calls",
-  GRPC = "grpc",
-}
-
 local Var = {
   SESS_CLIENT = "sess.client",
   SESS_CLIENT_NETWORK = "sess.client_network",

@@ -88,8 +88,8 @@ local function is_mislabelled_json(txn, api, headers)
 end
 
 local function is_valid(txn, api, status, headers)
-  -- Status 101 is valid only if the client asked for a WebSocket, or if the request is the relay's own.
-  if status == SWITCHING_PROTOCOLS then return txn:get_var(Var.OFFERED) ~= nil or txn.f:fe_name() == Frontend.READS end
+  -- Status 101 is valid only if the client asked for a WebSocket.
+  if status == SWITCHING_PROTOCOLS then return txn:get_var(Var.OFFERED) ~= nil end
   if not (api.statuses[tostring(status)] or is_held_back(txn, status)) then return false end
   local coding = sole(headers["content-encoding"], "identity")
   if (coding ~= "identity" and coding ~= "gzip") or sole(headers["transfer-encoding"], "chunked") ~= "chunked" then return false end

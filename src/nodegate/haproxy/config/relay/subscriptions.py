@@ -153,6 +153,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             # Pin a request that must not be retried to the server that the relay names. `txn.next_server` alone is only
             # a preference, which later routing rules may overwrite.
             set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
+            set_var(Var.OFFERED, "req.hdr(upgrade)"),
             set_var(Var.BALANCED, f"req.hdr({BALANCED})"),
             set_var(Var.TRUST, f"req.hdr({TRUSTED_ONLY})"),
             words("http-request", "set-priority-class", "int(-1)", "if", *is_urgent),
