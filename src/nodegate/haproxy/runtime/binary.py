@@ -25,7 +25,8 @@ LINES = ((2, 8), (3, 0), (3, 2), (3, 4))
 """The long-term lines of HAProxy that nodegate is tested with. The guard knows the layout of their structs. 2.8 is the
 first that can add servers with health checks at run time."""
 
-ACCEPTED_LINES = "2.8, 3.0, 3.2 or 3.4"
+_NAMES = [f"{major}.{minor}" for major, minor in LINES]
+ACCEPTED_LINES = f"{', '.join(_NAMES[:-1])} or {_NAMES[-1]}"
 
 NO_HOST_HEADER_VERSION = (3, 4)
 """The first of these lines that refuses to send a server's name as the Host header."""

@@ -34,6 +34,11 @@ from nodegate.haproxy.runtime.guard_memory import HANDLE_SUFFIX, hand_over_memor
 
 log = logging.getLogger("nodegate.dataplane")
 
+_EMPTY_MAPS = (HUNG_SERVERS, LOST_PREFERENCES)
+
+MAP_FILES = (*MAPS, NODES, SECRETS, *_EMPTY_MAPS)
+"""The maps whose files the store writes for every configuration."""
+
 SEAL = "# sha256 "
 """The prefix of a stored configuration's first line, which holds a checksum of the rest. The checksum reveals a
 truncated file, which HAProxy might otherwise accept as valid."""
@@ -79,7 +84,7 @@ class Store:
             log.error("%s", error)
 
     def _put_programs(self) -> None:
-        for name in (HUNG_SERVERS, LOST_PREFERENCES):
+        for name in _EMPTY_MAPS:
             write_text(self.paths.map_file(name), "")
         # A new HAProxy counts its calls to providers from 0, so it must start with only the unused part of each quota.
         # The quotas are in the map of secrets, and rewriting that map lowers them to that part.

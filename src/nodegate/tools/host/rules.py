@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 
+from nodegate.haproxy.runtime.binary import ACCEPTED_LINES
+
 
 class Severity(StrEnum):
     """The severity of a failed rule, with the same levels as events and alerts."""
@@ -464,7 +466,7 @@ RULES = tuple(
             "HAProxy's release table",
             "HAProxy is new enough",
             "nodegate needs features of 2.8, and older versions get no more fixes.",
-            "Install your distribution's HAProxy (2.8, 3.0, 3.2 or 3.4), or use the one that comes with nodegate.",
+            f"Install your distribution's HAProxy ({ACCEPTED_LINES}), or use the one that comes with nodegate.",
         ),
         (
             "haproxy-fixes",
@@ -472,7 +474,7 @@ RULES = tuple(
             "HAProxy's list of known bugs",
             "HAProxy has the latest fixes",
             "Most releases of a stable branch include security fixes.",
-            "Install or upgrade your distribution's HAProxy, which nodegate prefers if it is 2.8, 3.0, 3.2 or 3.4, and restart HAProxy.",
+            f"Install or upgrade your distribution's HAProxy, which nodegate prefers if it is {ACCEPTED_LINES}, and restart HAProxy.",
         ),
         (
             "nodegate-version",

@@ -53,19 +53,20 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
     return {HOLDINGS: {pool: SERVED for pool, lane in lanes.items() if not lane.feature}}
 
 
-def _entry(key: str) -> str:
+def entry(key: str) -> str:
+    """The sample for the value in the map `HOLDINGS` whose key is the sample `key`."""
     return f"{key},map_str({map_reference(HOLDINGS)})"
 
 
 def if_nodes_differ(pool: str) -> Words:
     """The condition that some of a pool's nodes keep less data than another node, even one that is down."""
-    return cond(_entry(f"str({pool})"), "-m", "found")
+    return cond(entry(f"str({pool})"), "-m", "found")
 
 
 def if_node_has(pool: str, data: str) -> Words:
     """Return the condition that no node of the pool keeps more old data than the responding node. `data` selects what
     is compared: the chain's history (`HAS_HISTORY`) or its state (`HAS_STATE`)."""
-    return cond(_entry(f"srv_name,concat(/{pool})"), "-m", "sub", data)
+    return cond(entry(f"srv_name,concat(/{pool})"), "-m", "sub", data)
 
 
 def methods_of(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
@@ -92,7 +93,7 @@ def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
                     *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
                     *if_equals(Var.POOL, pool),
                     *cond(f"nbsrv({backend})", "gt", 0),
-                    *cond(_entry(f"str({pool})"), "-m", "str", SERVED),
+                    *cond(entry(f"str({pool})"), "-m", "str", SERVED),
                     *cond(from_guard(Part.METHOD), "-m", "str", method),
                     acl,
                 )

@@ -24,7 +24,6 @@ from nodegate.common.model.lanes import (
 from nodegate.common.model.runtime_maps import (
     FALLBACK_FIRST,
     HIDES_PRUNING,
-    HOLDINGS,
     LONGER_INDEXES,
     RECEIPTS_FALLBACK,
 )
@@ -44,8 +43,8 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract.decision import ANY_BLOCK, DecisionField, Outcome, Part
-from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 _LANES = (BLOCKS_LANE, RECEIPTS_LANE)
@@ -101,12 +100,12 @@ def state_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Rules that let pruned nodes serve state and traces by hash while the archive nodes are down. The hash may be
     recent, and for an old one the client gets the node's error."""
     for pool in gateway.pools:
-        if not (fallbacks := _state_fallbacks(gateway, pool)):
+        lanes = dict.fromkeys((HEAVY_LANE, *gateway.guarded.lanes(pool)))
+        fallbacks = {archive: lane for lane in lanes for archive in _archives_of(gateway, pool, lane)}
+        if not fallbacks:
             continue
         hides = f"hides_pruning:{pool}"
-        yield words(
-            "acl", hides, f"str({pool}{HIDES_PRUNING}),map_str({map_reference(HOLDINGS)})", "-m", "found"
-        )
+        yield words("acl", hides, history.entry(f"str({pool}{HIDES_PRUNING})"), "-m", "found")
         for archive, lane in fallbacks.items():
             yield from lane_rules(
                 gateway,
@@ -122,11 +121,11 @@ def state_lines(gateway: GatewaySpec) -> Iterator[Words]:
             )
 
 
-def _state_fallbacks(gateway: GatewaySpec, pool: str) -> dict[str, str]:
-    """Map each lane of the pool's archive nodes to the lane that has the pruned nodes too."""
+def _archives_of(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
+    """Return the lanes of the pool's archive nodes whose calls `lane` can take, because it has the pruned nodes too."""
     lanes = gateway.guarded.lanes(pool) if _has_fallback(gateway, pool) else {}
-    candidates = {ARCHIVE_LANE: HEAVY_LANE} | {f"{lane}.{ARCHIVE_LANE}": lane for lane in lanes}
-    return {archive: lane for archive, lane in candidates.items() if archive in lanes}
+    candidates = (*((ARCHIVE_LANE,) if lane == HEAVY_LANE else ()), f"{lane}.{ARCHIVE_LANE}")
+    return tuple(filter(lanes.__contains__, candidates))
 
 
 def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -147,9 +146,9 @@ def fallback_lines(gateway: GatewaySpec) -> Iterator[Words]:
             *if_equals(Var.POOL, pool),
             *unless_found(Var.PICK),
         )
-        fallback = f"str({pool}{RECEIPTS_FALLBACK}),map_str({map_reference(HOLDINGS)})"
+        fallback = history.entry(f"str({pool}{RECEIPTS_FALLBACK})")
         reasons = (
-            cond(f"str({pool}{FALLBACK_FIRST}),map_str({map_reference(HOLDINGS)})", "-m", "found"),
+            cond(history.entry(f"str({pool}{FALLBACK_FIRST})"), "-m", "found"),
             cond(f"nbsrv({backend_name(pool, RECEIPTS_LANE)})", "eq", 0),
         )
         for lane in filter(lanes.__contains__, (BLOCKS_LANE, HEAVY_LANE)):
@@ -165,7 +164,7 @@ def _has_fallback(gateway: GatewaySpec, pool: str) -> bool:
 
 def _diverted_from(gateway: GatewaySpec, pool: str, lane: str) -> tuple[str, ...]:
     """Return the lanes whose calls HAProxy may divert to `lane`."""
-    archives = tuple(archive for archive, own in _state_fallbacks(gateway, pool).items() if own == lane)
+    archives = _archives_of(gateway, pool, lane)
     if lane == HEAVY_LANE and _methods(gateway, pool):
         return (*_LANES, *archives)
     return (RECEIPTS_LANE,) if lane == BLOCKS_LANE and _has_fallback(gateway, pool) else archives
@@ -192,7 +191,7 @@ def lookup_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
     """Rules that flag a lookup by hash if some node has a longer transaction index than the nodes that keep the most
     blocks. The relay then reviews a "not found". They must follow the rule that sets `Var.LOOKUPS`."""
     if _may_have_longer_index(gateway, pool, lane):
-        entry = f"str({pool}{LONGER_INDEXES}),map_str({map_reference(HOLDINGS)})"
+        entry = history.entry(f"str({pool}{LONGER_INDEXES})")
         yield set_var(Var.LONGER_INDEXES, entry, *if_found(Var.LOOKUPS))
 
 

@@ -6,24 +6,15 @@ from pathlib import Path
 
 from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import MAIN_LANE, LaneConfig
-from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.firewall.policies import LIMITS, EnforcedPolicy, GuardedPools
 from nodegate.haproxy.config.firewall.program import library_name
 from nodegate.haproxy.config.static_config import build_static_config
 from nodegate.haproxy.contract.errors import Style
-from nodegate.haproxy.contract.paths import (
-    GUARD,
-    HUNG_SERVERS,
-    LOST_PREFERENCES,
-    MAPS,
-    NODES,
-    Paths,
-    map_reference,
-)
+from nodegate.haproxy.contract.paths import GUARD, Paths, map_reference
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.runtime.internals.scratch import FOLDER
-from nodegate.haproxy.runtime.store import PROGRAMS
+from nodegate.haproxy.runtime.store import MAP_FILES, PROGRAMS
 
 CONFIG = "gateway.cfg"
 
@@ -50,7 +41,7 @@ def files() -> dict[str, str | Path]:
     guarded = GuardedPools(names={_POOL: _POLICY.name}, policies={_POLICY.name: _POLICY})
     traffic = {_POOL: Traffic(method_key="method", third_parties=True)}
     static = build_static_config(Settings(), [_POOL], traffic, Paths(directory=FOLDER), guarded)
-    maps = {*MAPS, NODES, HUNG_SERVERS, LOST_PREFERENCES, SECRETS, *static.maps}
+    maps = {*MAP_FILES, *static.maps}
     return {
         CONFIG: static.text(),
         # A copy could not be loaded from a file system that is mounted with `noexec`.
