@@ -19,9 +19,6 @@ _ACCESS_RULES = {
     "head": ("user_agents_denied",),
 }
 
-CLOSED: Mapping[str, Any] = {"client": {"denied": ["0.0.0.0/0", "::/0"]}}
-"""The rules that a companion inherits from a policy that cannot be loaded."""
-
 _COUNTERPARTS = {"iota_executeTransactionBlock": "execute", "iota_dryRunTransactionBlock": "simulate"}
 """The gRPC method that does the same as a JSON-RPC method."""
 

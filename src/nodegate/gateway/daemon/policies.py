@@ -24,7 +24,7 @@ from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.controls import exposures
 from nodegate.core.policy.difference import differences
 from nodegate.core.policy.document import LoadedPolicy
-from nodegate.core.policy.inheritance import CLOSED, access_rules, with_inherited
+from nodegate.core.policy.inheritance import access_rules, with_inherited
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.counters import KEYLESS
@@ -56,9 +56,9 @@ class _ActivePolicy:
     loaded: LoadedPolicy
     operator: Document | None
     enforcement: EnforcedPolicy
-    inherited: Mapping[str, Any] = field(default_factory=dict)
+    inherited: Mapping[str, Any] | None = field(default_factory=dict)
     """The access rules that this policy inherits, if its pool is a companion, which serves another pool's nodes over
-    gRPC."""
+    gRPC. None if that pool is closed."""
     is_closed: bool = False
     """Whether its document cannot be loaded, so that nearly all requests are refused."""
 
@@ -224,10 +224,16 @@ class Policies(active.Policies):
         """Recompile the policy `name` of a companion pool, which serves another pool's nodes over gRPC. It inherits the
         access rules of that other pool's policy, `primary`. Does nothing if these rules are unchanged."""
         before = self._active[name]
-        rules = CLOSED if primary.is_closed else access_rules(primary.operator)
+        rules = None if primary.is_closed else access_rules(primary.operator)
         if before.is_closed or rules == before.inherited:
             return
         kind = before.enforcement.kind
+        if rules is None:
+            # The rule `pool-closed` needs a reload, but a policy applies at once. Without its inherited rules, this one
+            # would open the pool meanwhile.
+            loaded, enforcement = self._closed(name, kind)
+            self._active[name] = replace(before, loaded=loaded, enforcement=enforcement, inherited=None)
+            return
         document = with_inherited(before.operator, rules, load_policy(kind, before.operator).policy)
         try:
             loaded = load_policy(kind, document)

@@ -6,7 +6,7 @@ The guard finds and checks the key (`guard/keys/`). Most requests without a key 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from nodegate.common.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX
 from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
@@ -19,14 +19,12 @@ from nodegate.haproxy.config.language.conditions import (
     if_found,
     if_lane,
     if_outcome,
-    if_pools,
     set_var,
     set_var_fmt,
     unless_found,
 )
-from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.contract import errors, frontends
+from nodegate.haproxy.contract import frontends
 from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.contract.headers import CHARGED, RULE
 from nodegate.haproxy.contract.samples import SETTLE
@@ -179,28 +177,6 @@ def settling_lines(*, returned: bool) -> tuple[Words, ...]:
         ),
         words("http-after-response", f"set-var({Var.STORED})", SETTLE, "if", *if_found(Var.CHARGED)),
     )
-
-
-def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Refuse all requests for a pool whose policy cannot be loaded, or that requires a key without having a policy."""
-    yield from _refusing(sorted(gateway.guarded.closed), 503, "pool-closed", errors.POOL_CLOSED)
-    requires_key = gateway.settings.gateway.requires_key
-    unchecked = [pool for pool in gateway.pools if requires_key(pool) and gateway.guarded.of(pool) is None]
-    reason = "an API key is required, but this pool has no policy that could check one"
-    yield from _refusing(unchecked, 401, "key-required", reason)
-
-
-def _refusing(pools: Sequence[str], status: int, rule: str, reason: str) -> Iterator[Words]:
-    if not pools:
-        return
-    for here in if_pools(pools):
-        yield set_var(Var.RULE, f"str({rule})", *here)
-    refused = if_found(Var.RULE)
-    body = errors.body(errors.Style.PLAIN, status, f"{reason} (rule {rule})")
-    response = return_action(status, UNCACHED | {"X-Nodegate-Rule": rule}, JSON, "string", body)
-    yield set_var_fmt(Var.REASON, reason, *refused)
-    yield set_var(Var.VERDICT, "str(refused)", *refused)
-    yield words("http-request", *response, "if", *refused)
 
 
 def unguarded_lines(gateway: GatewaySpec) -> Iterator[Words]:

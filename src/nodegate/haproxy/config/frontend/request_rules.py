@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend import credentials
 from nodegate.haproxy.config.cluster import forwarding
-from nodegate.haproxy.config.firewall import api_keys, open_requests, rules, uploads
+from nodegate.haproxy.config.firewall import api_keys, closed_pools, open_requests, rules, uploads
 from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -62,7 +62,7 @@ def request_rules(
     # the guard checks the path that nodes will get.
     yield from pool_lookup.lookup_lines(gateway, returned=is_routed)
     yield from pools_acl_lines(IS_GRPC_POOL, gateway.grpc)
-    yield from api_keys.closed_pool_lines(gateway)
+    yield from closed_pools.refusal_lines(gateway)
     if returned and gateway.policies:
         yield from failover.pick_lines(gateway)
     yield from api_keys.unguarded_lines(gateway)
