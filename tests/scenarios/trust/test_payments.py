@@ -20,7 +20,6 @@ from nodegate.tools.lab.outcomes import Reply, rpc_error_response
 from nodegate.tools.lab.server import NodeServer
 from support import TEST_TIMEOUT, until
 from support.clients.programs import needs_npm, running
-from support.daemon.relay_outage import cut_off_relay
 from support.dataplane.rpc_nodes import rpc
 from support.gateway import QUICK, Gateway, declared, ids, quick_lab
 from support.nodes.grpcnode import EXECUTION, GrpcNode, grpc
@@ -113,7 +112,7 @@ def lookups_at(node: NodeServer) -> list[Any]:
     return documents
 
 
-@pytest.mark.parametrize("options", [{"showEffects": True}, CHANGES], ids=["in HAProxy", "in the relay"])
+@pytest.mark.parametrize("options", [{"showEffects": True}, CHANGES], ids=["plain", "changes"])
 async def test_a_volunteers_client_pays_at_a_trusted_node_and_reads_its_writes(options: Any) -> None:
     async with rebased_pool(own=2) as pool:
         before = int((await pool.result("iotax_getBalance", RECIPIENT))["totalBalance"])
@@ -173,15 +172,13 @@ FAILURES = {
 @pytest.mark.parametrize("failure", ["dead", "dying", *FAILURES])
 @pytest.mark.parametrize(
     ("own", "failing", "way"),
-    [(1, 1, "haproxy"), (1, 1, "relay"), (1, 1, "no relay"), (2, 1, "haproxy"), (2, 2, "relay")],
+    [(1, 1, "plain"), (2, 1, "plain"), (2, 2, "changes")],
 )
 async def test_the_volunteer_gets_a_payment_only_after_all_trusted_nodes_have_failed(
     failure: str, own: int, failing: int, way: str
 ) -> None:
     async with rebased_pool(own) as pool:
         payment = await pool.payment()
-        if way == "no relay":
-            await cut_off_relay(pool.gateway)
         failed: list[NodeServer] = []
 
         def fail_first(node: NodeServer, document: Any) -> Reply:
@@ -196,7 +193,7 @@ async def test_the_volunteer_gets_a_payment_only_after_all_trusted_nodes_have_fa
                 await pool.lab.fault(node.id, "slow", seconds=0.4)
             elif node in pool.own[:failing]:
                 await pool.lab.fault(node.id, "refuse")
-        sending = asyncio.create_task(pool.result(EXECUTE, *payment, CHANGES if way == "relay" else {}))
+        sending = asyncio.create_task(pool.result(EXECUTE, *payment, CHANGES if way == "changes" else {}))
         while failure == "dying" and len(failed) < failing:
             await until(lambda: any(node.requests[EXECUTE] and node not in failed for node in pool.own))
             failed.append(next(node for node in pool.own if node.requests[EXECUTE] and node not in failed))
@@ -204,7 +201,7 @@ async def test_the_volunteer_gets_a_payment_only_after_all_trusted_nodes_have_fa
             await pool.lab.fault(failed[-1].id, "refuse")
         await until(lambda: sending.done() or pool.volunteer.requests[EXECUTE])
         pool.make_checkpoint()
-        assert ("balanceChanges" in await sending) is (way == "relay")
+        assert ("balanceChanges" in await sending) is (way == "changes")
         assert pool.volunteer.requests[EXECUTE] == (failing == own)
 
 
@@ -262,7 +259,7 @@ async def occupied(pool: Pool, method: str, slots: int = 1) -> AsyncIterator[Non
 @pytest.mark.parametrize("method", [EXECUTE, DRY_RUN])
 @pytest.mark.parametrize(
     ("own", "full", "state"),
-    [(1, 1, "new"), (1, 1, "has paid"), (1, 1, "no relay"), (2, 1, "new"), (2, 2, "new")],
+    [(1, 1, "new"), (1, 1, "has paid"), (2, 1, "new"), (2, 2, "new")],
 )
 async def test_the_volunteer_gets_a_call_only_while_all_trusted_nodes_are_full(
     method: str, own: int, full: int, state: str
@@ -277,8 +274,6 @@ async def test_the_volunteer_gets_a_call_only_while_all_trusted_nodes_are_full(
         if state == "has paid":
             await pool.result(EXECUTE, *await pool.payment())
             pool.make_checkpoint()
-        elif state == "no relay":
-            await cut_off_relay(pool.gateway)
         async with occupied(pool, method, full):
             assert await call() in ids([pool.volunteer] if full == own else pool.own)
         pool.make_checkpoint()

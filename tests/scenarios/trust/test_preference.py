@@ -1,15 +1,16 @@
-"""When calls with `prefer_trusted` leave a trusted node, and when they stay."""
+"""When calls with `prefer_trusted` leave a trusted node, and when they stay. The times are tested on virtual time, in
+unit/relay/requests/sending/test_preference.py."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import time
 from collections import Counter
+from collections.abc import Sequence
 
 import pytest
 
 from support import until
+from support.clients.keys import calls_by_method
 from support.daemon.relay_outage import cut_off_relay
 from support.dataplane.preference import (
     CALLS,
@@ -22,6 +23,7 @@ from support.dataplane.preference import (
     Call,
     errors_of,
     one_pool,
+    pools_of,
 )
 from support.dataplane.rpc_nodes import rpc
 from support.gateway import Gateway, ids
@@ -29,8 +31,15 @@ from support.nodes.iota_wallet import Wallet
 
 pytestmark = pytest.mark.scenario
 
-BEYOND_MOVE_DEADLINE = 7.5
-"""Seconds for a call that is slow enough to leave a healthy trusted node."""
+SLOW = 9.0
+"""Seconds for a call that is so slow at a healthy trusted node that its client's own node gets it too."""
+
+FORMS = [
+    (EXECUTION_CALL, ("plain", "changes", "large")),
+    (CALLS[2], ("plain", "large")),
+    (CALLS[4], ("plain", "large")),
+]
+by_api = pytest.mark.parametrize(("call", "forms"), FORMS, ids=["JSON-RPC", "gRPC", "GraphQL"])
 
 
 async def has_lost(gateway: Gateway) -> bool:
@@ -92,66 +101,80 @@ async def test_bad_requests_do_not_take_the_preference_away(fails: str) -> None:
         assert outcomes == {fails == "everywhere": 12}
 
 
-async def test_a_call_that_is_slow_on_all_nodes_returns_to_the_trusted_one() -> None:
-    async with one_pool(EXECUTION_CALL) as (gateway, pool):
-        assert await errors_of(pool, pool.other_clients) == []
-        await pool.congest(lambda _: BEYOND_MOVE_DEADLINE)
-        pool.timeout = 2 * CLIENT_TIMEOUT
-        for _ in range(3):
-            received = pool.volunteers_calls
-            assert await errors_of(pool, pool.other_clients) == []
-        assert pool.volunteers_calls == received
-        assert not await has_lost(gateway)
+@by_api
+async def test_a_slow_payment_also_goes_to_its_clients_node_and_the_first_result_wins(
+    call: Call, forms: Sequence[str]
+) -> None:
+    names = ("congested", "hung", "own")
+    async with pools_of(call, call.policy(is_preferred=True), names) as (gateway, pools):
+        congested, hung, own = pools.values()
+        for pool in pools.values():
+            pool.timeout = 2 * CLIENT_TIMEOUT
+        await congested.congest(lambda _: SLOW)
+        await hung.own.enter("hung")
+        await own.congest(lambda _: SLOW, [own.own])
+        payments = [
+            pool.error_of(*each)
+            for pool in (congested, hung)
+            for each in zip(pool.other_clients, forms, strict=False)
+        ]
+        assert not any(await asyncio.gather(*payments, own.error_of(own.own_clients[0])))
+        received = {name: (pool.own.ailment.calls, pool.volunteers_calls) for name, pool in pools.items()}
+        assert received == {"congested": (len(forms),) * 2, "hung": (len(forms),) * 2, "own": (1, 0)}
+        await gateway.until_node(hung.own.id, lambda row: row["sessions"] == 0, "has no request in flight")
 
 
-async def test_payments_stay_on_the_trusted_node_if_finality_takes_five_seconds() -> None:
-    async with one_pool(EXECUTION_CALL) as (gateway, pool):
-        final_at: dict[str, float] = {}
+@by_api
+async def test_a_payment_fails_if_the_relay_is_killed_and_is_not_sent_again(
+    call: Call, forms: Sequence[str]
+) -> None:
+    async with one_pool(call) as (gateway, pool):
+        await pool.own.enter("hung")
+        payments = asyncio.gather(*map(pool.error_of, pool.other_clients, forms))
+        await until(lambda: pool.own.ailment.calls == len(forms))
+        await pool.own.enter("healthy")
+        await cut_off_relay(gateway)
+        assert [bool(each) and "Timeout" not in each for each in await payments] == [True] * len(forms)
+        assert (pool.own.ailment.calls, pool.volunteers_calls) == (len(forms), 0)
 
-        def until_final(request: bytes) -> float:
-            now = time.monotonic()
-            return final_at.setdefault(json.loads(request)["params"][0], now + 5) - now
-
-        async def pay(place: int, client: str) -> None:
-            await asyncio.sleep(0.6 * place)
-            for _ in range(3):
-                assert await pool.error_of(client) == ""
-
-        assert await errors_of(pool, pool.other_clients) == []
-        await pool.congest(until_final)
-        await asyncio.gather(*(pay(*each) for each in enumerate(pool.other_clients)))
+        # Without the relay, only the trusted nodes get payments, for as long as one is in service.
+        small = [form for form in forms if form != "large" or call is not EXECUTION_CALL]
+        assert not any(await asyncio.gather(*map(pool.error_of, pool.other_clients, small)))
+        await pool.own.enter("rate-limiting")
+        assert await pool.error_of(pool.other_clients[0])
         assert pool.volunteers_calls == 0
-        assert not await has_lost(gateway)
+        await pool.own.enter("dead")
+
+        async def is_paid() -> bool:
+            return not await pool.error_of(pool.other_clients[0])
+
+        await until(is_paid, every=0.5)
 
 
-@pytest.mark.parametrize("form", ["plain", "large"])
-async def test_a_slow_payment_moves_only_once_and_to_its_clients_node(form: str) -> None:
-    async with one_pool(EXECUTION_CALL, trusted=2) as (_, pool):
-        await pool.congest(lambda _: BEYOND_MOVE_DEADLINE)
-        pool.timeout = 2 * CLIENT_TIMEOUT
-        assert await errors_of(pool, pool.other_clients[:3], form) == []
-        assert sum(node.ailment.calls for node in pool.nodes[:2]) == 3
-        assert pool.volunteers_calls == 3
+async def test_a_dry_run_outlasts_a_killed_relay() -> None:
+    async with one_pool(DRY_RUN_CALL) as (gateway, pool):
+        await pool.own.enter("hung")
+        calls = asyncio.gather(*map(pool.error_of, pool.other_clients, ("plain", "batch")))
+        await until(lambda: pool.own.ailment.calls == 2)
+        await pool.own.enter("healthy")
+        await cut_off_relay(gateway)
+        assert (await calls, pool.volunteers_calls) == (["", ""], 0)
 
 
-async def test_a_slow_grpc_call_does_not_take_other_calls_with_it() -> None:
-    async with one_pool(CALLS[2]) as (_, pool):
-        slow, *others = pool.other_clients
-        delays = iter([BEYOND_MOVE_DEADLINE + 1])
-        await pool.congest(lambda _: next(delays, 1.5))
-        pool.timeout = 2 * CLIENT_TIMEOUT
-        waiting = asyncio.create_task(pool.error_of(slow))
-        await until(lambda: pool.own.ailment.calls)
-        while not waiting.done():
-            assert await errors_of(pool, others) == []
-        assert (waiting.result(), pool.volunteers_calls) == ("", 0)
+@pytest.mark.parametrize("call", [EXECUTION_CALL, CALLS[2], CALLS[6]], ids=lambda call: call.kind)
+async def test_a_call_that_goes_on_is_billed_once(call: Call) -> None:
+    async with one_pool(call) as (gateway, pool):
+        pool.key = (await gateway.api("POST", "/api/v1/keys", {"name": "acme"}))["secret"]
+        for state in ("healthy", "rate-limiting"):
+            await pool.own.enter(state)
+            assert not any([await pool.error_of(pool.other_clients[0], form) for form in call.forms])
+        calls = 2 * (len(call.forms) + ("batch" in call.forms))
 
+        async def billed() -> int:
+            return (await calls_by_method(gateway)).get(call.methods[0], 0)
 
-async def test_a_slow_payment_of_the_trusted_nodes_own_client_stays() -> None:
-    async with one_pool(EXECUTION_CALL) as (_, pool):
-        await pool.congest(lambda _: BEYOND_MOVE_DEADLINE, [pool.own])
-        assert await errors_of(pool, pool.own_clients) == []
-        assert pool.volunteers_calls == 0
+        await until(billed)
+        assert (await billed(), pool.volunteers_calls) == (calls, len(call.forms))
 
 
 async def test_a_senders_slow_read_stays_on_the_trusted_node() -> None:
@@ -187,31 +210,6 @@ async def test_a_senders_reads_return_to_its_own_node_if_the_trusted_one_fails_t
         async with asyncio.timeout(CLIENT_TIMEOUT):
             again, node = await pool.post(sender, read)
         assert (again, node in ids(pool.nodes[1:])) == (balance, True)
-
-
-@pytest.mark.parametrize("state", ["hung", "rate-limiting"])
-async def test_calls_fall_back_while_the_daemon_and_the_relay_are_down(state: str) -> None:
-    async with one_pool(DRY_RUN_CALL) as (gateway, pool):
-        await cut_off_relay(gateway)
-        await pool.own.enter(state)
-        assert await errors_of(pool, pool.other_clients[:4]) == []
-        assert pool.own.ailment.calls == 4
-
-
-@pytest.mark.parametrize("ending", ["abandoned", "reset"])
-async def test_a_large_call_that_leaves_its_node_frees_its_slot(ending: str) -> None:
-    async with one_pool(DRY_RUN_CALL) as (gateway, pool):
-        clients = pool.other_clients[:2]
-        # This leaves connections for HAProxy to reuse.
-        assert await errors_of(pool, clients, "large") == []
-        await pool.own.enter("hung")
-        calls = asyncio.create_task(errors_of(pool, clients, "large"))
-        await until(lambda: pool.own.ailment.calls == 4)
-        if ending == "reset":
-            await pool.own.enter("dead")
-        assert await calls == []
-        assert pool.own.ailment.calls == 4
-        await gateway.until_node(pool.own.id, lambda row: row["sessions"] == 0, "has no request in flight")
 
 
 async def test_calls_that_cannot_be_repeated_leave_a_failing_node_too() -> None:

@@ -13,6 +13,8 @@ from typing import Any
 from aiohttp import ClientError, ClientSession, TCPConnector
 
 from nodegate.common.model import Seconds
+from nodegate.gateway.relay.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from support.dataplane.rpc_nodes import rpc
 from support.gateway import Gateway, declared, ids, quick_lab
 from support.nodes.ailing import AilingNode, ailing_node
@@ -89,6 +91,7 @@ class Pool:
     """The number of trusted nodes. They come first, and the others are volunteers'."""
     timeout: float = CLIENT_TIMEOUT
     address: str = ""
+    key: str = ""
     own_clients: list[str] = field(default_factory=list)
     other_clients: list[str] = field(default_factory=list)
     late_errors: list[tuple[str, str]] = field(default_factory=list)
@@ -167,7 +170,8 @@ class Pool:
                 yield CALL_INTERVAL * (turn + place / len(clients)), client, form
 
     def _headers(self, client: str) -> dict[str, str]:
-        return {"Host": self.name, "X-Forwarded-For": client, "Cache-Control": "no-cache"}
+        key = {"X-Api-Key": self.key} if self.key else {}
+        return {"Host": self.name, "X-Forwarded-For": client, "Cache-Control": "no-cache", **key}
 
     async def _sticky_node(self, client: str) -> str:
         if self.call.kind == "rebased-grpc":
@@ -183,7 +187,8 @@ class Pool:
         # On a shared connection, a large request that waits in a queue would hold up the others.
         options = (("grpc.default_authority", self.name), ("grpc.use_local_subchannel_pool", 1))
         async with grpc.aio.insecure_channel(self.address, options) as channel:
-            call = channel.unary_unary(path)(message, metadata=(("x-forwarded-for", client),))
+            key = (("x-api-key", self.key),) if self.key else ()
+            call = channel.unary_unary(path)(message, metadata=(("x-forwarded-for", client), *key))
             await call
             return str((await call.initial_metadata()).get("x-nodegate-node"))
 
@@ -254,6 +259,8 @@ async def pools_of(
             await gateway.until_serving(*ids(pool.nodes))
             pool.address = gateway.listen
         await asyncio.gather(*(pool.find_clients() for pool in pools.values()))
+        # The relay starts with its first client, whose timeout would include that.
+        await RelayProcess(Paths(directory=gateway.state / "haproxy"), bool).state()
         yield gateway, pools
 
 
