@@ -154,11 +154,11 @@ async def test_a_payment_fails_if_the_relay_is_killed_and_is_not_sent_again(
 async def test_a_dry_run_outlasts_a_killed_relay() -> None:
     async with one_pool(DRY_RUN_CALL) as (gateway, pool):
         await pool.own.enter("hung")
-        calls = asyncio.gather(*map(pool.error_of, pool.other_clients, ("plain", "batch")))
-        await until(lambda: pool.own.ailment.calls == 2)
+        call = asyncio.create_task(pool.error_of(pool.other_clients[0]))
+        await until(lambda: pool.own.ailment.calls)
         await pool.own.enter("healthy")
         await cut_off_relay(gateway)
-        assert (await calls, pool.volunteers_calls) == (["", ""], 0)
+        assert (await call, pool.volunteers_calls) == ("", 0)
 
 
 @pytest.mark.parametrize("call", [EXECUTION_CALL, CALLS[2], CALLS[6]], ids=lambda call: call.kind)

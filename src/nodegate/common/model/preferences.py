@@ -67,8 +67,8 @@ class LostPreference:
 class Strain:
     """Marks a trusted node that has recently failed or stalled some `prefer_trusted` calls of one class.
 
-    Two precautions apply before the time `until`. A call that waits unusually long at this node moves to another node
-    at once. A call that cannot be moved once it is sent avoids this node from the start."""
+    Two precautions apply before the time `until`. A call that waits unusually long at this node goes to another node
+    too. A call that cannot be repeated avoids this node from the start."""
 
     node_id: str
     pool: str

@@ -1,7 +1,7 @@
 """Decides when a trusted node stops getting `prefer_trusted` calls of one class first, and when it gets them again.
 This is called losing and regaining the *preference*. Pure.
 
-If a trusted node fails or delays such a call, HAProxy passes the call on to another node. Withdrawing the preference
+If a trusted node fails or delays such a call, the relay passes the call on to another node. Withdrawing the preference
 spares clients that detour, and relieves an overloaded node.
 
 The daemon cannot test a node by sending a payment, so this outlier detection uses clients' calls instead. A failure
@@ -14,7 +14,7 @@ A node that fails only some calls thus keeps the preference, which would harm th
 node is therefore marked as *strained*, and these calls avoid it.
 
 A node is also strained while several clients' calls are *overdue* (have waited unusually long) and it serves none.
-HAProxy then moves overdue calls to another node at once. Overdue calls alone never take the preference away, because
+The relay then sends overdue calls to another node at once. Overdue calls alone never take the preference away, because
 every node may be that slow.
 """
 
@@ -78,7 +78,7 @@ class Stall(Streak):
     between."""
 
     is_confirmed: bool = False
-    """True once the delays have affected enough clients for long enough. HAProxy then moves calls that wait unusually
+    """True once the delays have affected enough clients for long enough. The relay then passes on calls that wait unusually
     long at this node to another node at once."""
 
 

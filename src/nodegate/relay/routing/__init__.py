@@ -8,7 +8,7 @@ snapshot of the nodes and the client. The *executor* is the relay's retry loop. 
 - `selection`: the node for an attempt. It may wait for one with the requested blocks (`blocks`), the blocks that the
   client has seen (`floors`), old data (`history`) or indexed logs (`logs`).
 - `steps`: carries out the retries that the other modules choose.
-- `preference`: calls that prefer trusted nodes.
+- `preference`: the attempts of calls that prefer trusted nodes.
 - `context`: one referral's state, and its requests to nodes. `record`: what the guard knows; pure.
 - `ports`: the I/O that the policies need. `gateway` implements it, and `handler` serves the referrals.
 
