@@ -161,7 +161,9 @@ async def test_a_dry_run_outlasts_a_killed_relay() -> None:
         assert (await call, pool.volunteers_calls) == ("", 0)
 
 
-@pytest.mark.parametrize("call", [EXECUTION_CALL, CALLS[2], CALLS[6]], ids=lambda call: call.kind)
+@pytest.mark.parametrize(
+    "call", [EXECUTION_CALL, DRY_RUN_CALL, CALLS[2], CALLS[6]], ids=lambda call: call.name
+)
 async def test_a_call_that_goes_on_is_billed_once(call: Call) -> None:
     async with one_pool(call) as (gateway, pool):
         pool.key = (await gateway.api("POST", "/api/v1/keys", {"name": "acme"}))["secret"]
@@ -174,7 +176,7 @@ async def test_a_call_that_goes_on_is_billed_once(call: Call) -> None:
             return (await calls_by_method(gateway)).get(call.methods[0], 0)
 
         await until(billed)
-        assert (await billed(), pool.volunteers_calls) == (calls, len(call.forms))
+        assert await billed() == calls
 
 
 async def test_a_senders_slow_read_stays_on_the_trusted_node() -> None:

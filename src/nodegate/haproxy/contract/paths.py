@@ -21,7 +21,7 @@ HUNG_SERVERS = "silent"
 
 LOST_PREFERENCES = "unpreferred"
 """The name of the map of trusted nodes that have recently failed `prefer_trusted` calls, and so get fewer or none of
-them (`retries.preference`). It is empty when HAProxy starts."""
+them (`runtime.preferences`). It is empty when HAProxy starts."""
 
 GUARD = "guard"
 """The name of the map with the compiled policies that the guard loads."""

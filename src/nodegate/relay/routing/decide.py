@@ -73,12 +73,7 @@ async def _select(ctx: RoutingContext) -> Instruction:
 
 
 async def _find_own_node(ctx: RoutingContext) -> Instruction:
-    # For a request that was diverted to a trusted node, find the fallback node by plain load balancing. The usual
-    # lookup would return the node that got the client's last transaction, which may be a trusted one again.
-    if ctx.referral.diverted:
-        ctx.own = await ctx.balanced_node()
-    else:
-        await ctx.find_own_node()
+    await ctx.find_own_node()
     return steps.with_variables(ctx, Instruction())
 
 

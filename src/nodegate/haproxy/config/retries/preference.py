@@ -16,6 +16,7 @@ from nodegate.haproxy.config.backend.writers import PREFERRED_WRITE
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
+    acl_lines,
     cond,
     from_guard,
     if_equals,
@@ -37,7 +38,11 @@ from nodegate.haproxy.contract.variables import Var
 BACKEND = "bodies:preferred."
 """The name prefix of the backends that hand these calls to the relay, one per policy."""
 
-IS_DIRECTED = (*if_found(Var.PREFERENCE), "!", *if_equals(Var.PREFERENCE, Preference.TRUSTED))
+_BYPASSES = "bypasses_relay"
+
+_IS_UNDIRECTED = if_equals(Var.PREFERENCE, Preference.TRUSTED)
+
+IS_DIRECTED = (*if_found(Var.PREFERENCE), "!", *_IS_UNDIRECTED)
 """The condition that the relay has said which node is to get this attempt."""
 
 _IS_PREFERRED = if_equals(Var.TRUST, TrustNeed.PREFERRED)
@@ -59,23 +64,27 @@ def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """Yield the rules that send a call to the relay if that has room, and otherwise to the trusted nodes. They must
     follow `credentials.trust_lines`.
 
-    - `returned`: the requests come from the relay, which has yet to see the decision only for a WebSocket's calls."""
+    - `returned`: the requests come from the relay. Those without a decision, such as a WebSocket's calls and the parts of
+      a batch, go there again, because it does not know yet that they prefer trusted nodes."""
     if not gateway.mixed:
         return
-    is_new = (*_IS_PREFERRED, *unless_found(Var.PREFERENCE))
-    for policy in gateway.policies:
+    yield set_var(Var.PREFERENCE, f"str({Preference.TRUSTED})", *_IS_PREFERRED, *unless_found(Var.PREFERENCE))
+    # The exceptions are named ACLs, because HAProxy limits the number of words in a line.
+    yield words("acl", _BYPASSES, "req.body_size", "gt", unbuffered.MAX_RELAYED_REST_BYTES)
+    if returned:
+        # A call that has bypassed the relay lacks its decision only if it had no room for it, so it cannot loop.
+        yield words("acl", _BYPASSES, "internal.htx.free", "lt", finalized.MIN_FREE_BYTES)
+        for name in (Var.DECIDED, Var.TRIED, Var.PICK):
+            yield words("acl", _BYPASSES, f"var({name})", "-m", "found")
+    for number, policy in enumerate(gateway.policies):
         if not applies(gateway, policy) or (returned and policy.is_rest):
             continue
-        when = [*is_new, *gateway.under(policy), *grpc.if_admitted()]
+        when = [*_IS_UNDIRECTED, *gateway.under(policy), *grpc.if_admitted(), f"!{_BYPASSES}"]
         when += cond(f"be_conn({BACKEND}{policy.name})", "lt", MAX_PREFERRED_IN_RELAY)
-        when += cond("req.body_size", "le", unbuffered.MAX_RELAYED_REST_BYTES)
         if streams := sorted(name for name, lane in policy.lanes.items() if lane.streams):
-            when += ("!", *cond(from_guard(Part.LANE), "-m", "str", *streams))
-        if returned:
-            via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
-            when += (*via_websocket, *unless_found(Var.DECIDED), *finalized.IF_ROOM)
+            yield from acl_lines(f"streams:{number}", from_guard(Part.LANE), "str", streams)
+            when.append(f"!streams:{number}")
         yield set_var(Var.DECISION, f"var({Var.DECISION}),regsub(^..,{Outcome.FAN_OUT})", *when)
-    yield set_var(Var.PREFERENCE, f"str({Preference.TRUSTED})", *is_new)
 
 
 def if_handed_over() -> Words:
