@@ -89,6 +89,14 @@ def test_grpc_inherits_the_rate_limit_and_denied_payments(tmp_path: Path) -> Non
     assert policy.methods["stream-checkpoints"].cost.base == 100
 
 
+def test_grpc_is_closed_with_its_pool_both_by_rule_and_by_policy(tmp_path: Path) -> None:
+    (tmp_path / "policies").mkdir()
+    (tmp_path / "policies" / "rebased.toml").write_text("not TOML")
+    found = policies(tmp_path, main={"kind": "rebased", "grpc": True})
+    assert found.guarded({"main": "rebased", "main.grpc": "rebased-grpc"}).closed == {"main", "main.grpc"}
+    assert "execute" not in found.loaded("rebased-grpc").policy.methods
+
+
 def test_a_budget_in_the_grpc_policy_replaces_both_inherited_windows(tmp_path: Path) -> None:
     (tmp_path / "policies").mkdir()
     (tmp_path / "policies" / "rebased.toml").write_text("budget = { per_10s = 100, per_1m = 300 }\n")
