@@ -302,6 +302,31 @@ async def test_the_cache_outlives_a_restart_and_yields_to_the_api(store: Kuberne
     assert (await restarted.read()).nodes == ()
 
 
+async def test_without_a_copy_as_after_a_restore_the_cached_nodes_are_written_back(
+    store: KubernetesStore, server: ApiServer
+) -> None:
+    first = store.registry("gateway")
+    node = await first.put(a_node())
+    await first.read()
+    await first.close()
+    server.call("DELETE", store.cluster.path("secrets", "nodes"))
+    assert (await store.registry("gateway").read()).nodes == (await store.open().read()).nodes == (node,)
+
+
+async def test_the_cache_of_another_cluster_is_ignored_and_replaced(
+    store: KubernetesStore, other: KubernetesStore
+) -> None:
+    first = other.registry("gateway")
+    await first.put(a_node())
+    await first.read()
+    await first.close()
+    moved = store.registry("gateway")
+    assert moved.cached() is None
+    assert (await moved.read()).nodes == ()
+    await moved.close()
+    assert store.registry("gateway").cached() is not None
+
+
 @pytest.mark.parametrize(
     ("data", "message"),
     [

@@ -276,11 +276,11 @@ async def _read_replicated(directory: StateDir, clock: Clock) -> Contents:
         values = await _values(keys, *_PREFIXES)
     if not is_member:  # with `cluster.enabled = false`, the registry held only the nodes
         values |= await _read_files(directory, clock)
-    nodes, faults = read_records(
+    found = read_records(
         {key.removeprefix(NODES_PREFIX): (value, 0) for key, value in records.items()}, Memo()
     )
-    _require_valid(faults)
-    return Contents(nodes={node.id: node for node in nodes}, values=values)
+    _require_valid(found.faults.values())
+    return Contents(nodes={node.id: node for node in found.nodes}, values=values)
 
 
 def _require_valid(faults: Iterable[str]) -> None:

@@ -19,10 +19,10 @@ from nodegate.gateway.daemon import suspensions
 from nodegate.gateway.daemon.clock import SystemClock
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.registry_move import move
-from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, read_stored, write_stored
 from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
-from nodegate.nodes.registry.records.node import write_record
+from nodegate.nodes.registry.records.node import StoredNode, read_stored, write_record
+from nodegate.nodes.registry.recovery.store import NODES_PREFIX
 from nodegate.web.portal import queries
 from nodegate.web.portal.records import State
 from support.daemon.portal_double import WAITING
@@ -68,10 +68,14 @@ async def write(directory: Path, file: str, nodes: list[Node], values: dict[str,
     await keys.close()
 
 
+def parsed(entry: Entry) -> StoredNode:
+    return read_stored(entry.value, node_id=entry.key.removeprefix(NODES_PREFIX), version=entry.version)
+
+
 async def read(directory: Path, file: str) -> tuple[dict[str, Node], set[str]]:
     keys = keys_in(directory, file)
     listing = await keys.below(suspensions.PREFIX)
-    nodes = [read_stored(entry).node for entry in (await keys.below(NODES_PREFIX)).entries.values()]
+    nodes = [parsed(entry).node for entry in (await keys.below(NODES_PREFIX)).entries.values()]
     await keys.close()
     if file == "registry.db":
         registry = SqliteRegistry(directory / file, CLOCK)
@@ -110,14 +114,14 @@ async def test_a_restore_keeps_what_the_previous_state_has_decided(tmp_path: Pat
 
 async def test_a_restore_keeps_what_the_clusters_registry_has_decided(tmp_path: Path) -> None:
     saved, present = (
-        {NODES_PREFIX + n.id: write_stored(n, "agent") for n in each} for each in (EARLIER, LATER)
+        {NODES_PREFIX + n.id: write_record(n, "agent").encode() for n in each} for each in (EARLIER, LATER)
     )
     (tmp_path / "backup").mkdir()
     values = await restoring(tmp_path).carry_over(saved, present | SUSPENSION)
     entries = (
         Entry(key=key, value=value, version=1) for key, value in values.items() if key not in SUSPENSION
     )
-    stored = {each.node.id: each for each in map(read_stored, entries)}
+    stored = {each.node.id: each for each in map(parsed, entries)}
     check({name: each.node for name, each in stored.items()}, suspended_owners(values))
     assert stored["liar"].agent == "agent"
 

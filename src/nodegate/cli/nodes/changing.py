@@ -203,7 +203,7 @@ def _existing(
     if missing := [node_id for node_id in ids if node_id not in known and not _is_new(daemon, node_id)]:
         raise no_such_nodes(missing, rows)
     if remove:
-        from nodegate.nodes.registry.consul.records import EXTERNAL_SERVICE_ERROR
+        from nodegate.nodes.registry.consul.nodes import EXTERNAL_SERVICE_ERROR
         from nodegate.nodes.sources.registry import NOT_REMOVABLE
 
         for row in (known[node_id] for node_id in ids if node_id in known):

@@ -13,16 +13,16 @@ from typing import TypeVar
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model import Intent, Node
-from nodegate.common.ports import Clock, Entry
+from nodegate.common.ports import Clock
 from nodegate.common.systemfile.sqlite import SqliteStore
 from nodegate.gateway.daemon import suspensions
-from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, read_stored
 from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.registry.make import REPLICATED_FILE, SQLITE_FILE
 from nodegate.nodes.registry.records.distrust import keep_distrust
-from nodegate.nodes.registry.records.node import write_record
+from nodegate.nodes.registry.records.node import read_record, write_record
 from nodegate.nodes.registry.recovery import copy
+from nodegate.nodes.registry.recovery.store import NODES_PREFIX
 from nodegate.web.portal import queries
 
 S = TypeVar("S", bound=SqliteStore)
@@ -190,12 +190,11 @@ def _nodes(values: Mapping[str, bytes]) -> list[Node]:
     for key, value in values.items():
         if key.startswith(NODES_PREFIX):
             with suppress(Malformed):  # skip an invalid record, as the gateways do
-                nodes.append(read_stored(Entry(key=key, value=value, version=0)).node)
+                nodes.append(read_record(value, node_id=key.removeprefix(NODES_PREFIX), version=0))
     return nodes
 
 
 def _record(node: Node, former: bytes | None) -> bytes:
     """Serialise a node as a registry record. The `agent` field, which names the Consul agent that holds the node's
     service, is copied from the node's `former` record."""
-    agent = {name: value for name, value in json.loads(former or b"{}").items() if name == "agent"}
-    return json.dumps(json.loads(write_record(node)) | agent).encode()
+    return write_record(node, json.loads(former or b"{}").get("agent")).encode()

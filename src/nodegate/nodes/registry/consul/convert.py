@@ -17,8 +17,9 @@ from nodegate.common.settings.labels import FIELD_PREFIX
 from nodegate.nodes.catalog import Instance
 from nodegate.nodes.fabio.instance import META_PREFIX, as_name, provider_meta
 from nodegate.nodes.kinds import adapters
-from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, Records, assemble
+from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, assemble
 from nodegate.nodes.registry.consul.services import DIGEST_META_KEY, definition
+from nodegate.nodes.registry.records.node import Records
 
 _KEYS = {"TLSSkipVerify": "tls_skip_verify", "CheckID": "id", "TCP": "tcp", "HTTP": "http", "ID": "id"}
 

@@ -1,11 +1,12 @@
-"""A marker key in Consul holds a random id, which changes if Consul's data is wiped or replaced. This module defines
-and parses its content. Pure."""
+"""A marker key in Consul holds a random id, which changes if Consul's data is wiped or replaced. This module defines,
+parses and compares its content. Pure."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import Enum
 from typing import Self
 
 from nodegate.common.errors import Malformed
@@ -35,6 +36,27 @@ class StoreIdentity:
         is required; raises KeyError without it."""
         given = {key: str(document.get(key, "")) for key in ("after", "confirmed")}
         return cls(id=str(document["store"]), **given)
+
+
+class DataChange(Enum):
+    """What has happened to Consul's data as a whole since it was last read."""
+
+    NONE = "none"
+    LOSS = "loss"  # Consul has lost data
+    CONFIRMED = "confirmed"  # an operator confirmed Consul's data, on any gateway
+
+
+def data_change(known: StoreIdentity, found: StoreIdentity) -> DataChange:
+    """Tell whether Consul has lost its data or an operator has confirmed that data, by comparing the identity that was
+    `found` in Consul with the last `known` one."""
+    if not known.id:
+        return DataChange.NONE
+    is_same = found.id == known.id
+    if found.confirmed != known.confirmed and found.confirmed and (is_same or found.after == known.id):
+        return DataChange.CONFIRMED
+    if is_same:
+        return DataChange.NONE
+    return DataChange.LOSS
 
 
 def parse_marker(marker: Entry, known: StoreIdentity) -> StoreIdentity:

@@ -10,80 +10,25 @@ supplies only its intent.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.errors import Malformed
 from nodegate.common.memo import Memo
 from nodegate.common.model import Intent, Node, Source
-from nodegate.common.ports import Entry
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import CRITICAL, CatalogKey, Instance
 from nodegate.nodes.fabio.instance import instance_health, is_relevant
 from nodegate.nodes.fabio.nodes import CatalogNodes, ConversionCache, convert_instances
-from nodegate.nodes.registry.records.node import read_record, write_record
-from nodegate.nodes.registry.records.strictjson import strict_json
-
-NODES_PREFIX = "nodegate/nodes/"
-MARKER_KEY = f"{NODES_PREFIX}.store"
-"""The key whose value identifies the data in Consul. If a listing of the node keys lacks it, Consul has hidden or lost
-those keys. It cannot collide with a node's key, because `.store` is not a valid node id."""
+from nodegate.nodes.registry.records.node import Records, StoredNode
+from nodegate.nodes.registry.recovery.store import NODES_PREFIX
 
 RECORD_META_KEY = "nodegate-record"
 """The meta key that marks a Consul service as registered by nodegate for one of its stored nodes. Its value is the
 node's id."""
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StoredNode:
-    """A node as stored in Consul's key-value store. `agent` names the Consul agent on which the node's service is
-    registered."""
-
-    node: Node
-    agent: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Records:
-    """The nodes in Consul's key-value store by id (`stored`), and an error message for each invalid entry
-    (`faults`)."""
-
-    stored: Mapping[str, StoredNode] = field(default_factory=dict)
-    faults: tuple[str, ...] = ()
-
-
-def write_stored(node: Node, agent: str) -> bytes:
-    """The value of a node's key. Raises BadDocument for a node that could not be read back."""
-    return json.dumps({**json.loads(write_record(replace(node, failing=""))), "agent": agent}).encode()
-
-
-def read_stored(entry: Entry) -> StoredNode:
-    """Parse the record of one key. Raises Malformed, naming it."""
-    node_id = entry.key.removeprefix(NODES_PREFIX)
-    try:
-        data = strict_json(entry.value)
-    except ValueError as error:
-        raise Malformed(f"record of node {node_id!r} (version {entry.version}): {error}") from error
-    agent = data.pop("agent", "") if isinstance(data, dict) else ""
-    node = read_record(json.dumps(data), node_id=node_id, version=entry.version)
-    return StoredNode(node=node, agent=str(agent))
-
-
-def read_records(entries: Mapping[str, Entry], memo: Memo[str, StoredNode | str]) -> Records:
-    def read(key: str, entry: Entry) -> StoredNode | str:
-        try:
-            return read_stored(entry)
-        except Malformed as error:
-            return f"{error}; fix Consul's key {key}, or delete it"
-
-    found = memo.renew({key: (key, entry) for key, entry in entries.items() if key != MARKER_KEY}, read)
-    return Records(
-        stored={
-            key.removeprefix(NODES_PREFIX): one for key, one in found.items() if isinstance(one, StoredNode)
-        },
-        faults=tuple(one for one in found.values() if isinstance(one, str)),
-    )
+EXTERNAL_SERVICE_ERROR = (
+    "node {0!r} is a service that others registered in Consul: deregister it there, or drain it"
+)
 
 
 def check_id(service: str) -> str:
@@ -124,7 +69,11 @@ def assemble(
     external = convert_instances(
         [one for one in instances if RECORD_META_KEY not in one.meta], settings, cache.others
     )
-    errors = [*records.faults, *external.faults]
+    errors = [
+        f"{fault}; fix Consul's key {NODES_PREFIX}{node_id}, or delete it"
+        for node_id, fault in records.faults.items()
+    ]
+    errors += external.faults
     keys: dict[str, CatalogKey] = {}
     for found in external.nodes:
         if found.id in nodes:

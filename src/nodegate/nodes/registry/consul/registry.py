@@ -9,35 +9,39 @@ from contextlib import suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import Any
 
-from nodegate.common.errors import Conflict, NodegateError, NotFound, Refused
-from nodegate.common.model import Intent, Inventory, Node, Seconds, Source, Status
-from nodegate.common.ports import Clock, Listing, Registry
+from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused
+from nodegate.common.model import Instant, Intent, Inventory, Node, Seconds, Source, Status
+from nodegate.common.ports import Clock, Entry, Listing, Registry, version_of
 from nodegate.common.settings import FabioSettings, RegistrySettings
 from nodegate.nodes.catalog import Catalog, CatalogKey
 from nodegate.nodes.consul.budget import CpuBudget
 from nodegate.nodes.consul.client import ConsulClient, gather_or_cancel
 from nodegate.nodes.consul.damper import Absence, Damper
 from nodegate.nodes.consul.watch import CatalogWatch, has_failed
-from nodegate.nodes.registry.consul.cache import CachedInventory, CacheWriter
-from nodegate.nodes.registry.consul.nodes import AssemblyCache, StoredNode, assemble, is_node
-from nodegate.nodes.registry.consul.records import EXTERNAL_SERVICE_ERROR, DataChange, RecordKeys
+from nodegate.nodes.registry.consul.cache import CachedInventory
+from nodegate.nodes.registry.consul.marker import DataChange
+from nodegate.nodes.registry.consul.nodes import EXTERNAL_SERVICE_ERROR, AssemblyCache, assemble, is_node
+from nodegate.nodes.registry.consul.store import ConsulStore
 from nodegate.nodes.registry.embedded.losses import joined, loss_of
+from nodegate.nodes.registry.records.node import conflict_message, read_record
 from nodegate.nodes.registry.records.pools import LAST_NODE_GRACE_SECONDS, StatusOf, still_needed
-from nodegate.nodes.registry.recovery.losses import describe_loss, drop_lost_nodes, keep_lost_nodes
+from nodegate.nodes.registry.recovery.losses import describe_loss
+from nodegate.nodes.registry.recovery.store import MARKER_KEY, NODES_PREFIX
+from nodegate.nodes.registry.shared import SharedRegistry
+
+log = logging.getLogger("nodegate.registry")
 
 REUSE_SECONDS = 0.1
 """Seconds for which the inventory that `ConsulRegistry.changed` has fetched is reused by the next `read`. Callers read
 after each change, so this halves the requests to Consul."""
 
 
-class ConsulRegistry:
-    """A node registry in Consul. It implements `ports.Registry`, and raises that interface's errors.
+class ConsulRegistry(SharedRegistry):
+    """The node registry in Consul's keys, joined with Consul's catalogue of services and checks.
 
-    The last inventory is cached in `cache_file` (None: no cache), for a start while Consul is unreachable.
-
-    Its attributes:
-    - `shared` gives access to all of nodegate's keys in Consul, and keeps a local copy of them in `copy_file`.
+    Its further attributes:
     - `agent` names the local Consul agent, on which the services of new nodes are registered.
     - `registers` are the extra service names for the gateway that routing tags request with `register=NAME`.
     - `on_write` is called when `registers` changes, or a node is written through this object.
@@ -56,6 +60,8 @@ class ConsulRegistry:
         cache_file: Path | None = None,
         copy_file: Path | None = None,
     ) -> None:
+        self._store = ConsulStore(client, settings.datacenter, lambda: self.shared.forget())  # noqa: PLW0108 -- it is made later
+        super().__init__(self._store, clock, cache_file, copy_file)
         self.client = client
         self.agent = ""
         self.registers: tuple[str, ...] = ()
@@ -63,21 +69,17 @@ class ConsulRegistry:
         self.extra_errors: Callable[[], tuple[str, ...]] = lambda: ()
         self.status_of: StatusOf = lambda node: Status.DOWN
         self.current = False
-        self.clock = clock
         self._fabio = fabio
         self._hold = settings.vanish_hold
-        self._records = RecordKeys(client, clock, datacenter=settings.datacenter, copy_file=copy_file)
-        self.shared = self._records.shared
         damper = Damper(
             client,
             share=settings.max_vanish,
             hold=Seconds(settings.vanish_hold),
             counts=lambda instance: is_node(instance, fabio),
-            intact=self._records.intact,
+            intact=self._store.intact,
             needed=self._needed,
         )
         self._watch = CatalogWatch(client, clock, _service_filter(settings.services), damper)
-        self._cache = CacheWriter(cache_file, clock)
         self._budget = CpuBudget()
         self._assembly_cache = AssemblyCache()
         self._instance_keys: Mapping[str, CatalogKey] = {}
@@ -85,12 +87,8 @@ class ConsulRegistry:
         self._fresh_until = 0.0
         self._change_task: asyncio.Task[None] | None = None
         self._waiting: asyncio.Task[Listing] | None = None
-        self._load_cache()
-
-    @property
-    def stored(self) -> Mapping[str, StoredNode]:
-        """The records as last read, by node id."""
-        return self._records.stored
+        self._had_report = False
+        self._cache.load(self._from_cache)
 
     def external_services(self) -> Mapping[str, str]:
         """Map node ids to Consul service ids, for the nodes that other programs have registered on the local Consul
@@ -111,22 +109,13 @@ class ConsulRegistry:
         """The last inventory read, possibly by an earlier run; None if there is none."""
         return self._last
 
-    def _load_cache(self) -> None:
-        if (cached := self._cache.load()) is None:
-            return
-        self._records.load_cached(cached.store, cached.entries, cached.origin)
-        catalog = Catalog(instances=cached.instances, index=cached.index, read_at=cached.read_at)
-        self._watch.load_cached(catalog, cached.lost_instances)
-        self._last = self._assemble(catalog)
-        self._last = replace(self._last, index=cached.index, read_at=cached.read_at)
-
     async def read(self) -> Inventory:
         """Read all nodes. If Consul has no leader, any of its servers may respond, possibly with outdated data."""
         loop = asyncio.get_running_loop()
         if self._last is not None and loop.time() < self._fresh_until:
             self._fresh_until = 0.0
             return self._last
-        listing, _ = await gather_or_cancel(self._records.listing(), self._watch.read())
+        listing, _ = await gather_or_cancel(self._store.list_nodes(), self._watch.read())
         await self._use_records(listing)
         return self._update_inventory()
 
@@ -155,7 +144,7 @@ class ConsulRegistry:
             agent = known.agent
         else:
             agent = await self._own_agent()
-        written = await self._records.put(node, agent)
+        written = await self._put(node, agent)
         self.on_write()
         return written
 
@@ -164,7 +153,9 @@ class ConsulRegistry:
         there is no leader. `read` gives no such guarantee, because a server that is cut off from the leader may serve
         it."""
         self._fresh_until = 0.0
-        await self._records.require_current(node_id)
+        known = self._listing.entries.get(NODES_PREFIX + node_id)
+        if await self._version_of(node_id) != version_of(known):
+            raise Conflict(f"node {node_id!r} was changed meanwhile; read it again")
 
     async def put_all(self, nodes: Sequence[Node]) -> tuple[Node, ...]:
         """Store the nodes one by one, because a Consul transaction holds only 64 keys. If a write fails, the earlier
@@ -175,12 +166,15 @@ class ConsulRegistry:
         """Delete the node if it has this `version`. Raises NotFound, Conflict, or Refused if the node is a service that
         another program has registered in Consul."""
         self._fresh_until = 0.0
+        found = await self.shared.get(NODES_PREFIX + node_id)
+        if self._is_external(node_id, found):
+            raise Refused(EXTERNAL_SERVICE_ERROR.format(node_id))
+        if found is None:
+            raise NotFound(f"there is no node {node_id!r} in the registry")
         try:
-            await self._records.delete(node_id, version)
-        except NotFound:
-            if any(node.id == node_id and node.source is Source.SERVICE for node in self._nodes()):
-                raise Refused(EXTERNAL_SERVICE_ERROR.format(node_id)) from None
-            raise
+            await super().delete(node_id, version)
+        except Conflict:
+            raise Conflict(conflict_message(node_id, await self._version_of(node_id), version)) from None
         self.on_write()
 
     async def fetch_agent_name(self) -> str:
@@ -194,23 +188,21 @@ class ConsulRegistry:
     async def adopt(self, node: Node) -> None:
         """Record that the Consul service for `node` now belongs on this gateway's Consul agent. Raises Conflict if the
         node has changed meanwhile."""
-        await self._records.put(node, self.agent)
+        await self._put(node, self.agent)
 
     async def confirm(self) -> tuple[str, ...]:
         """Accept a data loss in Consul on behalf of all gateways: remove the nodes that Consul had lost, and return
         their ids."""
         before = {node.id for node in self._nodes()}
-        await self._records.confirm()
+        await self._store.confirm()
         await self._read_now()
-        await drop_lost_nodes(self.shared)
+        await super().confirm()
         self.on_write()
         return tuple(sorted(before - {node.id for node in (await self._read_now()).nodes}))
 
     async def restore(self) -> tuple[str, ...]:
-        """End the alert about a data loss in Consul, keeping what the gateways have written back. Return the ids of the
-        nodes that Consul had lost."""
         await self._read_now()
-        return await keep_lost_nodes(self.shared)
+        return await super().restore()
 
     async def close(self) -> None:
         """Cancel the requests in flight and close the client; later calls raise Unavailable."""
@@ -219,10 +211,28 @@ class ConsulRegistry:
                 task.cancel()
                 with suppress(asyncio.CancelledError, Exception):
                     await task
-        await self._cache.finish()
         await self._watch.close()
-        await self.shared.close()
+        await super().close()
         await self.client.close()
+
+    async def _put(self, node: Node, agent: str) -> Node:
+        try:
+            return (await self._write([node], agent))[0]
+        except Conflict:
+            raise Conflict(conflict_message(node.id, await self._version_of(node.id), node.version)) from None
+
+    async def _version_of(self, node_id: str) -> int:
+        return version_of(await self._store.get(NODES_PREFIX + node_id))
+
+    def _is_external(self, node_id: str, record: Entry | None) -> bool:
+        """True if the node is a service that another program has registered. Such a node has a `record` only once its
+        intent was set."""
+        if record is None:
+            return any(node.id == node_id and node.source is Source.SERVICE for node in self._nodes())
+        try:
+            return read_record(record.value, node_id=node_id, version=0).source is Source.SERVICE
+        except Malformed:
+            return False
 
     async def _read_now(self) -> Inventory:
         self._fresh_until = 0.0
@@ -232,7 +242,7 @@ class ConsulRegistry:
         """Wait until keys or services change, and update the inventory."""
         await asyncio.sleep(self._budget.delay(self.clock.now()))
         if self._waiting is None or has_failed(self._waiting):
-            self._waiting = asyncio.create_task(self._records.listing(wait=True), name="Consul's keys")
+            self._waiting = asyncio.create_task(self._store.list_nodes(wait=True), name="Consul's keys")
         keys = self._waiting
         services = asyncio.create_task(self._watch.changed(), name="Consul's services")
         try:
@@ -253,13 +263,21 @@ class ConsulRegistry:
         self._budget.spend(Seconds(now - began), now)
 
     async def _use_records(self, listing: Listing) -> None:
-        """Take the stored nodes from a new `listing` of Consul's keys. If it reveals a data loss, or an operator's
-        confirmation of one, pass that on to the watcher of Consul's services."""
-        change = await self._records.update(listing)
-        if change is DataChange.LOSS:
-            await self._watch.report_data_loss()
-        elif change is DataChange.CONFIRMED:
+        """Take the stored nodes from a new `listing` of Consul's keys, after writing back any that Consul has lost. Pass
+        a data loss, or an operator's confirmation of one, on to the watcher of Consul's services.
+
+        Raises Refused if the listing has another cluster's data."""
+        listing = await self._store.with_marker(listing)
+        if not listing.fresh and listing.index < self._store.index:
+            return  # a server without a leader has sent outdated keys
+        identity = await self._store.identify(listing.entries[MARKER_KEY])
+        self._use(await self.shared.verified(NODES_PREFIX, listing))
+        change = self._store.accept(identity, self._listing.index)
+        had_report, self._had_report = self._had_report, self.shared.report.current is not None
+        if change is DataChange.CONFIRMED:
             await self._watch.confirm()
+        elif change is DataChange.LOSS or (self._had_report and not had_report):
+            await self._watch.report_data_loss()
 
     def _update_inventory(self) -> Inventory:
         """Rebuild and cache the inventory from the keys and services last read from Consul. The inventory's change
@@ -273,28 +291,35 @@ class ConsulRegistry:
             # Reuse the previous inventory's objects, so that callers can compare by identity, which is fast.
             new = replace(last, read_at=self.clock.now())
         else:
-            index = max(1, self._records.index, catalog.index)
+            index = max(1, self._store.index, catalog.index)
             if last is not None:
                 index = max(index, last.index + 1)
             new = replace(new, index=index, read_at=self.clock.now())
         self._last = new
         self.current = True
-        self._cache.update(lambda: self._to_cache(catalog, new), unchanged=same)
-        return new
-
-    def _to_cache(self, catalog: Catalog, inventory: Inventory) -> CachedInventory:
-        return CachedInventory(
-            store=self._records.store,
-            index=inventory.index,
-            read_at=inventory.read_at,
-            entries=self._records.entries,
+        cached = CachedInventory(
+            store=self._store.identity,
+            index=new.index,
+            read_at=new.read_at,
+            entries=self._listing.entries,
             instances=catalog.instances,
             lost_instances=self._watch.damper.lost,
             origin=self.client.addresses,
         )
+        self._cache.update(cached.document, unchanged=same)
+        return new
+
+    def _from_cache(self, document: Any, read_at: Instant) -> None:
+        cached = CachedInventory.of(document)
+        self._store.identity = cached.store
+        self._store.origin = cached.origin or self._store.origin
+        self._start_from(Listing(entries=cached.entries, index=cached.index), cached.store.id)
+        catalog = Catalog(instances=cached.instances, index=cached.index, read_at=read_at)
+        self._watch.load_cached(catalog, cached.lost_instances)
+        self._last = replace(self._assemble(catalog), index=cached.index)
 
     def _assemble(self, catalog: Catalog) -> Inventory:
-        found = assemble(self._records.records, catalog.instances, self._fabio, self._assembly_cache)
+        found = assemble(self._records, catalog.instances, self._fabio, self._assembly_cache)
         if found.registers != self.registers:
             self.registers = found.registers
             self.on_write()
@@ -353,9 +378,6 @@ class ConsulRegistry:
 def _service_filter(patterns: tuple[str, ...]) -> Callable[[str], bool]:
     patterns = patterns or ("*",)
     return lambda name: name != "consul" and any(fnmatchcase(name, pattern) for pattern in patterns)
-
-
-log = logging.getLogger("nodegate.registry")
 
 
 async def put_one_by_one(registry: Registry, nodes: Sequence[Node]) -> tuple[Node, ...]:

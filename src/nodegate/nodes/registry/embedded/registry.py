@@ -31,7 +31,7 @@ from nodegate.common.systemfile.sqlite import (
     open_database,
 )
 from nodegate.common.systemfile.sqlite_journal import has_commits, wal_of
-from nodegate.nodes.registry.records.node import conflict_message, read_records, write_record
+from nodegate.nodes.registry.records.node import StoredNode, conflict_message, read_records, write_record
 
 SCHEMA = 1
 
@@ -222,7 +222,7 @@ class SqliteRegistry(SqliteStore, Registry):
         self._path = path.absolute()
         super().__init__(DatabaseFile(self._path, _COPY_FORM if is_copy else _FORM), "registry")
         self._clock = clock
-        self._parsed = Memo[str, Node | str]()
+        self._parsed = Memo[str, StoredNode | str]()
         self._last_read: tuple[sqlite3.Connection, _Contents] | None = None
 
     def __repr__(self) -> str:
@@ -283,7 +283,8 @@ class SqliteRegistry(SqliteStore, Registry):
                 return contents
         rows = db.execute("SELECT CAST(id AS BLOB), version, CAST(record AS BLOB) FROM nodes ORDER BY id")
         records = {row[0].decode("utf-8", "backslashreplace"): (row[2], row[1]) for row in rows}
-        contents = (index, *read_records(records, self._parsed))
+        found = read_records(records, self._parsed)
+        contents = (index, found.nodes, tuple(found.faults.values()))
         self._last_read = (db, contents)
         return contents
 

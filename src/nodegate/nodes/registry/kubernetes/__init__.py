@@ -6,5 +6,6 @@ Its keys are spread over a fixed set of ConfigMaps and Secrets, each of which is
 - `contents` is a shard's stored format.
 - `shard` reads, watches and writes one shard.
 - `keys` combines the shards into a key-value store.
-- `registry` keeps the nodes in that store.
+- `store` adapts that to the recovery from data loss.
+- `registry` connects the shared node registry to it.
 """

@@ -100,17 +100,12 @@ class KubernetesKeys:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait):
                     await self.changed(parts, index)
-        listing = self.cached(prefix)
+        entries = (pair for part in parts for pair in self.shards[part].contents.entries.items())
+        found = {key: entry for key, entry in entries if key.startswith(prefix)}
+        listing = Listing(entries=dict(sorted(found.items())), index=self.index(parts))
         if index is not None:
             self._followed[prefix] = listing.index
         return listing
-
-    def cached(self, prefix: str) -> Listing:
-        """The keys with `prefix` as last seen."""
-        parts = shards_below(prefix)
-        entries = (pair for part in parts for pair in self.shards[part].contents.entries.items())
-        found = {key: entry for key, entry in entries if key.startswith(prefix)}
-        return Listing(entries=dict(sorted(found.items())), index=self.index(parts))
 
     def index(self, parts: Iterable[str]) -> int:
         """A counter that grows with every change in the ConfigMaps and Secrets that `parts` names."""

@@ -102,10 +102,6 @@ class Shard:
     def identity(self) -> str:
         return self._stored.identity
 
-    def remember(self, contents: Contents) -> None:
-        """Use `contents`, which an earlier run has cached, until the object is first read from Kubernetes."""
-        self._stored = _Stored("", contents)
-
     async def create(self) -> None:
         """Create the object if it is missing."""
         await self.refresh()

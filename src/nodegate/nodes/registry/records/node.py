@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, fields, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from ipaddress import ip_address
 from typing import Annotated, Any, Literal
 
@@ -87,7 +87,7 @@ class TextNodeDocument(NodeDocument):
         return None if value is None else parse_ownership(str(value))
 
 
-_NODE_FIELDS = tuple(field.name for field in fields(Node))
+_NODE_FIELDS = tuple(each.name for each in fields(Node))
 FIELDS = tuple(name for name in _NODE_FIELDS if name in NodeDocument.model_fields)
 """The fields that an operator can set, in display order."""
 _NEWER_FIELDS: Mapping[str, object] = {
@@ -244,18 +244,46 @@ class _NodeRecord(NodeDocument):
     id: Name
     source: Annotated[Source, Field(strict=False)]
     by_owner: bool = False
+    agent: object = ""
 
 
-def write_record(node: Node) -> str:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredNode:
+    """A node with the rest of its record. Only Consul's records have an `agent`, which names the Consul agent on which
+    the node's service is registered."""
+
+    node: Node
+    agent: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Records:
+    """A registry's records by node id: the valid ones (`stored`), and an error message for each other (`faults`)."""
+
+    stored: Mapping[str, StoredNode] = field(default_factory=dict)
+    faults: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def nodes(self) -> tuple[Node, ...]:
+        return tuple(one.node for one in self.stored.values())
+
+
+def write_record(node: Node, agent: str | None = None) -> str:
     """Serialise as JSON, without the version. Raises BadDocument for what `read_record` would reject."""
     record = {"format": RECORD_FORMAT, **document_of(node), "source": node.source.value}
     if node.by_owner:  # store it only if true, because older releases reject the field
         record["by_owner"] = True
+    if agent is not None:
+        record["agent"] = agent
     validate(_NodeRecord, Document(file=f"node {node.id!r}", data=record, lines={}))
     return json.dumps(record, ensure_ascii=True, allow_nan=False, separators=(",", ":"))
 
 
 def read_record(text: str | bytes, *, node_id: str, version: int) -> Node:
+    return read_stored(text, node_id=node_id, version=version).node
+
+
+def read_stored(text: str | bytes, *, node_id: str, version: int) -> StoredNode:
     """Parse a record. Raises Malformed, naming the node and its invalid fields."""
     name = f"record of node {node_id!r} (version {version})"
     try:
@@ -278,23 +306,24 @@ def read_record(text: str | bytes, *, node_id: str, version: int) -> Node:
         raise Malformed(f"{name}: {details}") from error
     if record.id != node_id:
         raise Malformed(f"{name}: id: it says {record.id!r}")
-    return record.node(version=version)
+    return StoredNode(node=record.node(version=version), agent=str(record.agent))
 
 
 def read_records(
-    records: Mapping[str, tuple[str | bytes, int]], memo: Memo[str, Node | str]
-) -> tuple[tuple[Node, ...], tuple[str, ...]]:
-    """Parse stored records (JSON and version by id) into nodes, with a message for each invalid one."""
+    records: Mapping[str, tuple[str | bytes, int]], memo: Memo[str, StoredNode | str]
+) -> Records:
+    """Parse stored records, given as JSON and version by node id."""
 
-    def read(node_id: str, text: str | bytes, version: int) -> Node | str:
+    def read(node_id: str, text: str | bytes, version: int) -> StoredNode | str:
         try:
-            return read_record(text, node_id=node_id, version=version)
+            return read_stored(text, node_id=node_id, version=version)
         except Malformed as error:
             return str(error)
 
-    found = memo.renew({node_id: (node_id, *record) for node_id, record in records.items()}, read).values()
-    return tuple(one for one in found if isinstance(one, Node)), tuple(
-        one for one in found if isinstance(one, str)
+    found = memo.renew({node_id: (node_id, *record) for node_id, record in records.items()}, read).items()
+    return Records(
+        stored={node_id: one for node_id, one in found if isinstance(one, StoredNode)},
+        faults={node_id: one for node_id, one in found if isinstance(one, str)},
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -71,7 +71,7 @@ class RecoveringKeys:
         self._loaded = False
         self._loading = asyncio.Lock()
         self._recovering = asyncio.Lock()
-        self._seed: Mapping[str, Record] = {}
+        self._seed: Iterable[tuple[str, Record]] = ()
         self._checkpointed_changes = 0
         self._verified_for: frozenset[str] = frozenset()
         self._synced_at: float | None = None
@@ -87,9 +87,17 @@ class RecoveringKeys:
     def checkpoint_key(self) -> str:
         return self._copy.checkpoint_key
 
-    def seed(self, records: Mapping[str, Record]) -> None:
-        """Provide initial `records` for the local copy of the shared keys. They are used only if that copy is missing."""
-        self._seed = records
+    def seed(self, entries: Iterable[Entry], container: str) -> None:
+        """Provide initial `entries` for the local copy of the shared keys. They are used only if that copy is missing.
+        `container` identifies the part of the store that held them; empty if unknown."""
+        self._seed = (
+            (
+                one.key,
+                Record(value=one.value, stamp=max(1, one.version), version=one.version, container=container),
+            )
+            for one in entries
+            if is_copied(one.key)
+        )
 
     async def forget(self) -> None:
         """Discard the local copy of the shared keys, so that nothing is written back from it. Use this when the gateway
@@ -171,9 +179,9 @@ class RecoveringKeys:
                 return
             await self._copy.load(self._clock.now())
             if not self._copy.prefixes:
-                for key, record in self._seed.items():
+                for key, record in self._seed:
                     self._copy.set(key, record)
-            self._seed = {}
+            self._seed = ()
             written = self._copy.header.written
             records = self._copy.below("").items()
             self._comparison.have_new_keys = {

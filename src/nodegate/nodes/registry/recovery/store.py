@@ -22,9 +22,10 @@ NOT_COPIED = (
 """Key prefixes that gateways leave out of their local copy, and so never write back: the keys for recovery itself, and
 keys that change often and that gateways republish anyway."""
 NODES_PREFIX = "nodegate/nodes/"
-STORE_MARKER = f"{NODES_PREFIX}.store"
-"""The key whose value identifies the data in Consul. Recovery must never write it back, because its absence is what
-reveals a data loss."""
+MARKER_KEY = f"{NODES_PREFIX}.store"
+"""The key whose value identifies the data in Consul. If a listing of the node keys lacks it, Consul has hidden or lost
+those keys, so recovery must never write it back. It cannot collide with a node's key, because `.store` is not a valid
+node id."""
 
 MAX_ATTEMPTS = 10
 """The most attempts at an operation that conflicts with concurrent writers."""
@@ -110,7 +111,7 @@ async def put_own(store: Store, key: str, value: bytes, version: int) -> Entry:
 
 
 def is_copied(key: str) -> bool:
-    return not key.startswith(NOT_COPIED) and key != STORE_MARKER
+    return not key.startswith(NOT_COPIED) and key != MARKER_KEY
 
 
 def prefix_of(key: str) -> str:

@@ -6,9 +6,8 @@ import pytest
 
 from nodegate.common.errors import Malformed
 from nodegate.common.ports import Entry
-from nodegate.nodes.registry.consul.marker import StoreIdentity, parse_marker
-from nodegate.nodes.registry.consul.nodes import MARKER_KEY
-from nodegate.nodes.registry.consul.records import DataChange, data_change
+from nodegate.nodes.registry.consul.marker import DataChange, StoreIdentity, data_change, parse_marker
+from nodegate.nodes.registry.recovery.store import MARKER_KEY
 
 OURS = StoreIdentity(id="ours", confirmed="1")
 

@@ -13,23 +13,11 @@ from hypothesis import strategies as st
 from nodegate.common.errors import Malformed
 from nodegate.common.memo import Memo
 from nodegate.common.model import Intent, Node, Source
-from nodegate.common.ports import Entry
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.nodes import CatalogNodes
-from nodegate.nodes.registry.consul.nodes import (
-    MARKER_KEY,
-    NODES_PREFIX,
-    RECORD_META_KEY,
-    AssemblyCache,
-    Records,
-    StoredNode,
-    assemble,
-    check_id,
-    read_records,
-    read_stored,
-    write_stored,
-)
+from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, AssemblyCache, assemble, check_id
+from nodegate.nodes.registry.records.node import Records, StoredNode, read_records, read_stored, write_record
 
 OWN = Node(id="own", url="http://10.0.0.1:1", kind="iri", version=7)
 PASSING = Check(id="c", name="c", status="passing", service_id="their")
@@ -58,13 +46,9 @@ def assembled(instances: list[Instance], *nodes: Node, **options: Any) -> Catalo
     return assemble(records(*nodes), instances, FabioSettings(**options))
 
 
-def entry(value: bytes, node_id: str = "own", version: int = 7) -> Entry:
-    return Entry(key=NODES_PREFIX + node_id, value=value, version=version)
-
-
 def test_a_record_comes_back_with_its_agent_and_without_what_is_not_stored() -> None:
     node = Node(id="own", url="http://10.0.0.1:1", kind="iri", options={"ü": 1}, failing="now", weight=3)
-    found = read_stored(entry(write_stored(node, "agent-1")))
+    found = read_stored(write_record(node, "agent-1"), node_id="own", version=7)
     assert found == StoredNode(node=Node(**{**_fields(node), "failing": "", "version": 7}), agent="agent-1")
 
 
@@ -75,27 +59,23 @@ def _fields(node: Node) -> dict[str, Any]:
 @pytest.mark.parametrize("value", [b"", b"x", b"[]", b"{}", b'{"agent": "a"}', b'{"format": 9}', b"\xff"])
 def test_a_record_that_cannot_be_understood_is_a_fault_that_names_it(value: bytes) -> None:
     with pytest.raises(Malformed, match="own"):
-        read_stored(entry(value))
-    found = read_records({NODES_PREFIX + "own": entry(value)}, Memo())
-    assert found.stored == {}
-    assert len(found.faults) == 1
-    assert found.faults[0].endswith("; fix Consul's key nodegate/nodes/own, or delete it")
+        read_stored(value, node_id="own", version=7)
+    found = assemble(read_records({"own": (value, 7)}, Memo()), [], FabioSettings())
+    assert found.nodes == ()
+    (fault,) = found.faults
+    assert fault.endswith("; fix Consul's key nodegate/nodes/own, or delete it")
 
 
 @given(st.binary(max_size=60))
 @settings(max_examples=150)
 def test_no_bytes_of_a_record_do_any_harm(value: bytes) -> None:
-    good = entry(write_stored(OWN, "n"))
-    found = read_records({NODES_PREFIX + "bad": entry(value, "bad"), good.key: good}, Memo())
-    assert found.stored["own"].node == OWN
+    found = read_records({"bad": (value, 7), "own": (write_record(OWN, "n"), 7)}, Memo())
+    assert found.nodes == (OWN,)
 
 
-def test_the_marker_is_not_a_node_and_an_unchanged_record_is_not_parsed_again() -> None:
-    good = entry(write_stored(OWN, "n"))
+def test_an_unchanged_record_is_not_parsed_again() -> None:
     memo = Memo[str, StoredNode | str]()
-    first = read_records({MARKER_KEY: Entry(key=MARKER_KEY, value=b"{}", version=1), good.key: good}, memo)
-    assert list(first.stored) == ["own"]
-    again = read_records({good.key: good}, memo)
+    first, again = (read_records({"own": (write_record(OWN, "n"), 7)}, memo) for _ in range(2))
     assert again.stored["own"] is first.stored["own"]
 
 
@@ -293,5 +273,6 @@ def test_tags_make_nodes_too() -> None:
     assert len(found.routes) == 1
 
 
-def test_a_stored_record_is_plain_json() -> None:
-    assert json.loads(write_stored(OWN, "n"))["agent"] == "n"
+def test_a_stored_record_is_plain_json_and_has_an_agent_only_in_consul() -> None:
+    assert json.loads(write_record(OWN, "n"))["agent"] == "n"
+    assert "agent" not in json.loads(write_record(OWN))

@@ -24,9 +24,10 @@ from nodegate.common.model import (
 )
 from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
 from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, StoredNode
 from nodegate.nodes.registry.consul.publisher import Publisher, sync_interval
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
+from nodegate.nodes.registry.records.node import StoredNode
+from nodegate.nodes.registry.recovery.store import NODES_PREFIX
 from support import until
 from support.cluster.consul import ConsulAgent, consul_binary
 

@@ -28,10 +28,9 @@ from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues
-from nodegate.nodes.registry.consul.nodes import MARKER_KEY, NODES_PREFIX
 from nodegate.nodes.registry.consul.publisher import Publisher
-from nodegate.nodes.registry.consul.records import DataChange, RecordKeys
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
+from nodegate.nodes.registry.recovery.store import MARKER_KEY, NODES_PREFIX
 from support import free_port, until
 from support.cluster.consul import ConsulAgent, consul_binary
 
@@ -100,16 +99,15 @@ async def test_a_token_that_cannot_read_the_keys_is_refused(agent: ConsulAgent, 
             await open_(token, memory=None).read()
 
 
-async def test_an_out_of_order_listing_does_not_indicate_lost_data(agent: ConsulAgent) -> None:
-    async with ConsulClient((agent.url,), agent.acl) as client:
-        records = RecordKeys(client, SteadyClock())
-        await records.update(await records.listing())
-        late = await records.listing()
-        await records.put(a_node("new"), "")
-        await records.update(await records.listing())
-        assert await records.update(late) is DataChange.NONE
-        assert set(records.records.stored) == {"new"}
-        assert records.shared.report.current is None
+async def test_an_out_of_order_listing_does_not_indicate_lost_data(open_: Open) -> None:
+    registry = open_()
+    await registry.read()
+    late = await registry._store.list_nodes()
+    await registry.put(a_node("new"))
+    await registry.read()
+    await registry._use_records(late)
+    assert set(registry.stored) == {"new"}
+    assert registry.shared.report.current is None
 
 
 def lose_data(agent: ConsulAgent) -> None:
@@ -197,7 +195,7 @@ async def test_nodes_that_are_changed_after_a_loss_no_longer_count_as_lost(
     assert [node.id for node in (await registry.read()).nodes] == ["a"]
 
 
-async def test_nodes_in_the_cache_of_a_release_without_a_copy_are_written_back(
+async def test_without_a_copy_as_after_a_restore_the_cached_nodes_are_written_back(
     agent: ConsulAgent, open_: Open, tmp_path: Path
 ) -> None:
     first = open_()
@@ -351,7 +349,7 @@ async def test_a_record_that_cannot_be_understood_is_a_fault_and_hides_no_other(
     found = await registry.read()
     assert found.nodes == (good,)
     assert "'bad'" in found.faults[0]
-    assert MARKER_KEY not in {node.id for node in found.nodes}
+    assert len(found.faults) == 1  # the marker is no record
 
 
 # Publishing

@@ -12,7 +12,7 @@ from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySetti
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
-from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, Records, StoredNode, assemble
+from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, assemble
 from nodegate.nodes.registry.consul.services import (
     DIGEST_META_KEY,
     HEALTH_CHECK_PREFIX,
@@ -21,6 +21,7 @@ from nodegate.nodes.registry.consul.services import (
     health_check,
     health_status,
 )
+from nodegate.nodes.registry.records.node import Records, StoredNode
 
 NODE = Node(
     id="n1", url="https://10.0.0.1:14265/api", kind="iri", pool="main", weight=50, options={"pow": True}
