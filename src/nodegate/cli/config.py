@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -16,10 +17,9 @@ from nodegate.cli.common.options import AsJson
 from nodegate.cli.common.plain import print_json
 from nodegate.cli.common.settings import checked_settings
 from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.settings import Settings
+from nodegate.common.ports import NodeSource
 from nodegate.core.views.formats import plural
 from nodegate.nodes.sources.file import FileSource
-from nodegate.nodes.sources.make import make_sources
 
 config = typer.Typer(no_args_is_help=True, help="Validate nodegate.toml.")
 
@@ -34,8 +34,8 @@ def check(
     Each error is reported with its file, line and key.
     """
     try:
-        settings, nodes = checked_settings(file, os.environ)
-        _check_node_lists(settings)
+        settings, nodes, sources = checked_settings(file, os.environ)
+        _check_node_lists(sources)
     except BadDocument as error:
         if not as_json:
             raise
@@ -55,10 +55,10 @@ def check(
         print(f"{file}: good, {plural(len(nodes), 'node')} in {plural(len(pools), 'pool')}")
 
 
-def _check_node_lists(settings: Settings) -> None:
+def _check_node_lists(sources: Sequence[NodeSource]) -> None:
     """Raise BadDocument if a file source has an invalid list. A missing file may be written later, or be on another
     host."""
-    for source in make_sources(settings):
+    for source in sources:
         if isinstance(source, FileSource):
             with suppress(Unavailable):
                 source.read()

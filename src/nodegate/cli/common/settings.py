@@ -14,6 +14,7 @@ from nodegate.common.documents import Document, faults_of, load
 from nodegate.common.errors import BadDocument
 from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.model import Node
+from nodegate.common.ports import NodeSource
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NodeSettings, Settings, load_settings
 from nodegate.common.settings.checks import checked_node_url
@@ -26,8 +27,9 @@ M = TypeVar("M", bound=BaseModel)
 
 def checked_settings(
     config: Path | None, environ: Mapping[str, str], state: Path | None = None
-) -> tuple[Settings, Sequence[Node]]:
-    """Load and validate the settings and their nodes, after activating the node kinds that are defined for `config`.
+) -> tuple[Settings, Sequence[Node], Sequence[NodeSource]]:
+    """Load and validate the settings, their nodes and their sources, after activating the node kinds that are defined
+    for `config`.
 
     Raises BadDocument with all errors. The daemon validates the settings again at startup, but cannot report line
     numbers.
@@ -39,12 +41,12 @@ def checked_settings(
     if config is not None:
         document = load(config)
     nodes = declared_nodes(settings, document)
-    make_sources(settings, document)
+    sources = make_sources(settings, document)
     if settings.alerts.rules:
         from nodegate.monitoring.alerting.defaults import rules_of  # late, because it is slow to import
 
         rules_of(settings.alerts, document)
-    return settings, nodes
+    return settings, nodes, sources
 
 
 def settings_for(
@@ -64,7 +66,7 @@ def settings_for(
     join the pool `main`. Every other kind gets a pool named after it. `chains` maps a `KIND=URL` text to its chain; a
     kind's second and third chain get the pools KIND-2 and KIND-3, and so on.
     """
-    settings, _ = checked_settings(config, environ, state)
+    settings, _, _ = checked_settings(config, environ, state)
     data = settings.model_dump(exclude_unset=True)
     gateway = data.setdefault("gateway", {})
     if listen:
