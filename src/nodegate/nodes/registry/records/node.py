@@ -90,7 +90,7 @@ class TextNodeDocument(NodeDocument):
 _NODE_FIELDS = tuple(each.name for each in fields(Node))
 FIELDS = tuple(name for name in _NODE_FIELDS if name in NodeDocument.model_fields)
 """The fields that an operator can set, in display order."""
-_NEWER_FIELDS: Mapping[str, object] = {
+_RARE_FIELDS: Mapping[str, object] = {
     "address": None,
     "tier": 1,
     "ownership": None,
@@ -99,8 +99,7 @@ _NEWER_FIELDS: Mapping[str, object] = {
     "headers": {},
     "key": None,
 }
-"""Node fields that older releases do not know, with their defaults. A field that has its default is not stored, so that
-an older release can still read the node."""
+"""Fields that most nodes do not set, with their defaults. Records and exports leave out one that has its default."""
 
 
 def _node(given: NodeSettings, **others: Any) -> Node:
@@ -120,7 +119,7 @@ def document_of(node: Node) -> dict[str, Any]:
     return {
         name: value
         for name, value in document.items()
-        if name not in _NEWER_FIELDS or value != _NEWER_FIELDS[name]
+        if name not in _RARE_FIELDS or value != _RARE_FIELDS[name]
     }
 
 
@@ -271,7 +270,7 @@ class Records:
 def write_record(node: Node, agent: str | None = None) -> str:
     """Serialise as JSON, without the version. Raises BadDocument for what `read_record` would reject."""
     record = {"format": RECORD_FORMAT, **document_of(node), "source": node.source.value}
-    if node.by_owner:  # store it only if true, because older releases reject the field
+    if node.by_owner:
         record["by_owner"] = True
     if agent is not None:
         record["agent"] = agent
