@@ -93,7 +93,7 @@ check: .venv/.ready-check ## types, style, import contracts, the Ansible role
 	@! LC_ALL=C.UTF-8 grep -rnE --include='*.zig' '^.{121}' $(GUARD) || { echo "Zig lines may have 120 columns" >&2; exit 1; }
 	@$(VENV)/mypy
 	@$(VENV)/lint-imports --no-logo
-	@PATH="$(CURDIR)/$(VENV):$$PATH" ansible-lint --offline -qq src/nodegate/tools/host/provision/role
+	@PATH="$(CURDIR)/$(VENV):$$PATH" ansible-lint --offline -qq src/nodegate/host/provision/role
 
 format: .venv/.ready-check ## put the code into its form, the references into the manual, the dashboards into the chart
 	@$(VENV)/ruff format .

@@ -9,11 +9,11 @@ import json
 from collections.abc import Iterable
 from pathlib import Path
 
-from nodegate.common.model import api_keys, clients
-from nodegate.core.policy.reasons import REFUSED_UNITS
 from nodegate.haproxy.contract import decision, headers, limits
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Part, Route, Rules
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model import api_keys, clients
+from nodegate.policy.reasons import REFUSED_UNITS
 
 GUARD = Path(__file__).parents[1] / "src" / "nodegate" / "haproxy" / "guard"
 

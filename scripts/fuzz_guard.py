@@ -24,8 +24,8 @@ sys.path.insert(0, str(CHECKOUT / "tests"))
 
 from guard.cases import cases  # noqa: E402
 from guard.policies import varied  # noqa: E402
-from nodegate.core.policy.values import Policy  # noqa: E402
-from nodegate.enforcement.program import program_parts  # noqa: E402
+from nodegate.policy.compiler.program import program_parts  # noqa: E402
+from nodegate.policy.values import Policy  # noqa: E402
 
 WORK_DIRECTORY = CHECKOUT / ".cache" / "fuzz"
 SOURCES = CHECKOUT / "src" / "nodegate" / "haproxy" / "guard"

@@ -24,22 +24,22 @@ from pydantic.fields import FieldInfo
 from typer.main import get_command
 
 from nodegate import cli
-from nodegate.cli.common.help import choices_of, value_types
-from nodegate.common.model.refusals import INTERNAL_ERROR
-from nodegate.common.settings import Section, Settings
-from nodegate.common.settings.changes import SettingChange
-from nodegate.common.settings.checks import section_in
-from nodegate.core.policy import patterns, reasons
-from nodegate.core.policy.values import ArgRule, Method, Policy, Price, Rate
+from nodegate.cli.shared.help import choices_of, value_types
 from nodegate.haproxy.config import firewall
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.affinity import BLOCK_UNAVAILABLE
 from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
 from nodegate.haproxy.contract import errors
+from nodegate.host.neighbours import exporter
+from nodegate.host.sockets import gauge
+from nodegate.model.refusals import INTERNAL_ERROR
 from nodegate.monitoring.telemetry import catalog
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.tools.host.neighbours import exporter
-from nodegate.tools.host.sockets import gauge
+from nodegate.policy import patterns, reasons
+from nodegate.policy.values import ArgRule, Method, Policy, Price, Rate
+from nodegate.settings import Section, Settings
+from nodegate.settings.changes import SettingChange
+from nodegate.settings.checks import section_in
 from nodegate.web.api.app import create_app
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
@@ -446,12 +446,12 @@ def api_routes() -> Blocks:
 
 
 PAGES: Mapping[str, tuple[str | None, str, Callable[[], Blocks]]] = {
-    "settings.md": ("Settings", "common/settings", settings),
-    "policy-keys.md": ("Policy keys", "core/policy/values.py", policy_keys),
+    "settings.md": ("Settings", "settings", settings),
+    "policy-keys.md": ("Policy keys", "policy/values.py", policy_keys),
     "commands.md": ("Commands", "cli", commands),
     "metrics.md": ("Metrics", "monitoring/telemetry/catalog.py", metrics),
     "event-kinds.md": (None, "monitoring/telemetry/events.py", event_kinds),
-    "error-codes.md": (None, "core/policy/reasons.py", error_codes),
+    "error-codes.md": (None, "policy/reasons.py", error_codes),
     "api-routes.md": (None, "web/api", api_routes),
 }
 """The title, the source in src/nodegate, and the content of each page. A page with the title None begins with

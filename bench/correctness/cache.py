@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 from bench.harness.environment import scratch
 from bench.harness.figures import Figure, Outcome
 from bench.harness.rig import Daemon, until
-from nodegate.tools.lab.load import ClientConnection, Target
-from nodegate.tools.lab.remote import LabProcess
+from nodegate.lab.load import ClientConnection, Target
+from nodegate.lab.process import LabProcess
 
 CLIENTS = 400
 NODES = 3

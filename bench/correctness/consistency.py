@@ -14,7 +14,7 @@ from bench.harness.environment import use_tests
 from bench.harness.figures import Figure, Grid, Outcome
 from bench.harness.options import Options
 from bench.harness.proxies import NGINX, is_installed
-from nodegate.common.errors import Refused
+from nodegate.errors import Refused
 
 use_tests()
 

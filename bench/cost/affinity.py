@@ -12,8 +12,8 @@ from bench.harness.environment import scratch
 from bench.harness.figures import Figure, Outcome, median
 from bench.harness.hammer import hammer, tool
 from bench.harness.rig import Daemon, Usage, until
-from nodegate.tools.lab.load import GET_NODE_INFO
-from nodegate.tools.lab.remote import LabNode, LabProcess
+from nodegate.lab.load import GET_NODE_INFO
+from nodegate.lab.process import LabNode, LabProcess
 
 NODES = 5
 ROUNDS = 7

@@ -15,7 +15,7 @@ from bench.harness.figures import Outcome
 from bench.harness.node import Node
 from bench.harness.options import Options
 from bench.harness.proxies import PLAIN, PRODUCTION
-from nodegate.tools.lab.lab import Kind
+from nodegate.lab.lab import Kind
 
 ADDRESS = "NODEGATE9BENCH".ljust(81, "9")
 COMMANDS = tuple(

@@ -25,7 +25,7 @@ from bench.harness.hammer import hammer
 from bench.harness.node import Node
 from bench.harness.proxies import PLAIN
 from bench.harness.rig import START_TIMEOUT, until
-from nodegate.common.errors import NotFound, Unavailable
+from nodegate.errors import NotFound, Unavailable
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.binary import find_haproxy
 

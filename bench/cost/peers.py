@@ -16,8 +16,8 @@ from bench.harness.figures import Figure, Outcome
 from bench.harness.node import Node
 from bench.harness.options import Options
 from bench.harness.proxies import NGINX, OTHERS, PLAIN, Peer
-from nodegate.common.errors import NodegateError, Refused
-from nodegate.tools.lab.load import GET_NODE_INFO
+from nodegate.errors import NodegateError, Refused
+from nodegate.lab.load import GET_NODE_INFO
 
 CHART = Path(__file__).parents[1] / "results" / "peers.svg"
 LABEL = "CPU of a request and requests a second through nodegate and other proxies; plain HAProxy is 1"

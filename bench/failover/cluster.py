@@ -23,9 +23,9 @@ from bench.harness.node import Node, address
 from bench.harness.rig import Usage, until
 from bench.harness.testbed import ConsulAgent, Missing, skip_as_missing
 from bench.scale import pods
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.load import Load, LoadOptions
+from nodegate.errors import NodegateError
+from nodegate.lab.load import Load, LoadOptions
+from nodegate.model import Seconds
 
 FILLERS = (0, 100, 400)
 FABIO_MS = {0: 3.0, 100: 179.0, 400: 632.0}

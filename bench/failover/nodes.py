@@ -24,7 +24,7 @@ from bench.harness.rig import TRUSTING_POLICY, Daemon, until
 from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from nodegate.tools.lab.remote import LabProcess
+from nodegate.lab.process import LabProcess
 
 NODES = 5
 KILLED = 2

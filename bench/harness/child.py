@@ -6,7 +6,7 @@ import asyncio
 import sys
 
 from bench.harness.environment import clean_environment
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 
 MAX_LINE_BYTES = 16 * 1024 * 1024
 """Large, because a report names every node that responded."""

@@ -12,8 +12,8 @@ from typing import Any, Self
 import uvloop
 
 from bench.harness.child import Child
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.load import Load, LoadOptions
+from nodegate.lab.load import Load, LoadOptions
+from nodegate.model import Seconds
 
 MAX_DURATION = Seconds(600.0)
 """An orphaned child exits after this long."""

@@ -15,7 +15,7 @@ from bench.harness.hammer import hammer
 from bench.harness.node import Node, address
 from bench.harness.proxies import PLAIN, Peer, Proxy
 from bench.harness.rig import Daemon, Usage, until
-from nodegate.common.errors import NodegateError, Unavailable
+from nodegate.errors import NodegateError, Unavailable
 
 SECONDS = 1.0
 IDLE_SECONDS = 3.0

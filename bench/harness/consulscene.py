@@ -14,7 +14,7 @@ import aiohttp
 from bench.harness.environment import scratch
 from bench.harness.rig import TRUSTING_POLICY, Daemon, until
 from bench.harness.testbed import ConsulAgent
-from nodegate.tools.lab.remote import LabProcess
+from nodegate.lab.process import LabProcess
 
 POLL_INTERVAL = 0.01
 """Seconds between a connection's requests, so that clients do not starve the gateway of CPU."""

@@ -8,10 +8,10 @@ from pathlib import Path
 import aiohttp
 
 from bench.harness.rig import Daemon
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Node
-from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.gateway.daemon.state import StateDir
+from nodegate.daemon.clock import SteadyClock
+from nodegate.daemon.state import StateDir
+from nodegate.errors import Unavailable
+from nodegate.model import Node
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 
 

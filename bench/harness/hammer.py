@@ -9,9 +9,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.load import IRI_HEADERS, Load, LoadOptions
+from nodegate.errors import Unavailable
+from nodegate.lab.load import IRI_HEADERS, Load, LoadOptions
+from nodegate.model import Seconds
 
 SCRIPT = """
 local requests, index = {{ {bodies} }}, 0

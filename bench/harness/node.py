@@ -16,11 +16,11 @@ from typing import Self, cast
 import uvloop
 
 from bench.harness.child import Child
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.lab import LOOPBACK, Kind, Lab
-from nodegate.tools.lab.outcomes import Forwarded, Work
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.http1 import Request
+from nodegate.lab.lab import LOOPBACK, Kind, Lab
+from nodegate.lab.outcomes import Forwarded, Work
+from nodegate.lab.server import NodeServer
+from nodegate.model import Seconds
 
 _ID = re.compile(rb'"id": ?("[^"]*"|\d+)')
 _LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)

@@ -25,7 +25,7 @@ import psutil
 
 from bench.harness.environment import free_port
 from bench.harness.rig import until
-from nodegate.common.errors import NotFound, Refused, Unavailable
+from nodegate.errors import NotFound, Refused, Unavailable
 from nodegate.haproxy.runtime.binary import find_haproxy
 
 _CONFIG = re.compile(r"\{config:([^}]+)\}")

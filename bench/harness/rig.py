@@ -17,8 +17,8 @@ import aiohttp
 import psutil
 
 from bench.harness.environment import clean_environment, free_port
-from nodegate.common.errors import NodegateError, Unavailable
-from nodegate.gateway.wiring import shut_down
+from nodegate.daemon.wiring import shut_down
+from nodegate.errors import NodegateError, Unavailable
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.reports import parse_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket

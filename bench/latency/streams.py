@@ -16,8 +16,8 @@ from bench.harness.environment import scratch
 from bench.harness.figures import Figure, Outcome, median
 from bench.harness.rig import Daemon, until
 from bench.scale.grpc import LEDGER
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import Seconds
 
 MESSAGES = 21
 INTERVAL = Seconds(0.3)

@@ -10,10 +10,10 @@ from pathlib import Path
 from bench.harness.environment import scratch
 from bench.harness.figures import Figure, Outcome
 from bench.harness.rig import Daemon
-from nodegate.common.errors import Unavailable
-from nodegate.common.model.api_keys import ALL_METHODS, UsageCount, UsagePart
-from nodegate.core.views.key_usage import LAST_MONTH, month_period
-from nodegate.gateway.api_keys.usage import UsageStore
+from nodegate.errors import Unavailable
+from nodegate.keys.usage.database import UsageStore
+from nodegate.keys.views.usage import LAST_MONTH, month_period
+from nodegate.model.api_keys import ALL_METHODS, UsageCount, UsagePart
 
 KEYS = 10_000
 METHODS = ("eth_blockNumber", "eth_call", "eth_getBalance", "eth_getLogs", "eth_getTransactionReceipt")

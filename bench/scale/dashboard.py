@@ -21,10 +21,10 @@ from bench.harness.figures import Figure, Outcome, median
 from bench.harness.fleet import declare
 from bench.harness.hammer import hammer
 from bench.harness.rig import TRUSTING_POLICY, Daemon, Usage, until
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Node
-from nodegate.tools.lab.load import GET_NODE_INFO
-from nodegate.tools.lab.remote import LabProcess
+from nodegate.errors import Unavailable
+from nodegate.lab.load import GET_NODE_INFO
+from nodegate.lab.process import LabProcess
+from nodegate.model import Node
 
 if TYPE_CHECKING:
     from playwright.async_api import Page

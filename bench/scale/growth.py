@@ -14,8 +14,8 @@ from bench.harness.environment import scratch
 from bench.harness.figures import Figure, Outcome, ratio
 from bench.harness.fleet import add, declare
 from bench.harness.rig import Daemon, Usage, until
-from nodegate.common.model import Node
-from nodegate.tools.lab.remote import LabNode, LabProcess
+from nodegate.lab.process import LabNode, LabProcess
+from nodegate.model import Node
 
 NODES = (100, 1_000, 10_000)
 POOLS = (10, 100, 1_000)

@@ -19,10 +19,10 @@ from bench.harness.figures import Figure, Outcome, ratio
 from bench.harness.options import Options
 from bench.harness.proxies import PLAIN_GRPC, Proxy
 from bench.harness.rig import Daemon, Usage, until
-from nodegate.common.errors import Refused
-from nodegate.gateway.relay.process import RelayProcess
+from nodegate.daemon.relay_control.process import RelayProcess
+from nodegate.errors import Refused
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.tools.lab.remote import LabProcess
+from nodegate.lab.process import LabProcess
 
 STREAMS, CALLS = 1000, 2000
 """Concurrent streams, and calls per second."""

@@ -12,15 +12,15 @@ from bench.harness.clients import Clients
 from bench.harness.environment import free_port, scratch
 from bench.harness.figures import Figure, Outcome, ratio
 from bench.harness.rig import Usage
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Plan, Routing, Server, ServerState
-from nodegate.common.settings import Settings
-from nodegate.core.planner.diff import diff
-from nodegate.core.planner.plan import weight_divisor
+from nodegate.chains.iri import Iri
+from nodegate.errors import Unavailable
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.nodes.kinds.iri import Iri
-from nodegate.tools.lab.remote import LabNode, LabProcess
+from nodegate.lab.process import LabNode, LabProcess
+from nodegate.model import Plan, Routing, Server, ServerState
+from nodegate.planner.diff import diff
+from nodegate.planner.plan import weight_divisor
+from nodegate.settings import Settings
 
 NODES = 10_000
 INITIAL_NODES = 3

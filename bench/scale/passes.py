@@ -9,8 +9,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from bench.harness.figures import Figure, Outcome, median
-from nodegate.common.memo import CallMemo, Memo
-from nodegate.common.model import (
+from nodegate.base.memo import CallMemo, Memo
+from nodegate.chains.iri import Iri
+from nodegate.daemon.wiring import GC_THRESHOLDS
+from nodegate.haproxy.config.static_config import build_static_config
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.health import criteria_of, evaluate_health
+from nodegate.health.facts import ReconcileFacts
+from nodegate.model import (
     ChangeKind,
     Failure,
     FailureKind,
@@ -24,15 +30,9 @@ from nodegate.common.model import (
     Routing,
     Seconds,
 )
-from nodegate.common.settings import Settings
-from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health import criteria_of, evaluate_health
-from nodegate.core.planner.diff import applied
-from nodegate.core.planner.steps import assign_roles, plan_changes
-from nodegate.gateway.wiring import GC_THRESHOLDS
-from nodegate.haproxy.config.static_config import build_static_config
-from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds.iri import Iri
+from nodegate.planner.diff import applied
+from nodegate.planner.steps import assign_roles, plan_changes
+from nodegate.settings import Settings
 
 NODES = 10_000
 ROUNDS = 9

@@ -16,13 +16,13 @@ from bench.harness.environment import scratch
 from bench.harness.figures import Figure, Outcome, median
 from bench.harness.fleet import add, declare
 from bench.harness.rig import Daemon, Usage, until
-from nodegate.common.model import Node
 from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.protocol.reports import stat_rows
 from nodegate.haproxy.protocol.silence import SHOW_SERVERS
+from nodegate.lab.process import LabProcess
+from nodegate.model import Node
 from nodegate.nodes.probe.delegation import MODULE as PROBE_PROCESS
-from nodegate.tools.lab.remote import LabProcess
 
 SIZES = (100, 1_000, 10_000)
 CHANGED = 5

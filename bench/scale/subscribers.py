@@ -22,8 +22,8 @@ from typing import Any, Self, TypeVar
 from urllib.parse import urlsplit
 
 from bench.harness.child import Child
-from nodegate.common.errors import Unavailable
-from nodegate.tools.lab.evm.node import TRANSFER, token
+from nodegate.errors import Unavailable
+from nodegate.lab.evm.node import TRANSFER, token
 
 CONNECT_BATCH_SIZE = 200
 SOCKET_TIMEOUT = 60.0

@@ -60,9 +60,9 @@ def _measure() -> Outcome:
 
 def _read(data: bytes) -> tuple[float, int, int]:
     """CPU seconds, requests reported as unanswered, and those among them that really are."""
-    from nodegate.tools.host.capture.analysis import Analysis
-    from nodegate.tools.host.capture.pcapfile import CaptureReader
-    from nodegate.tools.host.capture.report import report_of
+    from nodegate.host.capture.analysis import Analysis
+    from nodegate.host.capture.pcapfile import CaptureReader
+    from nodegate.host.capture.report import report_of
 
     began = time.process_time()
     analysis = Analysis([14265])
@@ -78,7 +78,7 @@ def _read(data: bytes) -> tuple[float, int, int]:
 
 
 def _sockets() -> Iterator[Figure]:
-    from nodegate.tools.host.sockets.gauge import Gauge
+    from nodegate.host.sockets.gauge import Gauge
 
     with _connections() as port:
         gauge = Gauge([port])

@@ -110,7 +110,7 @@ def _refused(facts: dict[str, Any]) -> int:
 
 def _count(rc: dict[str, str]) -> int:
     from cloud.client import cloud_of
-    from nodegate.tools.openstack.neutron import resources_of
+    from nodegate.openstack.neutron import resources_of
 
     with cloud_of(rc) as connection:
         found = resources_of(connection, connection.current_project_id)

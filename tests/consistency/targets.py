@@ -27,7 +27,7 @@ from consistency.checks import delayed_ejections
 from consistency.history import Ejection, HealthEvent
 from consistency.schedule import Fault
 from consistency.workload import Pool, Run
-from nodegate.common.errors import NodegateError
+from nodegate.errors import NodegateError
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.reports import parse_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket

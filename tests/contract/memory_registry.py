@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.errors import Conflict, NotFound, Unavailable
-from nodegate.common.model import Inventory, Node
-from nodegate.common.ports import Clock
+from nodegate.errors import Conflict, NotFound, Unavailable
+from nodegate.model import Inventory, Node
+from nodegate.ports import Clock
 
 
 @dataclass

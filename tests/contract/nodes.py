@@ -11,7 +11,10 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import strategies as st
 
-from nodegate.common.model import (
+from nodegate import kinds as protocols
+from nodegate.base.text.redaction import looks_secret
+from nodegate.kinds import adapters
+from nodegate.model import (
     Answer,
     Criteria,
     Intent,
@@ -23,10 +26,7 @@ from nodegate.common.model import (
     Traffic,
     provider_of,
 )
-from nodegate.common.ports import Adapter
-from nodegate.common.redaction import looks_secret
-from nodegate.nodes import kinds as protocols
-from nodegate.nodes.kinds import adapters
+from nodegate.ports import Adapter
 
 
 class Kind:

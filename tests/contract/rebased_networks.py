@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.faults import Fault, fault
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.rebased.grpc import RebasedGrpcNode
-from nodegate.tools.lab.rebased.ledger import Ledger
-from nodegate.tools.lab.rebased.node import VERSION
+from nodegate.lab.faults import Fault, fault
+from nodegate.lab.http1 import Request
+from nodegate.lab.rebased.grpc import RebasedGrpcNode
+from nodegate.lab.rebased.ledger import Ledger
+from nodegate.lab.rebased.node import VERSION
+from nodegate.model import Instant, Seconds
 from support import until_sync
 from support.nodes import iota_grpc, iota_pool
 from support.nodes.iota_network import KEEP_ALL, PUBLISHED_PRUNING, SECRETS, IotaNetwork

@@ -10,9 +10,9 @@ from typing import Any, Protocol
 
 import pytest
 
-from nodegate.common.errors import Conflict, NotFound, Unavailable
-from nodegate.common.model import Instant, Intent, Inventory, Node, Scalar
-from nodegate.common.ports import Registry
+from nodegate.errors import Conflict, NotFound, Unavailable
+from nodegate.model import Instant, Intent, Inventory, Node, Scalar
+from nodegate.ports import Registry
 from support import TEST_TIMEOUT, until
 
 

@@ -21,8 +21,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Instant, Node
+from nodegate.errors import NodegateError
+from nodegate.model import Instant, Node
 from nodegate.nodes.registry.embedded import registry as file
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 

@@ -10,19 +10,19 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.documents import Document, parse
-from nodegate.common.errors import Conflict, Refused, Unavailable
-from nodegate.common.model import Instant, Node, Observation, Reading, Seconds
-from nodegate.common.settings import ClusterSettings
-from nodegate.gateway.cluster.bans import SharedBans
-from nodegate.gateway.cluster.exchange import Exchange, shared_secret
-from nodegate.gateway.cluster.link import Link
-from nodegate.gateway.cluster.members import Member, instance_id
-from nodegate.gateway.cluster.membership import KnownGateways, Membership
-from nodegate.gateway.cluster.policies import SharedPolicies
-from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes
-from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.consul.kv import KeyValues
+from nodegate.base.documents import Document, parse
+from nodegate.daemon.cluster.bans import SharedBans
+from nodegate.daemon.cluster.exchange import Exchange, shared_secret
+from nodegate.daemon.cluster.link import Link
+from nodegate.daemon.cluster.members import Member, instance_id
+from nodegate.daemon.cluster.membership import KnownGateways, Membership
+from nodegate.daemon.cluster.policies import SharedPolicies
+from nodegate.daemon.cluster.shared_probes import ProbeReport, SharedProbes
+from nodegate.errors import Conflict, Refused, Unavailable
+from nodegate.model import Instant, Node, Observation, Reading, Seconds
+from nodegate.settings import ClusterSettings
+from nodegate.store.consul.client import ConsulClient
+from nodegate.store.consul.keys import KeyValues
 from support import free_port, until
 from support.cluster.consul import ConsulAgent
 from support.daemon.daemon_double import MemoryFirewall, MemoryPolicies, SetClock

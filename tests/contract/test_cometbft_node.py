@@ -13,9 +13,9 @@ import aiohttp
 import pytest
 
 from contract.recordings import Recording
-from nodegate.enforcement.program import url_arguments
 from nodegate.haproxy.contract.url_calls import method_of, to_json_rpc
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import url_arguments
 from support import TEST_TIMEOUT, until
 from support.gateway import quick_lab
 from support.nodes.cometbft import (

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from contract.registry_contract import RegistryContract, Store, a_node
-from nodegate.common.model import Source
-from nodegate.common.ports import Registry
-from nodegate.common.settings import FabioSettings, RegistrySettings
-from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.nodes.consul.client import ConsulClient
+from nodegate.daemon.clock import SteadyClock
+from nodegate.model import Source
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
+from nodegate.ports import Registry
+from nodegate.settings import FabioSettings, RegistrySettings
+from nodegate.store.consul.client import ConsulClient
 from support.cluster.consul import ConsulAgent, consul_binary
 
 

@@ -12,12 +12,12 @@ import aiohttp
 import pytest
 
 from contract.recordings import Recording
-from nodegate.common.model import Answer, Node, Reading, Seconds
-from nodegate.common.model.lanes import OLD_STATE
-from nodegate.common.model.node_errors import ErrorClass
-from nodegate.nodes.kinds.evm import Evm
-from nodegate.nodes.kinds.probe_errors import classify
-from nodegate.tools.lab.evm.node import VERSION
+from nodegate.chains.evm import Evm
+from nodegate.kinds.probe_errors import classify
+from nodegate.lab.evm.node import VERSION
+from nodegate.model import Answer, Node, Reading, Seconds
+from nodegate.model.lanes import OLD_STATE
+from nodegate.model.node_errors import ErrorClass
 from support.gateway import quick_lab
 from support.nodes.geth import FLAGS, SHORT_INDEX, GethChain, needs_geth
 

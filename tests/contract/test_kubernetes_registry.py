@@ -17,26 +17,26 @@ from pathlib import Path
 import pytest
 
 from contract.registry_contract import RegistryContract, a_node, by_id
-from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
-from nodegate.common.model import Instant, Intent, Seconds, Source
-from nodegate.common.ports import Registry
-from nodegate.core.api_keys import KeyRecord, KeySettings, day_of
-from nodegate.gateway.api_keys import shared_usage
-from nodegate.gateway.api_keys import store as api_keys
-from nodegate.gateway.api_keys.usage import UsageStore
-from nodegate.gateway.cluster import lease_membership, records
-from nodegate.gateway.cluster.exchange import shared_secret
-from nodegate.gateway.cluster.lease import Lease
-from nodegate.gateway.cluster.lease_membership import LeaseMembership
-from nodegate.gateway.cluster.members import Member
-from nodegate.gateway.cluster.membership import KnownGateways
-from nodegate.gateway.daemon.clock import SteadyClock, SystemClock
-from nodegate.nodes.registry.kubernetes.contents import to_json
-from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
-from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
-from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
-from nodegate.nodes.registry.kubernetes.shard import DATA_KEY
+from nodegate.daemon.clock import SteadyClock, SystemClock
+from nodegate.daemon.cluster import lease_membership, records
+from nodegate.daemon.cluster.exchange import shared_secret
+from nodegate.daemon.cluster.lease import Lease
+from nodegate.daemon.cluster.lease_membership import LeaseMembership
+from nodegate.daemon.cluster.members import Member
+from nodegate.daemon.cluster.membership import KnownGateways
+from nodegate.errors import Conflict, NotFound, Refused, Unavailable
+from nodegate.keys import store as api_keys
+from nodegate.keys.definitions import KeyRecord, KeySettings, day_of
+from nodegate.keys.usage import sharing
+from nodegate.keys.usage.database import UsageStore
+from nodegate.model import Instant, Intent, Seconds, Source
+from nodegate.nodes.registry.kubernetes import KubernetesRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
+from nodegate.ports import Registry
+from nodegate.store.kubernetes.contents import to_json
+from nodegate.store.kubernetes.keys import KubernetesKeys
+from nodegate.store.kubernetes.layout import USAGE_DAYS
+from nodegate.store.kubernetes.shard import DATA_KEY
 from support import TEST_TIMEOUT, running, until
 from support.cluster.kubernetes import NAMESPACE, ApiServer
 
@@ -112,7 +112,7 @@ class TestDeclaredOverKubernetes(RegistryContract):
 
 PREFIXES = (
     records.POLICIES, records.BANS, records.ALERTS, records.CHAINS, records.USAGE, api_keys.PREFIX,
-    f"{shared_usage.PREFIX}2026-01-31/", "nodegate/of-a-later-release/",
+    f"{sharing.PREFIX}2026-01-31/", "nodegate/of-a-later-release/",
 )  # fmt: skip
 
 
@@ -227,13 +227,11 @@ async def test_usage_of_api_keys_is_shared_for_31_days(store: KubernetesStore, t
     clock = SystemClock()
     usage = UsageStore(tmp_path / "usage.db")
     days = [day_of(clock.now()) - timedelta(age) for age in (30, 31)]
-    await keys.put_missing({f"{shared_usage.PREFIX}{day}/gateway": b"" for day in days})
+    await keys.put_missing({f"{sharing.PREFIX}{day}/gateway": b"" for day in days})
     for day in days:
-        await shared_usage.SharedUsage(usage, keys, clock, days=USAGE_DAYS).sync(day)
+        await sharing.SharedUsage(usage, keys, clock, days=USAGE_DAYS).sync(day)
     await usage.close()
-    assert list((await keys.below(shared_usage.PREFIX)).entries) == [
-        f"{shared_usage.PREFIX}{days[0]}/gateway"
-    ]
+    assert list((await keys.below(sharing.PREFIX)).entries) == [f"{sharing.PREFIX}{days[0]}/gateway"]
 
 
 async def test_a_full_shard_refuses_new_nodes_but_not_a_drain(store: KubernetesStore) -> None:

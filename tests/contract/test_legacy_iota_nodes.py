@@ -8,8 +8,8 @@ from typing import Any
 
 from aiohttp import ClientSession
 
-from nodegate.tools.lab.hornet.node import issued_by
-from nodegate.tools.lab.hornet.peers_api import HornetNode
+from nodegate.lab.hornet.node import issued_by
+from nodegate.lab.hornet.peers_api import HornetNode
 from support.gateway import calm_lab
 
 RECORDED = Path(__file__).parent / "recorded"

@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 
 from contract.registry_contract import a_node
-from nodegate.common.errors import Conflict
-from nodegate.common.model import Instant, Intent, Source
-from nodegate.common.settings import RegistrySettings, Settings
-from nodegate.core.api_keys import KeyRecord, KeySettings
-from nodegate.gateway.cluster.records import BanRecord, record_json
-from nodegate.gateway.daemon.clock import SystemClock
-from nodegate.gateway.daemon.state import StateDir
-from nodegate.gateway.registry_move import Contents, changes_for, move
+from nodegate.daemon.clock import SystemClock
+from nodegate.daemon.cluster.records import BanRecord, record_json
+from nodegate.daemon.registry_move import Contents, changes_for, move
+from nodegate.daemon.state import StateDir
+from nodegate.errors import Conflict
 from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.haproxy.runtime.tables import Ban
-from nodegate.nodes.registry.embedded.keys import SqliteKeys
+from nodegate.keys.definitions import KeyRecord, KeySettings
+from nodegate.model import Instant, Intent, Source
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
+from nodegate.settings import RegistrySettings, Settings
+from nodegate.store.sqlite import SqliteKeys
 from support.cluster.consul import ConsulAgent
 from support.cluster.kubernetes import ApiServer
 from support.gateway import run

@@ -17,17 +17,17 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Refused, Unavailable
-from nodegate.common.model import Intent, Node, Seconds
-from nodegate.common.settings import RegistrySettings, Settings
-from nodegate.gateway.cluster.first_sync import FirstSync
-from nodegate.gateway.daemon.clock import SystemClock
-from nodegate.gateway.daemon.state import StateDir
-from nodegate.gateway.registry_move import Contents, move, require_moved
-from nodegate.gateway.validators import sharing
+from nodegate.chains.beacon.daemon import sharing
+from nodegate.daemon.clock import SystemClock
+from nodegate.daemon.cluster.first_sync import FirstSync
+from nodegate.daemon.registry_move import Contents, move, require_moved
+from nodegate.daemon.state import StateDir
+from nodegate.errors import Refused, Unavailable
+from nodegate.model import Intent, Node, Seconds
 from nodegate.monitoring.alerting.store import EventStore, Query
-from nodegate.nodes.registry.embedded.keys import SqliteKeys
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
+from nodegate.settings import RegistrySettings, Settings
+from nodegate.store.sqlite import SqliteKeys
 from support.cluster.consul import ConsulAgent
 from support.cluster.kubernetes import ApiServer
 from support.gateway import run

@@ -13,12 +13,12 @@ from typing import Any, Protocol
 import pytest
 from aiohttp import web
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Instant
-from nodegate.common.settings import Settings, SourceSettings
+from nodegate.errors import NodegateError
+from nodegate.model import Instant
 from nodegate.nodes.sources import dns, file
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.watch import SourceList, update_list
+from nodegate.settings import Settings, SourceSettings
 from support.cluster.listings import DOCKER, KUBERNETES, docker_engine, kubernetes_api, name_server
 
 

@@ -22,9 +22,9 @@ from contract.rebased_networks import (
     recorded,
     simulated,
 )
-from nodegate.common.base58 import base58
-from nodegate.nodes.kinds.protobuf import child, children, fields, wrapped
-from nodegate.tools.lab.rebased.node import METHODS, VERSION
+from nodegate.base.text.base58 import base58
+from nodegate.kinds.protobuf import child, children, fields, wrapped
+from nodegate.lab.rebased.node import METHODS, VERSION
 from support.nodes import iota_grpc as grpc
 from support.nodes.iota_grpc import END_MARKER, HEADER
 from support.nodes.iota_network import needs_iota_node

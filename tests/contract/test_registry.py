@@ -11,12 +11,12 @@ import pytest
 
 from contract.memory_registry import Memory, MemoryRegistry
 from contract.registry_contract import FixedClock, RegistryContract, Store, a_node
-from nodegate.common.model import Source
-from nodegate.common.ports import Registry
+from nodegate.model import Source
 from nodegate.nodes.registry.embedded import registry as file
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
+from nodegate.ports import Registry
 from support import TEST_TIMEOUT
 
 

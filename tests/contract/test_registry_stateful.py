@@ -15,11 +15,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from contract.memory_registry import Memory, MemoryRegistry
 from contract.registry_contract import FixedClock, a_node
-from nodegate.common.errors import Conflict, NotFound
-from nodegate.common.model import Node, Source
-from nodegate.common.ports import Registry
+from nodegate.errors import Conflict, NotFound
+from nodegate.model import Node, Source
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
+from nodegate.ports import Registry
 from support import TEST_TIMEOUT
 
 ids = st.sampled_from(["a", "b", "c"])

@@ -12,11 +12,6 @@ from pathlib import Path
 
 from guard.reference.guard import body_line, guard
 from guard.reference.guard import line_of as line_of_reference
-from nodegate.common.model import Heights
-from nodegate.core.policy.values import Policy
-from nodegate.enforcement.compiler import compile_policy
-from nodegate.enforcement.dry_run import GuardRequest
-from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.config import internals
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.contract import samples
@@ -26,6 +21,11 @@ from nodegate.haproxy.guard import library
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.binary import inspect_binary
+from nodegate.model import Heights
+from nodegate.policy.compiler.dry_run import GuardRequest
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.policy.compiler.program import guard_entries
+from nodegate.policy.values import Policy
 from support import TEST_TIMEOUT, free_port, until_sync
 from support.dataplane.haproxies import haproxy
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nodegate.common.documents import parse
-from nodegate.core.policy.values import Policy
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import parse
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.values import Policy
 
 _OPEN_IRI = """
 default = "allow"

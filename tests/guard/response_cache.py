@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any, NamedTuple
 
-from nodegate.core.policy.values import Policy
-from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.guard.library import FILE
+from nodegate.policy.compiler.program import guard_entries
+from nodegate.policy.values import Policy
 
 LONGEST = 40_000
 _POOLS = itertools.count()

@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import strategies as st
 
 from guard.cases import cases
-from nodegate.common.model import ALL_BLOCKS, Heights, Retention
+from nodegate.model import ALL_BLOCKS, Heights, Retention
 
 _SEEDS = [case.body for case in cases() if len(case.body) < 2000]
 _TOKENS = [

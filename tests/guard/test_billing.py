@@ -16,12 +16,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from guard.test_stored_keys import SECRET, decide, publish, record
-from nodegate.common.model.api_keys import CallTotals
 from nodegate.haproxy.contract.headers import RULE
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard import receipts
 from nodegate.haproxy.guard.library import refresh_keys
-from nodegate.haproxy.runtime.key_files import KeyFiles
+from nodegate.keys.guard_files import KeyFiles
+from nodegate.model.api_keys import CallTotals
 from nodegate.relay.billing import Bill, billed_only
 from support.dataplane.rpc_nodes import NONCE, rpc
 

@@ -12,10 +12,10 @@ import pytest
 
 from guard.engines import InHAProxy
 from guard.policies import shipped
-from nodegate.common.model import Heights
-from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model import Heights
+from nodegate.policy.compiler.program import guard_entries
 from nodegate.relay.block_ids import EARLIEST, LATEST, PENDING, TAGS, parse_block, range_bound
 from support.nodes.geth import Geth, needs_geth
 

@@ -6,10 +6,10 @@ import pytest
 
 from guard.engines import Native
 from guard.policies import shipped
-from nodegate.common.model import Node
-from nodegate.core.policy.simplest import is_cheap_read
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.canaries import BATCH, canary, methods_to_test
+from nodegate.kinds import adapters
+from nodegate.kinds.canaries import BATCH, canary, methods_to_test
+from nodegate.model import Node
+from nodegate.policy.simplest import is_cheap_read
 
 
 @pytest.mark.parametrize("kind", sorted(adapters()))

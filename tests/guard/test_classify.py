@@ -13,9 +13,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.model.call_stats import CallOutcome
 from nodegate.haproxy.guard import library
-from nodegate.tools.lab.evm import rpc_errors
+from nodegate.lab.evm import rpc_errors
+from nodegate.model.call_stats import CallOutcome
 from support.dataplane.error_tables import evm_guard
 
 WORDINGS = {

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.documents import parse
-from nodegate.core.policy.values import key_hash
-from nodegate.enforcement.program import guard_entries
+from nodegate.base.documents import parse
 from nodegate.haproxy.contract.decision import Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import guard_entries
+from nodegate.policy.values import key_hash
 
 POLICY = f"""kind = "evm"
 [client]

@@ -13,14 +13,14 @@ from hypothesis import strategies as st
 from guard.engines import Native, Reference
 from guard.policies import shipped
 from guard.reference.guard import guard
-from nodegate.common.documents import parse
-from nodegate.common.errors import Malformed
-from nodegate.common.model import Heights, Retention
-from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from nodegate.enforcement.program import url_arguments
+from nodegate.base.documents import parse
+from nodegate.errors import Malformed
 from nodegate.haproxy.contract.decision import REQUIRED_BLOCK
 from nodegate.haproxy.contract.url_calls import to_json_rpc
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Heights, Retention
+from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
+from nodegate.policy.compiler.program import url_arguments
 
 POLICY = shipped("cometbft")
 ENGINES = Native(POLICY), Reference(POLICY)

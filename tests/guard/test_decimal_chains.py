@@ -9,14 +9,14 @@ import pytest
 from guard.engines import Native, Reference
 from guard.policies import shipped
 from guard.response_cache import ResponseCache
-from nodegate.common.documents import parse
-from nodegate.common.model import Heights, Retention
-from nodegate.core.policy.values import MonotonicRules
-from nodegate.enforcement.program import program_parts
-from nodegate.gateway.relay.cache_sources import cacheable_methods, method_rules
+from nodegate.base.documents import parse
+from nodegate.daemon.relay_control.cache_sources import cacheable_methods, method_rules
 from nodegate.haproxy.contract.decision import Route
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Heights, Retention
+from nodegate.policy.compiler.program import program_parts
+from nodegate.policy.values import MonotonicRules
 from nodegate.relay.cache.calls import as_cacheable
 from nodegate.relay.jsonrpc import parse_call
 from support.nodes.ledger import Ledger, call, ledger_policy

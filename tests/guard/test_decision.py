@@ -12,9 +12,6 @@ from guard.cases import cases
 from guard.engines import HONEST
 from guard.policies import shipped, varied
 from guard.strategies import bodies, heads, heights
-from nodegate.common.model import Heights
-from nodegate.core.policy.values import Policy
-from nodegate.enforcement.program import program_parts
 from nodegate.haproxy.contract.decision import (
     CachedFor,
     Decision,
@@ -24,6 +21,9 @@ from nodegate.haproxy.contract.decision import (
     internal_call_line,
 )
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model import Heights
+from nodegate.policy.compiler.program import program_parts
+from nodegate.policy.values import Policy
 
 POLICIES = varied()
 PEERS = st.sampled_from(["", "127.0.0.1", "198.51.100.1", "2001:db8::7"])

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from guard.engines import HONEST, InHAProxy, Native, Reference, in_haproxy
 from guard.policies import varied
 from guard.strategies import bodies, heads, heights
-from nodegate.common.model import Heights
+from nodegate.model import Heights
 
 POLICIES = varied()
 Pair = tuple[Reference, Native]

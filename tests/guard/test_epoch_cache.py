@@ -7,8 +7,8 @@ import json
 import pytest
 
 from guard.response_cache import Lookup, ResponseCache
-from nodegate.common.documents import parse
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import parse
+from nodegate.kinds.policies import load_policy
 
 PRICE = "iotax_getReferenceGasPrice"
 STATE = "iotax_getLatestIotaSystemStateV2"

@@ -12,21 +12,21 @@ from eth_utils import keccak
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import Instant
-from nodegate.common.model.call_stats import CallOutcome
-from nodegate.common.model.node_errors import (
+from nodegate.errors import BadDocument
+from nodegate.haproxy.guard.library import Guard
+from nodegate.kinds import adapters
+from nodegate.kinds.error_tables import COMMON, _table
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Instant
+from nodegate.model.call_stats import CallOutcome
+from nodegate.model.node_errors import (
     MAX_UNMATCHED_PER_NODE,
     ErrorClass,
     UnmatchedError,
     with_occurrences,
 )
-from nodegate.core.policy.values import Policy
-from nodegate.enforcement.program import program_parts
-from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.error_tables import COMMON, _table
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.policy.compiler.program import program_parts
+from nodegate.policy.values import Policy
 from support.dataplane.error_tables import error_response, evm_guard
 
 EVM_ENTRIES = load_policy("evm").policy.errors

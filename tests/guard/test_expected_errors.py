@@ -9,9 +9,9 @@ import pytest
 
 from guard.policies import shipped
 from guard.test_history_lanes import ACCOUNT, guard_of
-from nodegate.common.model import ALL_BLOCKS, Heights, Retention
-from nodegate.core.policy.values import Policy
 from nodegate.haproxy.protocol.wire import encode_heights
+from nodegate.model import ALL_BLOCKS, Heights, Retention
+from nodegate.policy.values import Policy
 from nodegate.relay.routing.expected_errors import is_lack_expected
 
 HASH = "0x" + "2" * 64

@@ -7,13 +7,13 @@ import json
 import pytest
 
 from guard.policies import shipped
-from nodegate.common.documents import parse
-from nodegate.common.model import ALL_BLOCKS, Heights, Retention
-from nodegate.core.policy.values import Policy
-from nodegate.enforcement.program import guard_entries
+from nodegate.base.documents import parse
 from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.model import ALL_BLOCKS, Heights, Retention
+from nodegate.policy.compiler.program import guard_entries
+from nodegate.policy.values import Policy
 
 ACCOUNT = "0x" + "1" * 40
 

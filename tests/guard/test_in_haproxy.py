@@ -10,10 +10,10 @@ import pytest
 
 from guard.engines import HONEST, InHAProxy, in_haproxy, write_map
 from guard.policies import shipped
-from nodegate.common.documents import parse
-from nodegate.core.policy.values import Policy
-from nodegate.enforcement.program import guard_entries
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import parse
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import guard_entries
+from nodegate.policy.values import Policy
 from support import until_sync
 
 INFO = b'{"command":"getNodeInfo"}'

@@ -8,11 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from guard.reference.leaks import leaks_key
-from nodegate.common.documents import parse
-from nodegate.core.policy.values import key_hash
-from nodegate.enforcement.program import program_parts
+from nodegate.base.documents import parse
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import program_parts
+from nodegate.policy.values import key_hash
 from support.dataplane.rpc_nodes import NONCE, encoded
 
 STORED = b"ngk_7Hq2LmX0aVt9RcYe4BnK1sWdZp8uFg3J"

@@ -7,10 +7,10 @@ import json
 import pytest
 
 from guard.policies import shipped
-from nodegate.common.model import Heights
-from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, REQUIRED_BLOCK, Outcome
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model import Heights
+from nodegate.policy.compiler.program import guard_entries
 
 SENDER = "0x" + "1" * 40
 HASH = "0x" + "2" * 64

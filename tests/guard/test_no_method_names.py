@@ -13,7 +13,7 @@ def test_no_zig_or_lua_code_names_a_method_of_a_chain() -> None:
     package = Path(nodegate.__file__).parent
     policies = [
         shipped(path.stem.replace("_", "-"))
-        for path in (package / "nodes/kinds").glob("*/*.toml")
+        for path in (package / "chains").glob("*/*.toml")
         if path.stem == path.parent.name and "form = " in path.read_text()
     ]
     methods = {name for policy in policies if policy.form != "rest" for name in policy.methods}

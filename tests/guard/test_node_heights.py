@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 
 from guard.policies import shipped
 from guard.response_cache import ResponseCache, _Text, _text, faults
-from nodegate.common.model import Instant, Seconds, Server, ServerState
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.buffers import MIN_BUFFER_BYTES
 from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, REQUIRED_BLOCK
 from nodegate.haproxy.guard.library import FILE
 from nodegate.haproxy.runtime.node_heights import MAX_LISTED_NODES, NO_REPORT, RunningIds, commands_for
+from nodegate.model import Instant, Seconds, Server, ServerState
+from nodegate.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 
 LIBRARY = ctypes.CDLL(str(FILE))
 NOW = ctypes.c_int64

@@ -6,14 +6,14 @@ import json
 
 import pytest
 
-from nodegate.common.model.call_stats import CallOutcome
-from nodegate.common.model.node_errors import ErrorClass
-from nodegate.common.phrases import phrase_pattern
-from nodegate.core.policy.values import Policy
-from nodegate.enforcement.program import program_parts
+from nodegate.base.text.phrases import phrase_pattern
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.model.call_stats import CallOutcome
+from nodegate.model.node_errors import ErrorClass
+from nodegate.policy.compiler.program import program_parts
+from nodegate.policy.values import Policy
 from support.dataplane.error_tables import error_response
 
 

@@ -12,10 +12,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from guard.engines import HONEST, Native, Reference
-from nodegate.common.settings import Settings
-from nodegate.gateway.daemon.policies import Policies
+from nodegate.daemon.policies import Policies
 from nodegate.haproxy.config.firewall.policies import GuardedPools
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.settings import Settings
 
 METHODS = {
     "iri": ("getNodeInfo", "getTips", "attachToTangle", "wereAddressesSpentFrom"),

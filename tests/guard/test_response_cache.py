@@ -11,8 +11,8 @@ import pytest
 
 from guard.policies import shipped
 from guard.response_cache import Lookup, ResponseCache, faults
-from nodegate.common.documents import parse
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import parse
+from nodegate.kinds.policies import load_policy
 
 OPEN = 'default = "allow"\n[methods.read]\ncache = 60\nfinal = true\nunknown_args = "allow"\n'
 """A method whose responses never expire, whatever its parameters."""

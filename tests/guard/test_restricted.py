@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from guard.reference.guard import guard as reference
-from nodegate.common.documents import parse
-from nodegate.core.policy.values import key_hash
-from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import parse
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
+from nodegate.policy.values import key_hash
 
 DOCUMENT = f"""
 [client]

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from guard.engines import HONEST
-from nodegate.common.documents import parse
-from nodegate.common.model import Heights
-from nodegate.enforcement.program import program_parts
+from nodegate.base.documents import parse
 from nodegate.haproxy.contract.decision import Outcome, Route
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Heights
+from nodegate.policy.compiler.program import program_parts
 
 HEIGHTS = Heights(head=5000, final=1000, cacheable=900)
 POLICY = """

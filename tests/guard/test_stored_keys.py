@@ -14,15 +14,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.documents import parse
-from nodegate.core.api_keys import KeyRecord, KeySettings
-from nodegate.core.policy.values import key_hash
-from nodegate.enforcement.program import program_parts
+from nodegate.base.documents import parse
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.library import Guard, key_refusal, refresh_keys
-from nodegate.haproxy.runtime.key_files import KeyFiles
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.keys.definitions import KeyRecord, KeySettings
+from nodegate.keys.guard_files import KeyFiles
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import program_parts
+from nodegate.policy.values import key_hash
 from support.dataplane.rpc_nodes import NONCE, encoded, rpc
 
 SECRET = "ngk_7Hq2LmX0aVt9RcYe4BnK1sWdZp8uFg3J"

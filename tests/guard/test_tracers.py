@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from guard.engines import Native, Reference
 from guard.policies import shipped
-from nodegate.common.documents import parse
-from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import parse
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
 
 POLICY = shipped("evm")
 ENGINES = Native(POLICY), Reference(POLICY)

@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from guard.policies import shipped
-from nodegate.enforcement.program import program_parts
 from nodegate.haproxy.guard.library import Guard
+from nodegate.policy.compiler.program import program_parts
 
 WITH_WITNESS = (
     "01000000000102fff7f7881a8099afa6940d42d1e7f6362bec38171ea3edf433541db4e4ad969f00000000494830450221008b9d1dc26ba6a9cb"

@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from nodegate.common.documents import parse
-from nodegate.enforcement.program import program_parts
+from nodegate.base.documents import parse
 from nodegate.haproxy.contract.decision import Decision, Outcome, TrustNeed
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import program_parts
 
 METHODS = "[methods.eth_chainId]\ntrusted_only = true\n[methods.eth_gasPrice]\nprefer_trusted = true\n"
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from guard.cases import cases
-from nodegate.core.policy.patterns import Atom, parse_path, parse_pattern
-from nodegate.core.policy.values import ArgRule, ItemRule, Method, Policy, key_hash
-from nodegate.nodes.kinds.policies import default_document
+from nodegate.kinds.policies import default_document
+from nodegate.policy.patterns import Atom, parse_path, parse_pattern
+from nodegate.policy.values import ArgRule, ItemRule, Method, Policy, key_hash
 
 KINDS = (
     "beacon",

@@ -7,8 +7,8 @@ from typing import Any
 
 import aiohttp
 
-from nodegate.core.policy.values import key_hash
-from nodegate.nodes.registry.kubernetes.layout import CLUSTER_LABEL
+from nodegate.policy.values import key_hash
+from nodegate.store.kubernetes.layout import CLUSTER_LABEL
 from released.life import NOBODY
 from support import until
 from support.clients.keys import calls_by_method, outcome

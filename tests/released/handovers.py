@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from nodegate.common.model import Instant, Observation, Reading, Seconds
-from nodegate.common.model.holdings import Holdings
-from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedObservation, report_json
+from nodegate.daemon.cluster.shared_probes import ProbeReport, SharedObservation, report_json
+from nodegate.model import Instant, Observation, Reading, Seconds
+from nodegate.model.holdings import Holdings
 from nodegate.relay.cache.state import PoolState, Source
 from nodegate.relay.members import Members
 

@@ -9,16 +9,16 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from nodegate.common.model import Instant, Seconds
-from nodegate.tools.host import certificate, services
-from nodegate.tools.host.provision.document import draft
-from nodegate.tools.host.provision.role.roles.nodehost.files import facts, record
-from nodegate.tools.host.provision.secrets import Secrets, load_secrets, secrets_path, store_secrets
-from nodegate.tools.host.setup import answers as setup
-from nodegate.tools.host.setup import machine
-from nodegate.tools.openstack.purgeplan import Kind, Resource, Selection, plan
-from nodegate.tools.openstack.review import to_saved
-from nodegate.tools.render.systemd import Host, render_systemd
+from nodegate.host import certificate, services
+from nodegate.host.provision.document import draft
+from nodegate.host.provision.role.roles.nodehost.files import facts, record
+from nodegate.host.provision.secrets import Secrets, load_secrets, secrets_path, store_secrets
+from nodegate.host.setup import answers as setup
+from nodegate.host.setup import machine
+from nodegate.model import Instant, Seconds
+from nodegate.openstack.purgeplan import Kind, Resource, Selection, plan
+from nodegate.openstack.review import to_saved
+from nodegate.render.systemd import Host, render_systemd
 from support.certificates import Authority
 from support.hosts.rolefiles import item, put, wanted
 

@@ -21,15 +21,15 @@ from pydantic.fields import FieldInfo
 from typer.main import get_command
 
 import nodegate
+from nodegate import errors
 from nodegate.cli import COMMANDS, application, load
-from nodegate.cli.common.help import choices_of, value_types
-from nodegate.common import errors
-from nodegate.common.settings import Settings
-from nodegate.common.settings.alerts import ALERT_EVENTS, SIGNALS
-from nodegate.core.access_line import VERDICTS, AccessLine
-from nodegate.core.policy.values import Policy
+from nodegate.cli.shared.help import choices_of, value_types
 from nodegate.haproxy.config.frontend import log_format
+from nodegate.model.access_line import VERDICTS, AccessLine
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.policy.values import Policy
+from nodegate.settings import Settings
+from nodegate.settings.alerts import ALERT_EVENTS, SIGNALS
 from nodegate.web.api.app import create_app
 from support.daemon.daemon_double import DaemonDouble
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import aiohttp
 
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support import free_port, until
 from support.cluster.consul import ConsulAgent
 from support.daemon.portal_rig import MailServer, portal_toml

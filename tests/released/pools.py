@@ -13,11 +13,11 @@ import aiohttp
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.gateway.audit.spool import spool
+from nodegate.daemon.audit_log.spool import spool
+from nodegate.lab.lab import Lab
+from nodegate.lab.server import NodeServer
 from nodegate.monitoring.telemetry.audit import audit_event
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.server import NodeServer
 from released.life import BASE_PORT, picked
 from released.records import read_json
 from support import until

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from nodegate import __version__
-from nodegate.gateway.api_keys.shared_usage import SYNC_INTERVAL
+from nodegate.keys.usage.sharing import SYNC_INTERVAL
 from released import customers, filters, handovers, host, life, pools, transient, verdicts
 from released.community import community
 from released.interface import RECORD, documented_interface

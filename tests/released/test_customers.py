@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
+from nodegate.store.kubernetes.layout import USAGE_DAYS
 from released import customers
 from released.records import lost, of_each_release_with, read_json, unpack
 from support import until

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import msgspec
 
-from nodegate.common.model.holdings import Data, Need, nodes_that_have
-from nodegate.common.systemfile.reserve import Purpose, replace_with_spare
-from nodegate.gateway.cluster.shared_probes import read_report
+from nodegate.base.files.reserve import Purpose, replace_with_spare
+from nodegate.daemon.cluster.shared_probes import read_report
 from nodegate.haproxy.config.releases import is_too_old
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.store import Store
+from nodegate.model.holdings import Data, Need, nodes_that_have
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.state import PoolState
 from nodegate.relay.members import MembersFile

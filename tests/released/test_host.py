@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.tools.host.provision.firewall import accept_rules
-from nodegate.tools.host.provision.reading import read_fleet
-from nodegate.tools.host.provision.role.roles.nodehost.files import answers, existing, record
-from nodegate.tools.host.setup.answers import read_answers
-from nodegate.tools.host.setup.machine import MARKER
-from nodegate.tools.host.survey import Survey
-from nodegate.tools.host.undo import data
-from nodegate.tools.openstack.purgeplan import Kind, PurgePlan
-from nodegate.tools.openstack.review import from_saved, rechecked
-from nodegate.tools.render.systemd import render_systemd
+from nodegate.host.provision.firewall import accept_rules
+from nodegate.host.provision.reading import read_fleet
+from nodegate.host.provision.role.roles.nodehost.files import answers, existing, record
+from nodegate.host.setup.answers import read_answers
+from nodegate.host.setup.machine import MARKER
+from nodegate.host.survey import Survey
+from nodegate.host.undo import data
+from nodegate.openstack.purgeplan import Kind, PurgePlan
+from nodegate.openstack.review import from_saved, rechecked
+from nodegate.render.systemd import render_systemd
 from released import host
 from released.records import lost, of_each_release_with, read_json, unpack
 from support.hosts.rolefiles import put

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nodegate.common.model.trust import owner_of
-from nodegate.nodes.registry.records.lists.read import read_list
+from nodegate.model.trust import owner_of
+from nodegate.nodes.records.lists.read import read_list
 from released.records import of_each_release_with, read_json
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.tools.lab.outcomes import rpc_response
+from nodegate.lab.outcomes import rpc_response
 from released import pools
 from released.records import lost, of_each_release_with, read_json, unpack
 from support.clients.keys import outcome

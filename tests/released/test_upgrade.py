@@ -16,11 +16,11 @@ import aiohttp
 import pytest
 
 from nodegate import __version__
-from nodegate.common.errors import Unsafe
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config.releases import PRECEDING_RELEASE
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.runtime.guard_memory import layout_of
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from released.sources import last_release, sources_of
 from support import until
 from support.clients.keys import outcome

@@ -9,7 +9,7 @@ from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any
 
-from nodegate.core.policy.values import Policy
+from nodegate.policy.values import Policy
 from released import verdicts
 from released.accepted import OF_ALL_RELEASES, VERDICTS, unexplained
 from released.corpus import Request

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from nodegate.common.documents import Document
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import Heights
-from nodegate.core.policy.check import require_valid
-from nodegate.core.policy.values import Policy
-from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import Document
+from nodegate.errors import BadDocument
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Heights
+from nodegate.policy.check import require_valid
+from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
+from nodegate.policy.values import Policy
 from released import corpus
 
 LOCAL = "10.0.0.1"

@@ -17,9 +17,9 @@ from typing import IO, Any, Protocol, Self
 import aiohttp
 import psutil
 
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.lab import Lab, LabOptions
-from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.lab.load import Load, LoadOptions, LoadReport
+from nodegate.model import Seconds
 from support import TEST_TIMEOUT, free_port, is_running, remove_folder, state_folder, until, until_sync
 from support.daemon.starting import Started, start
 

@@ -6,8 +6,8 @@ import hashlib
 from base64 import b64encode
 from typing import Any
 
-from nodegate.core.policy.patterns import UNBOUNDED, Atom, parse_pattern
-from nodegate.core.policy.values import ArgRule, ItemRule, Method, Policy
+from nodegate.policy.patterns import UNBOUNDED, Atom, parse_pattern
+from nodegate.policy.values import ArgRule, ItemRule, Method, Policy
 
 _MIN_LENGTH = 8
 """Of a pattern's part without a limit. It is even, as hex needs."""

@@ -15,10 +15,10 @@ import pytest
 import yaml
 
 from nodegate import __version__
-from nodegate.common.settings import Settings, load_settings
-from nodegate.nodes.registry.kubernetes.layout import role_rules
 from nodegate.nodes.sources.make import make_sources
-from nodegate.tools.render.grafana import render_grafana
+from nodegate.render.grafana import render_grafana
+from nodegate.settings import Settings, load_settings
+from nodegate.store.kubernetes.layout import role_rules
 from support.certificates import Authority
 from support.cluster.helm import ALL, CHART, helm, needs_helm
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from nodegate import errors
 from nodegate.cli import COMMANDS, load
-from nodegate.common import errors
 
 PAGE = (Path(__file__).parents[2] / "docs" / "reference/command-line.md").read_text("utf-8")
 

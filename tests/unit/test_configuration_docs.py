@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.settings import Settings, load_settings
-from nodegate.core.policy.reasons import GATEWAY_RESPONSES, RULES
 from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
+from nodegate.policy.reasons import GATEWAY_RESPONSES, RULES
+from nodegate.settings import Settings, load_settings
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"

@@ -15,19 +15,19 @@ import pytest
 import tomlkit
 from typer.main import get_command
 
+from nodegate.base.documents import parse, validate
 from nodegate.cli import COMMANDS, application, load
-from nodegate.common.documents import parse, validate
-from nodegate.common.errors import Malformed
-from nodegate.common.settings import Settings, load_settings
-from nodegate.core.policy.check import require_valid
-from nodegate.core.policy.document import merge
-from nodegate.core.policy.values import Policy
-from nodegate.nodes.kinds.files.adapter import file_kind
-from nodegate.nodes.kinds.policies import load_policy
-from nodegate.nodes.registry.records.lists.read import read_list
-from nodegate.tools.host.doctor.document import DoctorDocument
-from nodegate.tools.host.provision.document import Fleet
-from nodegate.tools.host.provision.reading import read_fleet
+from nodegate.errors import Malformed
+from nodegate.host.doctor.document import DoctorDocument
+from nodegate.host.provision.document import Fleet
+from nodegate.host.provision.reading import read_fleet
+from nodegate.kinds.files.adapter import file_kind
+from nodegate.kinds.policies import load_policy
+from nodegate.nodes.records.lists.read import read_list
+from nodegate.policy.check import require_valid
+from nodegate.policy.document import merge
+from nodegate.policy.values import Policy
+from nodegate.settings import Settings, load_settings
 from support.manual import Page
 
 ROOT = Path(__file__).parents[2]

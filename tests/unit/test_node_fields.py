@@ -9,15 +9,11 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Intent, Node, Ownership, Provider, Source
-from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
-from nodegate.core.views.models import NodeRow
-from nodegate.core.views.nodes import node_rows, record_of
+from nodegate.model import Intent, Node, Ownership, Provider, Source
 from nodegate.nodes.catalog import Instance
-from nodegate.nodes.registry.consul.convert import import_services, service_definitions
-from nodegate.nodes.registry.records.importing import Format, format_nodes
-from nodegate.nodes.registry.records.lists.read import read_list
-from nodegate.nodes.registry.records.node import (
+from nodegate.nodes.records.importing import Format, format_nodes
+from nodegate.nodes.records.lists.read import read_list
+from nodegate.nodes.records.node import (
     NodeDocument,
     document_of,
     new_node,
@@ -25,6 +21,10 @@ from nodegate.nodes.registry.records.node import (
     revise,
     write_record,
 )
+from nodegate.nodes.registry.consul.convert import import_services, service_definitions
+from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings
+from nodegate.views.models import NodeRow
+from nodegate.views.nodes import node_rows, record_of
 from nodegate.web.api.bodies import NodeChanges
 from support.daemon.daemon_double import DaemonDouble
 

@@ -9,16 +9,16 @@ from urllib.parse import quote
 
 import pytest
 
-from nodegate.common.documents import Document, validate
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Instant
-from nodegate.common.redaction import Redactor, shown_arguments, shown_url
-from nodegate.common.settings import Settings, SourceSettings, checked_url
-from nodegate.nodes.kinds.detect import candidates
-from nodegate.nodes.registry.records.lists.read import read_list
-from nodegate.nodes.registry.records.node import new_node
+from nodegate.base.documents import Document, validate
+from nodegate.base.text.redaction import Redactor, shown_arguments, shown_url
+from nodegate.errors import NodegateError
+from nodegate.kinds.detect import candidates
+from nodegate.model import Instant
+from nodegate.nodes.records.lists.read import read_list
+from nodegate.nodes.records.node import new_node
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.watch import SourceList, update_list
+from nodegate.settings import Settings, SourceSettings, checked_url
 from nodegate.web.portal.address_rules import url_of
 
 SEPARATORS = [*string.punctuation, " ", "ä", "\N{FULLWIDTH SOLIDUS}", "@x/", "/x@", "?x=", "://", "[x]"]

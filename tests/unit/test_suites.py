@@ -66,7 +66,7 @@ def test_some_change_needs_each_folder_of_scenarios() -> None:
             "consistency/test_schedules.py",
             "scenarios/web/test_portal.py",
         ),
-        ("src/nodegate/common/errors.py", "scenarios/trust/test_detours.py", "scenarios/web/test_portal.py"),
+        ("src/nodegate/errors.py", "scenarios/trust/test_detours.py", "scenarios/web/test_portal.py"),
         ("docs/guides/community-pool.md", "scenarios/trust/test_community_pool.py", "unit/cli/test_check.py"),
         ("tests/unit/cli/test_check.py", "unit/cli/test_check.py", "unit/test_docs.py"),
         ("tests/support/gateway.py", "unit/cli/test_check.py", "scenarios/web/test_portal.py"),

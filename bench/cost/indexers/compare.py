@@ -20,7 +20,7 @@ from bench.harness.rig import Daemon, Usage, until, until_quiet
 from bench.latency.mainnet import chain
 from bench.latency.mainnet.nodes import ADDRESSES, Nodes
 from bench.latency.mainnet.workloads import Traffic, batches
-from nodegate.common.errors import NotFound
+from nodegate.errors import NotFound
 from nodegate.relay.cache.state import cache_directory
 
 ROUNDS = 3

@@ -21,7 +21,7 @@ from bench.harness.options import Options
 from bench.harness.proxies import NGINX, PLAIN_POOL, Proxy
 from bench.harness.rig import Daemon, Usage, until
 from nodegate.cli import init
-from nodegate.cli.common.settings import settings_for
+from nodegate.cli.shared.settings import settings_for
 
 NODEGATE = "nodegate"
 PLAIN = PLAIN_POOL.name

@@ -11,12 +11,12 @@ from aiohttp import web
 
 from bench.cost.iota import wallet
 from bench.harness.environment import free_port
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.lab import Lab, LabOptions
-from nodegate.tools.lab.outcomes import Reply
-from nodegate.tools.lab.rebased.ledger import Ledger
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.http1 import Request
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.lab.outcomes import Reply
+from nodegate.lab.rebased.ledger import Ledger
+from nodegate.lab.server import NodeServer
+from nodegate.model import Seconds
 
 ADDRESSES = ("127.1.0.1", "127.1.0.2", "127.1.0.3")
 

@@ -22,9 +22,9 @@ from bench.harness.proxies import PLAIN, Proxy
 from bench.harness.rig import Daemon
 from bench.latency.distance.report import Measured, outcome
 from bench.latency.distance.wallets import WALLETS, Call, Failed
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.lab import Lab, LabOptions
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.lab.server import NodeServer
+from nodegate.model import Seconds
 
 use_tests()
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import aiohttp
 
 from bench.harness.environment import use_tests
-from nodegate.tools.lab.evm.node import token
+from nodegate.lab.evm.node import token
 
 use_tests()
 

@@ -19,7 +19,7 @@ from bench.harness.rig import Daemon, Usage, until
 from bench.latency.mainnet import chain, workloads
 from bench.latency.mainnet.nodes import ADDRESSES, Nodes
 from bench.latency.mainnet.workloads import Traffic
-from nodegate.common.errors import NotFound
+from nodegate.errors import NotFound
 
 NODEGATE = "nodegate"
 PLAIN = PLAIN_POOL.name

@@ -25,9 +25,9 @@ from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command, get_group
 
 from nodegate import __version__
-from nodegate.cli.common.help import complete_help, write_help
-from nodegate.common.errors import BadDocument, NodegateError, Unavailable
-from nodegate.common.suggestions import did_you_mean
+from nodegate.base.text.suggestions import did_you_mean
+from nodegate.cli.shared.help import complete_help, write_help
+from nodegate.errors import BadDocument, NodegateError, Unavailable
 
 EXIT_USAGE = BadDocument.exit_code
 """Exit code for a usage error: 3, which Nagios and Consul read as "unknown", not as "critical"."""
@@ -133,7 +133,7 @@ class Command(TyperCommand):
         write_help(self, ctx, formatter)
 
     def invoke(self, ctx: Any) -> Any:
-        from nodegate.cli.common.kinds import use_gateway_kinds
+        from nodegate.cli.shared.kinds import use_gateway_kinds
 
         state = ctx.params.get("state")
         use_gateway_kinds(Path(state) if state else None)
@@ -308,8 +308,8 @@ def _hide_secrets(arguments: Sequence[str]) -> None:
         "/" in word[1:] or _may_have_login(word) or word.startswith(("--token", "--key", "--header"))
         for word in arguments
     ):
-        from nodegate.common.redaction import shown_arguments
-        from nodegate.common.systemfile.arguments import replace_arguments
+        from nodegate.base.files.arguments import replace_arguments
+        from nodegate.base.text.redaction import shown_arguments
 
         if (shown := shown_arguments(arguments)) != list(arguments):
             replace_arguments(arguments, shown)
@@ -342,7 +342,7 @@ def _usage(error: typer.TyperException) -> int:
     text = error.format_message().strip()
     for argument in sys.argv[1:]:  # the message may quote a URL with a password
         if _may_have_login(argument):
-            from nodegate.common.redaction import shown_url
+            from nodegate.base.text.redaction import shown_url
 
             text = text.replace(argument, shown_url(argument))
     if options := getattr(error, "possibilities", None):

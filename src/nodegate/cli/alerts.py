@@ -10,15 +10,15 @@ import typer
 from rich.text import Text
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import DaemonOptions, JsonOptions, parse_span
-from nodegate.cli.common.output import SEVERITIES, Listing, ago
+from nodegate.base.text.suggestions import did_you_mean
 from nodegate.cli.nodes.naming import no_such_nodes
-from nodegate.common.suggestions import did_you_mean
-from nodegate.core.views.events import AlertRow, AlertsDocument, SilenceRow, TestsDocument
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import DaemonOptions, JsonOptions, parse_span
+from nodegate.cli.shared.output import SEVERITIES, Listing, ago
+from nodegate.views.events import AlertRow, AlertsDocument, SilenceRow, TestsDocument
 
 if TYPE_CHECKING:
-    from nodegate.cli.common.client import AdminClient
+    from nodegate.cli.shared.client import AdminClient
 
 alerts = typer.Typer(no_args_is_help=True, help="List, test and silence alerts.")
 

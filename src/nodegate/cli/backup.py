@@ -15,26 +15,26 @@ from typing import Annotated
 
 from typer import Argument, Option
 
-from nodegate.cli.common.options import AsJson, JsonOptions, State
-from nodegate.cli.common.output import note
-from nodegate.common.documents import load
-from nodegate.common.errors import BadDocument, Conflict, NodegateError, Unavailable
-from nodegate.common.model import Instant, Ownership
-from nodegate.common.redaction import without_secrets
-from nodegate.common.settings import RegistrySettings, Settings, load_settings
-from nodegate.common.settings.load import relative_files
-from nodegate.common.systemfile.private import read_private
-from nodegate.core.health.formats import listed
-from nodegate.core.views.formats import plural
-from nodegate.gateway.api_keys import formats as api_keys
-from nodegate.gateway.backup import archive, third_parties
-from nodegate.gateway.backup.restrictions import MAX_LISTED, LaterRestrictions
-from nodegate.gateway.cluster import confirmations
-from nodegate.gateway.daemon.clock import SteadyClock, SystemClock
-from nodegate.gateway.daemon.state import StateDir, default_state_dir
-from nodegate.nodes.consul.kv import KeyValues
-from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
+from nodegate.base.documents import load
+from nodegate.base.files.private import read_private
+from nodegate.base.text.formats import plural
+from nodegate.base.text.redaction import without_secrets
+from nodegate.cli.shared.options import AsJson, JsonOptions, State
+from nodegate.cli.shared.output import note
+from nodegate.daemon.backup import archive, third_parties
+from nodegate.daemon.backup.restrictions import MAX_LISTED, LaterRestrictions
+from nodegate.daemon.clock import SteadyClock, SystemClock
+from nodegate.daemon.cluster import confirmations
+from nodegate.daemon.state import StateDir, default_state_dir
+from nodegate.errors import BadDocument, Conflict, NodegateError, Unavailable
+from nodegate.health.formats import listed
+from nodegate.keys import formats as api_keys
+from nodegate.model import Instant, Ownership
 from nodegate.nodes.registry.make import make_client
+from nodegate.settings import RegistrySettings, Settings, load_settings
+from nodegate.settings.load import relative_files
+from nodegate.store.consul.keys import KeyValues
+from nodegate.store.kubernetes.keys import KubernetesKeys
 
 KEY_PREFIX = "nodegate/"
 TRANSIENT_PREFIXES = (confirmations.PREFIX, "nodegate/recovery/")

@@ -7,9 +7,9 @@ from typing import Annotated
 import typer
 from typer import Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import JsonOptions
-from nodegate.core.views.cache import CacheDocument, CachePurged, format_size
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.views.cache import CacheDocument, CachePurged, format_size
 
 cache = typer.Typer(invoke_without_command=True)
 

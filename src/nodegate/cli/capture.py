@@ -16,16 +16,16 @@ from rich.progress_bar import ProgressBar
 from rich.text import Text
 from typer import Argument, Option
 
-from nodegate.cli.common.options import AsJson
-from nodegate.cli.common.output import Listing, clean, console, json_text, latency
-from nodegate.common.errors import BadDocument, Malformed
-from nodegate.core.views.formats import span
-from nodegate.tools.host.capture.live import FileSource, FrameSource, InterfaceSource
-from nodegate.tools.host.capture.packets import KNOWN_LINKS
+from nodegate.base.text.formats import span
+from nodegate.cli.shared.options import AsJson
+from nodegate.cli.shared.output import Listing, clean, console, json_text, latency
+from nodegate.errors import BadDocument, Malformed
+from nodegate.host.capture.live import FileSource, FrameSource, InterfaceSource
+from nodegate.host.capture.packets import KNOWN_LINKS
 
 if TYPE_CHECKING:
-    from nodegate.tools.host.capture.analysis import Analysis
-    from nodegate.tools.host.capture.report import Report, RequestRow, Row
+    from nodegate.host.capture.analysis import Analysis
+    from nodegate.host.capture.report import Report, RequestRow, Row
 
 REFRESH_INTERVAL = 0.5
 
@@ -66,8 +66,8 @@ def capture(
     ports = tuple(dict.fromkeys(port or [14265]))
     if len(ports) > 50:
         raise BadDocument.at("command line", "50 ports at most", key="--port")
-    from nodegate.tools.host.capture.analysis import Analysis
-    from nodegate.tools.host.capture.report import report_of
+    from nodegate.host.capture.analysis import Analysis
+    from nodegate.host.capture.report import report_of
 
     analysis = Analysis(ports, keep=max(top, 100))
     source: FileSource | InterfaceSource

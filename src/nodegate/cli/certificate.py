@@ -9,12 +9,12 @@ from typing import Annotated
 import typer
 from typer import Argument, Option
 
-from nodegate.cli.common.options import State
-from nodegate.common.model import Instant
-from nodegate.core.views.formats import iso
-from nodegate.gateway.daemon.state import default_state_dir
-from nodegate.tools.host.certificate import GatewayPaths, is_superseded, request
-from nodegate.tools.host.certificate import install as install_own
+from nodegate.base.text.formats import iso
+from nodegate.cli.shared.options import State
+from nodegate.daemon.state import default_state_dir
+from nodegate.host.certificate import GatewayPaths, is_superseded, request
+from nodegate.host.certificate import install as install_own
+from nodegate.model import Instant
 
 certificate = typer.Typer(
     no_args_is_help=True, help="Get the gateway's TLS certificate from Let's Encrypt, or install your own."

@@ -17,12 +17,20 @@ from typing import Annotated, Any
 import typer
 from typer import Argument, Option
 
-from nodegate.cli.common.kinds import use_checked_kinds
-from nodegate.common.documents import load
-from nodegate.common.errors import Malformed, NodegateError
-from nodegate.common.kind_files import KindFiles
-from nodegate.common.kind_names import package_of, unknown_kind_message
-from nodegate.common.model import (
+from nodegate.base.documents import load
+from nodegate.base.kind_files import KindFiles
+from nodegate.base.plugins import package_of, unknown_kind_message
+from nodegate.cli.shared.kinds import use_checked_kinds
+from nodegate.daemon.clock import SteadyClock
+from nodegate.errors import Malformed, NodegateError
+from nodegate.health import assess, format_reasons
+from nodegate.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
+from nodegate.kinds.detect import candidates, is_node, typed_node
+from nodegate.kinds.files.abilities import Ability, abilities_of
+from nodegate.kinds.files.adapter import FileKind, InspectedValue
+from nodegate.kinds.policies import load_policy
+from nodegate.kinds.reads import comparison_note
+from nodegate.model import (
     INDEXES_FEATURE,
     Criteria,
     Failure,
@@ -33,24 +41,16 @@ from nodegate.common.model import (
     Seconds,
     Status,
 )
-from nodegate.common.settings import ProbeSettings
-from nodegate.common.settings.checks import checked_node_url
-from nodegate.common.settings.nodes import options_without_key
-from nodegate.core.health import assess, format_reasons
-from nodegate.core.planner.upstream import at_verified_url
-from nodegate.core.views.state_index import state_index_advice
-from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
-from nodegate.nodes.kinds.detect import candidates, is_node, typed_node
-from nodegate.nodes.kinds.files.abilities import Ability, abilities_of
-from nodegate.nodes.kinds.files.adapter import FileKind, InspectedValue
-from nodegate.nodes.kinds.policies import load_policy
-from nodegate.nodes.kinds.reads import comparison_note
 from nodegate.nodes.probe import second_api
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.inspection import inspect_node
 from nodegate.nodes.probe.once import probe_once, with_exact_history
 from nodegate.nodes.probe.target import Target
+from nodegate.planner.upstream import at_verified_url
+from nodegate.settings import ProbeSettings
+from nodegate.settings.checks import checked_node_url
+from nodegate.settings.nodes import options_without_key
+from nodegate.views.state_index import state_index_advice
 
 # Consul keeps 4 KB of a check's output, Nagios one line of it.
 MAX_LINE_CHARS = 1000

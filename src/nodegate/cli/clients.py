@@ -7,10 +7,10 @@ from typing import Annotated, Literal
 import typer
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import JsonOptions, parse_span
-from nodegate.cli.common.output import Listing, number
-from nodegate.core.views.policy import BanRow, BansLifted, ClientsDocument
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import JsonOptions, parse_span
+from nodegate.cli.shared.output import Listing, number
+from nodegate.views.policy import BanRow, BansLifted, ClientsDocument
 
 clients = typer.Typer(invoke_without_command=True)
 

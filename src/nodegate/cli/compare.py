@@ -16,22 +16,22 @@ from rich.console import Console
 from rich.progress import Progress
 from typer import Argument, Option
 
-from nodegate.cli.common.kinds import use_gateway_kinds
-from nodegate.cli.common.options import JsonOptions, node_ids, pools
-from nodegate.cli.common.plain import clean, note
+from nodegate.base.net.addresses import WILDCARDS, is_loopback
 from nodegate.cli.policy.sources import SHIPPED, resolve_policy
-from nodegate.common.addresses import WILDCARDS, is_loopback
-from nodegate.common.errors import BadDocument, NotFound
-from nodegate.common.model import Node
-from nodegate.common.model.companions import companion_name
-from nodegate.common.settings import load_settings
-from nodegate.common.settings.checks import checked_node_url
-from nodegate.core.policy.values import KEY_HEADER, Policy
-from nodegate.nodes.kinds.detect import typed_node
-from nodegate.nodes.kinds.differences import compact
+from nodegate.cli.shared.kinds import use_gateway_kinds
+from nodegate.cli.shared.options import JsonOptions, node_ids, pools
+from nodegate.cli.shared.plain import clean, note
+from nodegate.compare.pool import Pool, chosen_nodes
+from nodegate.compare.run import OTHER, Finding, Report
+from nodegate.errors import BadDocument, NotFound
+from nodegate.kinds.detect import typed_node
+from nodegate.kinds.differences import compact
+from nodegate.model import Node
+from nodegate.model.companions import companion_name
 from nodegate.nodes.probe.target import Target, upstreams_of
-from nodegate.tools.compare.pool import Pool, chosen_nodes
-from nodegate.tools.compare.run import OTHER, Finding, Report
+from nodegate.policy.values import KEY_HEADER, Policy
+from nodegate.settings import load_settings
+from nodegate.settings.checks import checked_node_url
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,14 +12,14 @@ from typing import Annotated
 import typer
 from typer import Argument
 
-from nodegate.cli.common.kinds import tunnel_warnings
-from nodegate.cli.common.options import AsJson
-from nodegate.cli.common.plain import print_json
-from nodegate.cli.common.settings import checked_settings
-from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.ports import NodeSource
-from nodegate.core.views.formats import plural
+from nodegate.base.text.formats import plural
+from nodegate.cli.shared.kinds import tunnel_warnings
+from nodegate.cli.shared.options import AsJson
+from nodegate.cli.shared.plain import print_json
+from nodegate.cli.shared.settings import checked_settings
+from nodegate.errors import BadDocument, Unavailable
 from nodegate.nodes.sources.file import FileSource
+from nodegate.ports import NodeSource
 
 config = typer.Typer(no_args_is_help=True, help="Validate nodegate.toml.")
 

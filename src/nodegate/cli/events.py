@@ -12,12 +12,12 @@ from typing import Annotated
 from rich.text import Text
 from typer import Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import DaemonOptions, span_seconds
-from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.suggestions import did_you_mean
-from nodegate.core.views.events import EventRow, EventsDocument
+from nodegate.base.text.suggestions import did_you_mean
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import DaemonOptions, span_seconds
+from nodegate.errors import BadDocument, Unavailable
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.views.events import EventRow, EventsDocument
 
 LONG_POLL_TIMEOUT = 30.0
 """Seconds that one request of `--follow` waits for new events."""

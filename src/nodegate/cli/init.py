@@ -13,21 +13,21 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator
 from typer import Argument, Option
 
-from nodegate.cli.common.both_apis import split_grpc_only, with_grpc
-from nodegate.cli.common.detection import NamedNode, mixed_chains, mixed_chains_text, with_kinds
-from nodegate.cli.common.kinds import use_config_kinds
-from nodegate.cli.common.output import ask, note
-from nodegate.cli.common.settings import settings_for
-from nodegate.common.addresses import ipv4_part
-from nodegate.common.errors import BadDocument, Conflict
-from nodegate.common.families import separates_families
-from nodegate.common.settings import NodeSettings, PoolSettings, Settings, routes_of
-from nodegate.common.settings.alerts import url_fault
-from nodegate.common.settings.checks import ClientAddress
-from nodegate.common.systemfile import write
-from nodegate.common.systemfile.private import write_private
-from nodegate.core.health.formats import format_chain
-from nodegate.core.policy.values import KEY_BYTES, key_hash
+from nodegate.base.files import write
+from nodegate.base.files.private import write_private
+from nodegate.base.net.addresses import ipv4_part
+from nodegate.base.net.families import separates_families
+from nodegate.cli.shared.both_apis import split_grpc_only, with_grpc
+from nodegate.cli.shared.detection import NamedNode, mixed_chains, mixed_chains_text, with_kinds
+from nodegate.cli.shared.kinds import use_config_kinds
+from nodegate.cli.shared.output import ask, note
+from nodegate.cli.shared.settings import settings_for
+from nodegate.errors import BadDocument, Conflict
+from nodegate.health.formats import format_chain
+from nodegate.policy.values import KEY_BYTES, key_hash
+from nodegate.settings import NodeSettings, PoolSettings, Settings, routes_of
+from nodegate.settings.alerts import url_fault
+from nodegate.settings.checks import ClientAddress
 
 LISTEN = "[::]:14267"
 """Default listen address: all addresses of both families, since a gateway serves other hosts."""

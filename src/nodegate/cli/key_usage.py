@@ -8,11 +8,11 @@ from typing import Annotated, Any
 
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import JsonOptions, span_seconds
-from nodegate.common.errors import BadDocument
-from nodegate.common.model.api_keys import KEY_PREFIX
-from nodegate.core.views.key_usage import ALL_DIMENSIONS, UsageDocument
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import JsonOptions, span_seconds
+from nodegate.errors import BadDocument
+from nodegate.keys.views.usage import ALL_DIMENSIONS, UsageDocument
+from nodegate.model.api_keys import KEY_PREFIX
 
 CHART_WIDTH = 40
 

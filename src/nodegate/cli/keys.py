@@ -9,20 +9,20 @@ from typing import Annotated, Any
 import typer
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.key_limits import (
+from nodegate.cli.key_usage import key_name, usage
+from nodegate.cli.shared import output
+from nodegate.cli.shared.key_limits import (
     NONE,
     LimitOptions,
     comma_separated,
     restriction,
 )
-from nodegate.cli.common.options import JsonOptions, parse_span, span_seconds
-from nodegate.cli.key_usage import key_name, usage
-from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.model.api_keys import POOL_KEY_PREFIX
-from nodegate.core.key_limits import LIMITS, WORDINGS, limit_facts
-from nodegate.core.views import api_keys as views
-from nodegate.core.views.cluster import UNCONFIRMED
+from nodegate.cli.shared.options import JsonOptions, parse_span, span_seconds
+from nodegate.errors import BadDocument, Unavailable
+from nodegate.keys.limits import LIMITS, WORDINGS, limit_facts
+from nodegate.keys.views import keys as views
+from nodegate.model.api_keys import POOL_KEY_PREFIX
+from nodegate.views.cluster import UNCONFIRMED
 
 keys = typer.Typer(
     no_args_is_help=True,

@@ -10,12 +10,12 @@ from typing import Annotated
 import typer
 from typer import Option
 
-from nodegate.cli.common.audit import record_change
-from nodegate.cli.common.options import State
-from nodegate.common.errors import BadDocument, NotFound, Refused
-from nodegate.common.systemfile.text import UnusableFile, text_of
-from nodegate.core.access import PASSWORD_ROLES, Role
-from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
+from nodegate.base.files.text import UnusableFile, text_of
+from nodegate.cli.shared.audit import record_change
+from nodegate.cli.shared.options import State
+from nodegate.daemon.state import SERVICE_STATE, StateDir, default_state_dir
+from nodegate.errors import BadDocument, NotFound, Refused
+from nodegate.model.access import PASSWORD_ROLES, Role
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.dashboard.passwords import Passwords
 

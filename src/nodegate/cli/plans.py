@@ -7,15 +7,15 @@ from typing import Annotated
 import typer
 from typer import Argument
 
-from nodegate.cli.common import output
-from nodegate.cli.common.key_limits import LimitOptions
-from nodegate.cli.common.options import JsonOptions
+from nodegate.base.text.formats import plural
 from nodegate.cli.key_usage import key_name
-from nodegate.common.errors import BadDocument
-from nodegate.core.key_limits import RATE_LIMIT, describe, limit_facts
-from nodegate.core.views.api_keys import describe_quotas
-from nodegate.core.views.formats import plural
-from nodegate.core.views.key_plans import KeyPlanRow, KeyPlansDocument
+from nodegate.cli.shared import output
+from nodegate.cli.shared.key_limits import LimitOptions
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.errors import BadDocument
+from nodegate.keys.limits import RATE_LIMIT, describe, limit_facts
+from nodegate.keys.views.keys import describe_quotas
+from nodegate.keys.views.plans import KeyPlanRow, KeyPlansDocument
 
 plans = typer.Typer(
     no_args_is_help=True,

@@ -15,20 +15,20 @@ from rich.progress import Progress, SpinnerColumn, TaskID, TextColumn, TimeElaps
 from rich.text import Text
 from typer import Argument, Option
 
-from nodegate.cli.common.options import AsJson
-from nodegate.cli.common.output import ask, clean, console, note, print_json, table
-from nodegate.cli.common.waiting import note_on_interrupt
-from nodegate.common.errors import Conflict, NotFound
-from nodegate.common.systemfile import write
-from nodegate.core.views.formats import plural
-from nodegate.core.views.state_index import snapshot_advice
-from nodegate.tools.host.provision import document as fleet
-from nodegate.tools.host.provision import run
-from nodegate.tools.host.provision.downloads import pin_checksums
-from nodegate.tools.host.provision.events import HostOutcome, HostReport, exit_code
-from nodegate.tools.host.provision.login import own_keys
-from nodegate.tools.host.provision.reading import read_fleet
-from nodegate.tools.host.provision.rebased import RELEASES, Release
+from nodegate.base.files import write
+from nodegate.base.text.formats import plural
+from nodegate.cli.shared.options import AsJson
+from nodegate.cli.shared.output import ask, clean, console, note, print_json, table
+from nodegate.cli.shared.waiting import note_on_interrupt
+from nodegate.errors import Conflict, NotFound
+from nodegate.host.provision import document as fleet
+from nodegate.host.provision import run
+from nodegate.host.provision.downloads import pin_checksums
+from nodegate.host.provision.events import HostOutcome, HostReport, exit_code
+from nodegate.host.provision.login import own_keys
+from nodegate.host.provision.reading import read_fleet
+from nodegate.host.provision.rebased import RELEASES, Release
+from nodegate.views.state_index import snapshot_advice
 
 STYLES = {"same": "green", "changed": "yellow"}
 

@@ -7,9 +7,9 @@ from typing import Annotated
 import typer
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import JsonOptions
-from nodegate.core.views import registrations as views
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.views import registrations as views
 
 registrations = typer.Typer(
     no_args_is_help=True, help="Manage the nodes that their owners submit on the registration page."

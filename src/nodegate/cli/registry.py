@@ -12,18 +12,18 @@ import typer
 from pydantic import ValidationError
 from typer import Argument, Option
 
+from nodegate.base.files.private import owner_for, read_token
+from nodegate.base.text.formats import plural
 from nodegate.cli.backup import Config
-from nodegate.cli.common import output
-from nodegate.cli.common.options import AsJson, JsonOptions, State
-from nodegate.common.errors import BadDocument
-from nodegate.common.settings import RegistrySettings, Settings, load_settings
-from nodegate.common.systemfile.private import owner_for, read_token
-from nodegate.core.views.formats import plural
-from nodegate.core.views.models import LossSettled
-from nodegate.core.views.recovery import RolledBack
-from nodegate.gateway import registry_move
-from nodegate.gateway.daemon.clock import SystemClock
-from nodegate.gateway.daemon.state import StateDir, default_state_dir
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import AsJson, JsonOptions, State
+from nodegate.daemon import registry_move
+from nodegate.daemon.clock import SystemClock
+from nodegate.daemon.state import StateDir, default_state_dir
+from nodegate.errors import BadDocument
+from nodegate.settings import RegistrySettings, Settings, load_settings
+from nodegate.views.models import LossSettled
+from nodegate.views.recovery import RolledBack
 
 registry = typer.Typer(
     no_args_is_help=True, help="Manage the registry, which stores the nodes, policies, bans and API keys."

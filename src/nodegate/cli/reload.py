@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from nodegate.cli.common.options import JsonOptions
-from nodegate.cli.common.output import note
-from nodegate.common.errors import BadDocument, Unsafe
-from nodegate.core.views.formats import plural
-from nodegate.core.views.reload import ReloadDocument
+from nodegate.base.text.formats import plural
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.cli.shared.output import note
+from nodegate.errors import BadDocument, Unsafe
+from nodegate.views.reload import ReloadDocument
 
 TIMEOUT = 180.0
 """Seconds to wait for the reload. HAProxy may need two minutes to validate the configuration of a large fleet on a busy

@@ -12,21 +12,21 @@ from typing import Annotated
 import typer
 from typer import Option
 
+from nodegate.base.files.private import write_private
+from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.cli.up import ConfigFile
-from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.settings import load_settings
-from nodegate.common.settings.checks import checked_address
-from nodegate.common.systemfile.private import write_private
-from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.tools.host.copies import keep_copy
-from nodegate.tools.host.services import CONFIG, closed_to, own_program, uses_jit
-from nodegate.tools.render import Rendered
-from nodegate.tools.render.consul import ConsulHost, render_consul
-from nodegate.tools.render.dns import NearestGateway, parse_site, render_dns
-from nodegate.tools.render.grafana import render_grafana
-from nodegate.tools.render.keepalived import Vrrp, render_keepalived
-from nodegate.tools.render.prometheus import Scrape, render_prometheus
-from nodegate.tools.render.systemd import Host, render_systemd
+from nodegate.errors import BadDocument, Unavailable
+from nodegate.host.copies import keep_copy
+from nodegate.host.services import CONFIG, closed_to, own_program, uses_jit
+from nodegate.render import Rendered
+from nodegate.render.consul import ConsulHost, render_consul
+from nodegate.render.dns import NearestGateway, parse_site, render_dns
+from nodegate.render.grafana import render_grafana
+from nodegate.render.keepalived import Vrrp, render_keepalived
+from nodegate.render.prometheus import Scrape, render_prometheus
+from nodegate.render.systemd import Host, render_systemd
+from nodegate.settings import load_settings
+from nodegate.settings.checks import checked_address
 
 Output = Annotated[
     Path | None,

@@ -9,10 +9,10 @@ from typing import Annotated
 import typer
 from typer import Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import JsonOptions
-from nodegate.cli.common.output import ago
-from nodegate.core.views.scaling import ScalingDocument, ScalingRow
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.cli.shared.output import ago
+from nodegate.views.scaling import ScalingDocument, ScalingRow
 
 scale = typer.Typer(no_args_is_help=True, help="Show the state of autoscaling.")
 

@@ -16,10 +16,10 @@ from rich.table import Table
 from rich.text import Text
 from typer import Option
 
-from nodegate.cli.common.output import console
-from nodegate.common.errors import BadDocument
-from nodegate.tools.host.exporter import registry_of, serving
-from nodegate.tools.host.sockets.gauge import (
+from nodegate.cli.shared.output import console
+from nodegate.errors import BadDocument
+from nodegate.host.exporter import registry_of, serving
+from nodegate.host.sockets.gauge import (
     Bounds,
     Gauge,
     Reading,
@@ -133,7 +133,7 @@ def _write_metrics(gauge: Gauge, textfile: Path | None) -> int:
 
 
 def _serve(gauge: Gauge, address: str) -> None:
-    from nodegate.common.settings.checks import checked_address
+    from nodegate.settings.checks import checked_address
 
     try:
         checked_address(address)

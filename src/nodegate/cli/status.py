@@ -10,20 +10,20 @@ from typing import Annotated
 import typer
 from typer import Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.audit import record_change
-from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_file
-from nodegate.cli.common.fleet import pool_notes, pools_listing
-from nodegate.cli.common.options import JsonOptions, State
-from nodegate.cli.common.output import Listing
-from nodegate.common.addresses import host_port
-from nodegate.common.errors import NodegateError
-from nodegate.common.systemfile.private import renew_token
-from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
-from nodegate.core.views.formats import plural, span
-from nodegate.core.views.models import MembershipRow, PlanDocument, StatusDocument
-from nodegate.gateway.daemon.state import StateDir, default_state_dir
+from nodegate.base.files.private import renew_token
+from nodegate.base.net.addresses import host_port
+from nodegate.base.text.formats import plural, span
+from nodegate.cli.shared import output
+from nodegate.cli.shared.audit import record_change
+from nodegate.cli.shared.connection import find_daemon, has_daemon, read_state_file
+from nodegate.cli.shared.fleet import pool_notes, pools_listing
+from nodegate.cli.shared.options import JsonOptions, State
+from nodegate.cli.shared.output import Listing
+from nodegate.daemon.state import StateDir, default_state_dir
+from nodegate.errors import NodegateError
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.views.cluster import GatewayRow, GatewaysDocument
+from nodegate.views.models import MembershipRow, PlanDocument, StatusDocument
 
 EXIT_UNHEALTHY = 1
 """Exit code when the gateway is starting or impaired."""
@@ -46,7 +46,7 @@ def status(*, options: JsonOptions) -> None:
 
 
 def _with_status(membership: MembershipRow) -> MembershipRow:
-    from nodegate.nodes.pool_page import PoolPage
+    from nodegate.nodes.joining.pool_page import PoolPage
 
     try:
         member = PoolPage(membership.page, POOL_TIMEOUT).member(membership.key)

@@ -13,21 +13,21 @@ from typing import Annotated, Any
 from typer import Option
 
 from nodegate import __version__
-from nodegate.cli.common.connection import Target
-from nodegate.cli.common.options import DaemonOptions, JsonOptions
-from nodegate.cli.common.output import cell, console, note, table
-from nodegate.common import redaction
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Instant
-from nodegate.common.settings import load_settings
-from nodegate.common.settings.nodes import FILE_KEY_PREFIX, is_reference
-from nodegate.gateway.daemon.state import StateDir, default_state_dir
-from nodegate.tools.host import support as bundle
-from nodegate.tools.host.doctor.facts import Expect
-from nodegate.tools.host.doctor.hosts import Host
-from nodegate.tools.host.doctor.report import json_document
-from nodegate.tools.host.doctor.run import audit
-from nodegate.tools.host.support import Item
+from nodegate.base.text import redaction
+from nodegate.cli.shared.connection import Target
+from nodegate.cli.shared.options import DaemonOptions, JsonOptions
+from nodegate.cli.shared.output import cell, console, note, table
+from nodegate.daemon.state import StateDir, default_state_dir
+from nodegate.errors import NodegateError
+from nodegate.host import support as bundle
+from nodegate.host.doctor.facts import Expect
+from nodegate.host.doctor.hosts import Host
+from nodegate.host.doctor.report import json_document
+from nodegate.host.doctor.run import audit
+from nodegate.host.support import Item
+from nodegate.model import Instant
+from nodegate.settings import load_settings
+from nodegate.settings.nodes import FILE_KEY_PREFIX, is_reference
 
 DEFAULT_CONFIG = Path("/etc/nodegate/nodegate.toml")
 

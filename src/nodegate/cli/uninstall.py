@@ -9,19 +9,19 @@ from typing import Annotated
 
 from typer import Option
 
-from nodegate.cli.common.output import confirm, note
-from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.join import leave
+from nodegate.cli.shared.output import confirm, note
+from nodegate.cli.shared.waiting import note_on_interrupt
 from nodegate.cli.up import SERVICE
-from nodegate.common.errors import Conflict, NodegateError
-from nodegate.tools.host.provision.role.roles.nodehost.files import firewalls, record
-from nodegate.tools.host.services import begin_as_root, own_program
-from nodegate.tools.host.setup import machine
-from nodegate.tools.host.survey import Survey
-from nodegate.tools.host.undo import data, firewall, gateway, hardening, ssh
-from nodegate.tools.host.undo.steps import Step
-from nodegate.tools.host.versions import original_program
-from nodegate.tools.render.systemd import CONTROL
+from nodegate.errors import Conflict, NodegateError
+from nodegate.host.provision.role.roles.nodehost.files import firewalls, record
+from nodegate.host.services import begin_as_root, own_program
+from nodegate.host.setup import machine
+from nodegate.host.survey import Survey
+from nodegate.host.undo import data, firewall, gateway, hardening, ssh
+from nodegate.host.undo.steps import Step
+from nodegate.host.versions import original_program
+from nodegate.render.systemd import CONTROL
 
 
 def uninstall(

@@ -18,20 +18,20 @@ from typing import TYPE_CHECKING, Annotated
 
 from typer import Argument, Exit, Option
 
-from nodegate.cli.common.options import DaemonOptions, JsonOptions, State
-from nodegate.cli.common.plain import note
-from nodegate.common.addresses import host_port, split_host_port
-from nodegate.common.error_output import queue_stderr, unblock_output
-from nodegate.common.errors import Conflict, Unavailable
-from nodegate.common.families import own_families
-from nodegate.common.heap import long_lived, use_one_arena
-from nodegate.common.listener import bind_listener
-from nodegate.common.redaction import shown_url
-from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
+from nodegate.base.net.addresses import host_port, split_host_port
+from nodegate.base.net.families import own_families
+from nodegate.base.net.listener import bind_listener
+from nodegate.base.process.error_output import queue_stderr, unblock_output
+from nodegate.base.process.heap import long_lived, use_one_arena
+from nodegate.base.text.redaction import shown_url
+from nodegate.cli.shared.options import DaemonOptions, JsonOptions, State
+from nodegate.cli.shared.plain import note
+from nodegate.daemon.state import SERVICE_STATE, StateDir, default_state_dir
+from nodegate.errors import Conflict, Unavailable
 from nodegate.monitoring.telemetry.logs import configure_logging
 
 if TYPE_CHECKING:
-    from nodegate.common.settings import Settings
+    from nodegate.settings import Settings
 
 SERVICE = DaemonOptions(state=SERVICE_STATE)
 """Selects the gateway that runs as this host's service."""
@@ -101,13 +101,13 @@ def up(
         signal.SIGHUP, lambda *_: None
     )  # ignore SIGHUP until the daemon installs its handler, after the slow imports
     with long_lived():
-        from nodegate.cli.common.detection import mixed_chains, mixed_chains_text, with_kinds
-        from nodegate.cli.common.kinds import use_config_kinds
-        from nodegate.cli.common.settings import settings_for
-        from nodegate.common.settings.listeners import fit_listeners
-        from nodegate.gateway.daemon.config_source import ConfigSource
-        from nodegate.gateway.wiring import run
+        from nodegate.cli.shared.detection import mixed_chains, mixed_chains_text, with_kinds
+        from nodegate.cli.shared.kinds import use_config_kinds
+        from nodegate.cli.shared.settings import settings_for
+        from nodegate.daemon.config_source import ConfigSource
+        from nodegate.daemon.wiring import run
         from nodegate.haproxy.runtime.adoption import require_adoptable
+        from nodegate.settings.listeners import fit_listeners
 
     use_one_arena()
     faulthandler.enable(STDERR_DESCRIPTOR)  # a crash of the interpreter would otherwise leave no trace
@@ -193,9 +193,9 @@ def haproxy(config: ConfigFile = None, state: State = None) -> None:
     starts without nodes, and the next `nodegate up` adds them. With `gateway.start_haproxy = false`, only this
     command starts HAProxy. `nodegate install` sets up both as systemd services.
     """
-    from nodegate.cli.common.settings import settings_for
-    from nodegate.common.settings.listeners import fit_listeners
+    from nodegate.cli.shared.settings import settings_for
     from nodegate.haproxy.runtime.driver import HaproxyDriver
+    from nodegate.settings.listeners import fit_listeners
 
     directory = state or default_state_dir(os.environ)
     settings = fit_listeners(settings_for(config, os.environ, state=directory), own_families())
@@ -205,7 +205,7 @@ def haproxy(config: ConfigFile = None, state: State = None) -> None:
 
 def down(state: State = None) -> None:
     """Stop nodegate and its HAProxy. Succeeds if neither is running."""
-    from nodegate.gateway.wiring import shut_down
+    from nodegate.daemon.wiring import shut_down
 
     print(asyncio.run(shut_down(state or default_state_dir(os.environ))))
 
@@ -248,9 +248,9 @@ def install(
     If something that nodegate did not make is in the way, it changes nothing and lists your choices.
     """
     from nodegate.cli.status import status
-    from nodegate.tools.host.services import install as install_services
-    from nodegate.tools.host.takeover import Answers
-    from nodegate.tools.host.versions import upgrade_advice
+    from nodegate.host.services import install as install_services
+    from nodegate.host.takeover import Answers
+    from nodegate.host.versions import upgrade_advice
 
     install_services(
         file,

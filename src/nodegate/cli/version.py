@@ -6,8 +6,8 @@ import platform
 from datetime import UTC, datetime
 
 from nodegate import __version__
-from nodegate.cli.common.options import AsJson
-from nodegate.cli.common.plain import print_json
+from nodegate.cli.shared.options import AsJson
+from nodegate.cli.shared.plain import print_json
 from nodegate.haproxy.runtime.binary import NoHaproxy, find_haproxy
 
 

@@ -8,11 +8,11 @@ from typing import Annotated
 
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import JsonOptions
-from nodegate.core.views.why import Explanation, explain, main_line
-from nodegate.gateway.daemon.state import default_state_dir
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.daemon.state import default_state_dir
 from nodegate.monitoring.telemetry.access_log import find_lines
+from nodegate.views.why import Explanation, explain, main_line
 
 
 def why(

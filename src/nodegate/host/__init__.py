@@ -1,5 +1,1 @@
-"""The public name of `nodegate.tools.host`: users locate the Ansible role through `nodegate.host.provision`."""
-
-from nodegate.tools import host
-
-__path__ = host.__path__
+"""Host tools: audit, provisioning, traffic capture, socket monitoring and IOTA neighbour management."""

@@ -16,14 +16,13 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from nodegate.common.model import Instant, Node, Seconds, ServerTraffic, Snapshot, Status
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.lanes import pool_and_lane
-from nodegate.core.views.nodes import status_of
-from nodegate.monitoring.key_activity import KeyActivity
+from nodegate.model import Instant, Node, Seconds, ServerTraffic, Snapshot, Status
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.lanes import pool_and_lane
 from nodegate.monitoring.node_traffic import NodeTraffic
 from nodegate.monitoring.telemetry.access_log import LogFollower
 from nodegate.monitoring.telemetry.events import Event
+from nodegate.views.nodes import status_of
 
 EPOCH = Instant(0.0)
 HOUR = Seconds(3600.0)
@@ -196,14 +195,12 @@ class History(Charts):
     """The recent measurements and events of the whole gateway and its nodes. The daemon writes them with the `add_`
     methods.
 
-    `pools` has each pool's series. `keys` has each API key's recent requests, which come from the access log. `log`
-    tracks how far that log has been read.
+    `pools` has each pool's series. `log` tracks how far the access log has been read.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.pools: dict[str, Charts] = {}
-        self.keys = KeyActivity()
         self.log = LogFollower()
         self._nodes: dict[str, dict[str, Ring]] = {}
         self._node_slot = -1

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import NamedTuple
 
-from nodegate.common.model import Snapshot
+from nodegate.model import Snapshot
 
 
 class Traffic(NamedTuple):

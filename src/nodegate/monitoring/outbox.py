@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Generic, Protocol, TypeVar
 
-from nodegate.common.doubling import doubled
-from nodegate.common.errors import NodegateError, Refused, Unavailable
-from nodegate.common.model import Instant
-from nodegate.common.ports import Clock
+from nodegate.base.doubling import doubled
+from nodegate.errors import NodegateError, Refused, Unavailable
+from nodegate.model import Instant
+from nodegate.ports import Clock
 
 MIN_RETRY_DELAY = 1.0
 MAX_RETRY_DELAY = 300.0

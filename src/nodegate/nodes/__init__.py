@@ -1,1 +1,1 @@
-"""Node registries, service discovery, kinds of node, and probes."""
+"""Where nodes come from and how they are reached: their records, the registry, service discovery and probes."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from nodegate.common.model import Instant
+from nodegate.model import Instant
 
 CRITICAL = "critical"
 SERF_CHECK = "serfHealth"

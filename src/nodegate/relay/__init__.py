@@ -37,7 +37,7 @@ Processes:
 - `workers`: starts and stops worker processes with the load.
 - `tasks`: keeps and cancels background tasks.
 
-The daemon supervises the relay with `nodegate.gateway.relay`. `nodegate.haproxy.contract` defines what the relay shares
+The daemon supervises the relay with `nodegate.daemon.relay_control`. `nodegate.haproxy.contract` defines what the relay shares
 with HAProxy.
 
 Every handler keeps these invariants:

@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from traceback import format_tb
 
-from nodegate.common.event_loop import EventLoop
-from nodegate.common.heap import IS_GLIBC, LIBC, collect_after_growth
-from nodegate.common.pace import until_tick
-from nodegate.common.systemfile.resources import raise_open_file_limit
+from nodegate.base.pace import until_tick
+from nodegate.base.process.event_loop import EventLoop
+from nodegate.base.process.heap import IS_GLIBC, LIBC, collect_after_growth
+from nodegate.base.process.limits import raise_open_file_limit
 from nodegate.relay.server import serve
 
 LOG_REPEAT_INTERVAL = 3600.0

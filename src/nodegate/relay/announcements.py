@@ -9,8 +9,8 @@ from pathlib import Path
 
 import aiohttp
 
-from nodegate.common.model.clients import is_key_client, without_address
 from nodegate.haproxy.contract.headers import ANNOUNCED, CLIENT, CLIENT_NETWORK, POOL, REORG, SHOWN_TO
+from nodegate.model.clients import is_key_client, without_address
 from nodegate.relay.reads import OWN_CLIENT, URL
 
 MAX_HASH_DIGITS = 9_600

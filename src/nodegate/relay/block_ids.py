@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.kinds.fields import optional_quantity
 
 EARLIEST = "earliest"
 LATEST = "latest"

@@ -16,8 +16,7 @@ from http import HTTPStatus
 from itertools import pairwise
 from urllib.parse import parse_qs
 
-from nodegate.common.addresses import table_key_of
-from nodegate.common.model.call_stats import RetryReason
+from nodegate.base.net.addresses import table_key_of
 from nodegate.haproxy.contract.attempts import Attempt, format_attempts, parse_responder
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import (
@@ -32,6 +31,7 @@ from nodegate.haproxy.contract.headers import (
     TRIED,
     WORKER,
 )
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.http.client import Client, Reply
 from nodegate.relay.http.server import Request
 from nodegate.relay.members import Members

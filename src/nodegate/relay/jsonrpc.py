@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
+from nodegate.errors import Malformed
+from nodegate.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
 
 Buffer = bytes | bytearray | memoryview
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import msgspec
 
-from nodegate.common.model.holdings import Holdings
-from nodegate.common.model.trust import Trust
+from nodegate.model.holdings import Holdings
+from nodegate.model.trust import Trust
 
 MIN_INDEXING_BLOCKS = 16
 """The least number of newest blocks for which the relay assumes that a node may still be indexing logs. A pool's actual

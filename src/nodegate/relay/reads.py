@@ -19,11 +19,11 @@ from weakref import WeakKeyDictionary
 import aiohttp
 from cachetools import FIFOCache
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.attempts import parse_responder
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, ONCE, POOL, SERVER, URGENT
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds.fields import optional_hash
+from nodegate.kinds.fields import optional_hash
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import encode_call, json_field
 from nodegate.relay.members import MembersFile

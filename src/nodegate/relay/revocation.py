@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from nodegate.common.model.api_keys import KEY_PREFIX
 from nodegate.haproxy.contract.decision import TrustNeed
 from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.guard.library import Guard, key_refusal, refresh_keys
+from nodegate.model.api_keys import KEY_PREFIX
 from nodegate.relay.http.messages import encode
 from nodegate.relay.requests.results.pools import Pools
 

@@ -17,10 +17,9 @@ import aiohttp
 from aiohttp import web
 
 from nodegate import __version__
-from nodegate.common.errors import Malformed
-from nodegate.common.model.refusals import INVALID_PARAMS
-from nodegate.common.pace import until_tick
-from nodegate.common.systemfile.resources import own_resources
+from nodegate.base.pace import until_tick
+from nodegate.base.process.limits import own_resources
+from nodegate.errors import Malformed
 from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
     CONNECTION,
@@ -39,9 +38,9 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard import receipts
+from nodegate.model.refusals import INVALID_PARAMS
 from nodegate.relay import BACKLOG, REVISION
 from nodegate.relay.announcements import sessions_of
-from nodegate.relay.audits.auditor import Auditor
 from nodegate.relay.billing import Bill
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.event_streams import EventStream
@@ -85,6 +84,7 @@ from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
 from nodegate.relay.subscriptions.follower import Follower, keep_running
 from nodegate.relay.workers import WORKER_DRAIN_TIMEOUT, Workers, max_workers, report_load
+from nodegate.trust.audits.auditor import Auditor
 
 MAX_PARSED_BYTES = 2**20
 """The size limit for a node's response that the relay parses to serve a subscription or filter call."""

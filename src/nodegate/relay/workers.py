@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from nodegate.common.model.resources import Resources
+from nodegate.base.process.resources import Resources
 
 log = logging.getLogger("nodegate.relay")
 

@@ -13,9 +13,9 @@ from consistency.lab.workload import LabWorkload
 from consistency.volunteers.iota_lies import FORGED_TRYTES
 from consistency.volunteers.workload import FORGED
 from consistency.workload import Run
-from nodegate.common.model import Instant
-from nodegate.tools.lab.hornet.blocks import Block, TaggedData
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.hornet.blocks import Block, TaggedData
+from nodegate.lab.server import NodeServer
+from nodegate.model import Instant
 
 
 class _Legacy(LabWorkload):

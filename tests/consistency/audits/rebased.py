@@ -11,8 +11,8 @@ from consistency.audits.kind import Edit, Request, batch, rewritten, rpc
 from consistency.lab.rebased import CLOCK_OWNER, KEPT_CHECKPOINTS, RebasedWorkload, pruned, unindexed
 from consistency.volunteers.workload import FORGED
 from consistency.workload import Run
-from nodegate.common.base58 import base58
-from nodegate.tools.lab.server import NodeServer
+from nodegate.base.text.base58 import base58
+from nodegate.lab.server import NodeServer
 
 TRANSACTION = dict.fromkeys(
     ("showInput", "showEffects", "showEvents", "showObjectChanges", "showBalanceChanges"), True

@@ -23,11 +23,11 @@ from consistency.history import Ejection, Violation
 from consistency.runner import play
 from consistency.schedule import choose, draw
 from consistency.workload import Run
-from nodegate.common import model
-from nodegate.core.health.consensus.pool import Round
-from nodegate.core.health.consensus.schedule import Candidate
-from nodegate.gateway.daemon.consensus import TICK_INTERVAL
-from nodegate.nodes.kinds.adapter import Conversation
+from nodegate import model
+from nodegate.daemon.consensus import TICK_INTERVAL
+from nodegate.health.consensus.pool import Round
+from nodegate.health.consensus.schedule import Candidate
+from nodegate.kinds.adapter import Conversation
 from support.daemon.consensus import PROBE_INTERVAL, converse
 from support.daemon.links import checked_pool, reconcile
 

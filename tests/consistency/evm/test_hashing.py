@@ -7,7 +7,7 @@ import pytest
 from consistency.evm.chain import Chain
 from consistency.evm.hashing import HashedBlock
 from consistency.evm.transactions import ACCOUNTS, Transaction
-from nodegate.nodes.kinds.evm.proofs import header_matches, receipts_match, transactions_match
+from nodegate.chains.evm.proofs import header_matches, receipts_match, transactions_match
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 18])

@@ -16,10 +16,10 @@ from consistency.lab.pruned import keep_only
 from consistency.lab.workload import Action, LabWorkload
 from consistency.schedule import Fault
 from consistency.workload import Run
-from nodegate.tools.lab.beacon.node import GENESIS_BALANCE, UNFINALIZED_EPOCHS, BeaconChain, BeaconNode
-from nodegate.tools.lab.beacon.validators import SLOTS_PER_EPOCH
-from nodegate.tools.lab.faults import FaultName
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.beacon.node import GENESIS_BALANCE, UNFINALIZED_EPOCHS, BeaconChain, BeaconNode
+from nodegate.lab.beacon.validators import SLOTS_PER_EPOCH
+from nodegate.lab.faults import FaultName
+from nodegate.lab.server import NodeServer
 
 EMPTY_SLOT_SHARE = 0.25
 """While the fault `empty-slots` is active."""

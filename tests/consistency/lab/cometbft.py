@@ -11,9 +11,9 @@ from consistency.history import Read
 from consistency.lab.client import Client, Response
 from consistency.lab.pruned import PrunedPoolWorkload, at, keep_only
 from consistency.lab.workload import Action
-from nodegate.tools.lab.cometbft.node import transaction_hash, transaction_of
-from nodegate.tools.lab.faults import FaultName
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.cometbft.node import transaction_hash, transaction_of
+from nodegate.lab.faults import FaultName
+from nodegate.lab.server import NodeServer
 
 KEPT_STATES = 20
 

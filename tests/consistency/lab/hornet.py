@@ -8,8 +8,8 @@ from typing import cast
 from consistency.history import Read
 from consistency.lab.client import Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload, Write
-from nodegate.tools.lab.hornet.blocks import Block, TaggedData
-from nodegate.tools.lab.hornet.node import Stardust
+from nodegate.lab.hornet.blocks import Block, TaggedData
+from nodegate.lab.hornet.node import Stardust
 
 
 class HornetWorkload(LabWorkload):

@@ -8,9 +8,9 @@ from typing import cast
 from consistency.history import Read
 from consistency.lab.client import Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload, Write
-from nodegate.common.model import Instant
-from nodegate.tools.lab.iri.tangle import HISTORY_MILESTONES, Tangle
-from nodegate.tools.lab.iri.transaction import GENESIS, Transaction, fake_trytes, hash_of, with_fields
+from nodegate.lab.iri.tangle import HISTORY_MILESTONES, Tangle
+from nodegate.lab.iri.transaction import GENESIS, Transaction, fake_trytes, hash_of, with_fields
+from nodegate.model import Instant
 
 HEADERS = {"X-IOTA-API-Version": "1"}
 

@@ -8,8 +8,8 @@ from typing import Any, ClassVar
 from consistency.history import Read
 from consistency.lab.client import CallError, Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload
-from nodegate.tools.lab.faults import FaultName
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.faults import FaultName
+from nodegate.lab.server import NodeServer
 
 KEPT_BLOCKS = 45
 

@@ -20,14 +20,14 @@ from consistency.history import Read
 from consistency.lab.client import CallError, Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload, Write
 from consistency.workload import Pool, Run
-from nodegate.common.model import Instant
-from nodegate.tools.lab.outcomes import rpc_rejection
-from nodegate.tools.lab.rebased.calls import Params, State
-from nodegate.tools.lab.rebased.ledger import GAS_PRICE, Coin, Executed, Ledger, execute, validate_inputs
-from nodegate.tools.lab.rebased.node import METHODS
-from nodegate.tools.lab.rebased.transaction import decode, from_base58, length_prefixed
-from nodegate.tools.lab.rebased.writes import REFUSED
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.outcomes import rpc_rejection
+from nodegate.lab.rebased.calls import Params, State
+from nodegate.lab.rebased.ledger import GAS_PRICE, Coin, Executed, Ledger, execute, validate_inputs
+from nodegate.lab.rebased.node import METHODS
+from nodegate.lab.rebased.transaction import decode, from_base58, length_prefixed
+from nodegate.lab.rebased.writes import REFUSED
+from nodegate.lab.server import NodeServer
+from nodegate.model import Instant
 
 CLOCK_OWNER = "0x" + "c1" * 32
 GAS_BUDGET = 10_000_000

@@ -8,7 +8,7 @@ from consistency.history import Defect, Guarantee, Read
 from consistency.lab.client import Client
 from consistency.lab.rebased import RebasedWorkload
 from consistency.lab.workload import Action
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.server import NodeServer
 
 EPOCH_CHECKPOINTS = 40
 

@@ -12,7 +12,7 @@ import aiohttp
 from consistency.history import Defect, Guarantee, Read
 from consistency.lab.client import Client, Response, block_id
 from consistency.lab.workload import Action, LabWorkload, Write
-from nodegate.nodes.kinds.protobuf import (
+from nodegate.kinds.protobuf import (
     GRPC_PREFIX_BYTES,
     child,
     children,

@@ -10,9 +10,9 @@ from typing import ClassVar
 from consistency.lab.client import Client
 from consistency.lab.rebased import CHANGES, KEPT_CHECKPOINTS, RebasedWorkload, pruned
 from consistency.lab.workload import Action
-from nodegate.common.model import Instant
-from nodegate.tools.lab.rebased.calls import State
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.rebased.calls import State
+from nodegate.lab.server import NodeServer
+from nodegate.model import Instant
 
 
 def pruned_indexer(state_at: Callable[[Instant], State], now: Instant) -> State:

@@ -17,10 +17,10 @@ from consistency.lab.client import CallError, Client, Response, block_id
 from consistency.schedule import Fault
 from consistency.truth import Condition
 from consistency.workload import Pool, Run, Workload, client_session
-from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.chain import Chain
-from nodegate.tools.lab.lab import Kind, Lab, LabOptions
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.chain import Chain
+from nodegate.lab.lab import Kind, Lab, LabOptions
+from nodegate.lab.server import NodeServer
+from nodegate.model import Instant, Seconds
 from support import running
 
 NODES = 4

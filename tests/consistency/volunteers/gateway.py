@@ -15,7 +15,7 @@ from consistency.targets import START_TIMEOUT, Nodegate
 from consistency.volunteers.balancing import Balancing, Ring, parse_ring
 from consistency.volunteers.plan import OPERATOR, Member
 from consistency.workload import Run
-from nodegate.common.errors import NodegateError
+from nodegate.errors import NodegateError
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until
 

@@ -22,15 +22,15 @@ from consistency.volunteers import iota_lies
 from consistency.volunteers.plan import LIAR, Lie, Plan
 from consistency.volunteers.workload import Calls, caller_of
 from consistency.workload import Run, client_session
-from nodegate.common.base58 import base58
-from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.chain import ChainNode
-from nodegate.tools.lab.faults import fault
-from nodegate.tools.lab.hornet.blocks import Block, TaggedData
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.iri.transaction import GENESIS, fake_trytes
-from nodegate.tools.lab.outcomes import Reply, Work
-from nodegate.tools.lab.server import NodeServer
+from nodegate.base.text.base58 import base58
+from nodegate.lab.chain import ChainNode
+from nodegate.lab.faults import fault
+from nodegate.lab.hornet.blocks import Block, TaggedData
+from nodegate.lab.http1 import Request
+from nodegate.lab.iri.transaction import GENESIS, fake_trytes
+from nodegate.lab.outcomes import Reply, Work
+from nodegate.lab.server import NodeServer
+from nodegate.model import Instant, Seconds
 
 CLIENTS_PER_ROLE = 8
 

@@ -11,9 +11,9 @@ from typing import Any
 
 from consistency.volunteers.plan import Lie
 from consistency.volunteers.workload import FORGED
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.iri.transaction import GENESIS
-from nodegate.tools.lab.outcomes import Reply
+from nodegate.lab.http1 import Request
+from nodegate.lab.iri.transaction import GENESIS
+from nodegate.lab.outcomes import Reply
 
 FORGED_TRYTES = "FORGED9FORGED9FORGED9FORGED"
 _FALSE_ID = "0x" + FORGED * 4

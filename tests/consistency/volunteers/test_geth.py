@@ -17,7 +17,7 @@ from consistency.volunteers.evm_lies import FALSE_WORD, forge_document, forge_lo
 from consistency.volunteers.gateway import VolunteerGateway
 from consistency.volunteers.plan import LIAR, OPERATOR, Lie, Member
 from consistency.workload import Run, client_address, client_session
-from nodegate.tools.lab.loopback import LoopbackServer
+from nodegate.lab.loopback import LoopbackServer
 from support.nodes.geth import needs_geth
 
 pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(600), needs_geth]

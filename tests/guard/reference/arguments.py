@@ -11,11 +11,11 @@ from fractions import Fraction
 from guard.reference.patterns import fits
 from guard.reference.refusal import Refusal
 from guard.reference.strictjson import ESCAPED, Opaque, Value
-from nodegate.common.model import ALL_BLOCKS, Heights
-from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
-from nodegate.core.policy.patterns import parse_pattern
-from nodegate.core.policy.reasons import describe_any_of, describe_arg, describe_range, format_arg_path
-from nodegate.core.policy.values import MAX_INTEGER, ArgRule, ItemRule, Method
+from nodegate.model import ALL_BLOCKS, Heights
+from nodegate.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
+from nodegate.policy.patterns import parse_pattern
+from nodegate.policy.reasons import describe_any_of, describe_arg, describe_range, format_arg_path
+from nodegate.policy.values import MAX_INTEGER, ArgRule, ItemRule, Method
 
 TAGS = frozenset({b"latest", b"pending", b"safe", b"finalized", b"earliest"})
 HASH_LENGTH = 66

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from guard.reference.arguments import asked_for
 from guard.reference.rpc import admit, read_json
-from nodegate.core.policy.values import Policy
+from nodegate.policy.values import Policy
 
 JSON = b"application/json"
 _TYPE = re.compile(rb"\s*([^;\s]*)")

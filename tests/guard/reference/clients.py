@@ -8,10 +8,10 @@ import re
 from collections.abc import Sequence
 
 from guard.reference.refusal import Refusal
-from nodegate.common.addresses import limit_key_of
-from nodegate.core.policy.quorum import is_comparable
-from nodegate.core.policy.values import KEY_HEADER, UNLISTED, Method, Policy, key_hash
-from nodegate.enforcement.dry_run import Client
+from nodegate.base.net.addresses import limit_key_of
+from nodegate.policy.compiler.dry_run import Client
+from nodegate.policy.quorum import is_comparable
+from nodegate.policy.values import KEY_HEADER, UNLISTED, Method, Policy, key_hash
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 

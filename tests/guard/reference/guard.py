@@ -13,15 +13,15 @@ from guard.reference.patterns import glob_found
 from guard.reference.refusal import Refusal
 from guard.reference.rpc import Call, Calls, batch_of, call_of, find_method, read_json, refuse_large
 from guard.reference.strictjson import Value
-from nodegate.common.model import Heights
-from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
-from nodegate.core.policy.reasons import RULES, refusal_message, status_of
-from nodegate.core.policy.values import CLASS_ORDER, Policy
-from nodegate.enforcement import dry_run as product
-from nodegate.enforcement.dry_run import Client, DryRunResult, GuardRequest
-from nodegate.enforcement.program import lists_with_gaps, milliseconds
 from nodegate.haproxy.config.firewall.policies import MAX_TRANSACTIONS
 from nodegate.haproxy.contract.decision import Outcome, Route
+from nodegate.model import Heights
+from nodegate.model.bodies import MAX_UNSIZED_BODY_BYTES
+from nodegate.policy.compiler import dry_run as product
+from nodegate.policy.compiler.dry_run import Client, DryRunResult, GuardRequest
+from nodegate.policy.compiler.program import lists_with_gaps, milliseconds
+from nodegate.policy.reasons import RULES, refusal_message, status_of
+from nodegate.policy.values import CLASS_ORDER, Policy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,9 +9,9 @@ from guard.reference.blocks import type_of
 from guard.reference.patterns import fits, glob_found, path_fits
 from guard.reference.refusal import Refusal
 from guard.reference.rpc import admit
-from nodegate.core.policy.patterns import parse_path, parse_pattern
-from nodegate.core.policy.values import HeaderRule, Policy
 from nodegate.haproxy.contract.decision import Outcome
+from nodegate.policy.patterns import parse_path, parse_pattern
+from nodegate.policy.values import HeaderRule, Policy
 
 MAX_PATH = 2048
 _PERCENT = re.compile(rb"%([0-9A-Fa-f]{2})?")

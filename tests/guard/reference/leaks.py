@@ -6,7 +6,7 @@ import base64
 import re
 from urllib.parse import unquote_to_bytes
 
-from nodegate.core.policy.values import Policy, key_hash
+from nodegate.policy.values import Policy, key_hash
 
 MIN_SECRET_BYTES = 8
 MAX_ENCODED_BYTES = 24

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nodegate.core.policy.patterns import UNBOUNDED, Atom, PathRule, Segment
+from nodegate.policy.patterns import UNBOUNDED, Atom, PathRule, Segment
 
 
 def fits(atoms: tuple[Atom, ...], value: bytes) -> bool:

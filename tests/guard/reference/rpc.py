@@ -23,10 +23,10 @@ from guard.reference.arguments import (
 )
 from guard.reference.refusal import Refusal
 from guard.reference.strictjson import ESCAPED, LARGE, JsonFault, Opaque, Value, parse
-from nodegate.common.model import Heights
-from nodegate.core.policy.values import UNLISTED, Method, Policy
 from nodegate.haproxy.contract.decision import Route
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES, MAX_PART_CALLS, MAX_WHOLE_CALLS
+from nodegate.model import Heights
+from nodegate.policy.values import UNLISTED, Method, Policy
 
 MAX_ID = 1024
 """Bytes of an id that is a string: it is echoed in each response."""

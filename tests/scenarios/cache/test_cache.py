@@ -15,11 +15,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import PoolView, Seconds
-from nodegate.common.model.lanes import backend_name
 from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import PoolView, Seconds
+from nodegate.model.lanes import backend_name
 from support import until
 from support.dataplane.dataplane_support import Client, Request, Response, call, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig

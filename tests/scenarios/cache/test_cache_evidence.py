@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.migrations import migrate_files
-from nodegate.common.model import BlockParameter, Check, Instant, Intent, Mismatch, Provider
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
+from nodegate.model import BlockParameter, Check, Instant, Intent, Mismatch, Provider
+from nodegate.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.cache import rechecks, reports, sqlite, state, unconfirmed
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.jsonrpc import hash_prefix
+from nodegate.store.migrations import migrate_files
 from support import until
 from support.dataplane.cache_rig import (
     FINALIZED,

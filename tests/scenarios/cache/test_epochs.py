@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.tools.lab.outcomes import rpc_response
-from nodegate.tools.lab.rebased.checkpoints import APY
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.outcomes import rpc_response
+from nodegate.lab.rebased.checkpoints import APY
+from nodegate.lab.server import NodeServer
 from support import until
 from support.gateway import QUICK, Gateway, declared, ids
 from support.nodes.rebased_pool import (

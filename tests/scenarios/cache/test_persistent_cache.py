@@ -15,9 +15,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import PoolView
-from nodegate.common.model.lanes import HISTORY_LANE, backend_name
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
+from nodegate.model import PoolView
+from nodegate.model.lanes import HISTORY_LANE, backend_name
 from nodegate.relay.cache import reader, sqlite
 from nodegate.relay.http import client
 from support import free_port, until

@@ -11,7 +11,7 @@ import aiohttp
 import psutil
 import pytest
 
-from nodegate.gateway.relay.process import KNOWN_MODULES
+from nodegate.daemon.relay_control.process import KNOWN_MODULES
 from nodegate.haproxy.runtime.alive import find_processes
 from support import until
 from support.dataplane.cache_rig import get_logs, rpc

@@ -10,7 +10,7 @@ import pytest
 from web3 import AsyncHTTPProvider, AsyncWeb3
 from web3.exceptions import TransactionNotFound
 
-from nodegate.tools.lab.load import Load
+from nodegate.lab.load import Load
 from support import TEST_TIMEOUT
 from support.gateway import (
     QUICK,

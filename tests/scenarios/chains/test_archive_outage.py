@@ -14,8 +14,8 @@ import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, number
-from nodegate.tools.lab.outcomes import rpc_response
+from nodegate.kinds.protobuf import GRPC_PREFIX_BYTES, number
+from nodegate.lab.outcomes import rpc_response
 from support import until
 from support.gateway import QUICK, Gateway, declared, ids
 from support.nodes.rebased_pool import (

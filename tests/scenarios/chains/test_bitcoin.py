@@ -8,9 +8,9 @@ from base64 import b64encode
 
 import pytest
 
-from nodegate.common.model.lanes import BLOCKS_LANE
-from nodegate.core.policy.values import key_hash
-from nodegate.tools.lab.load import Load
+from nodegate.lab.load import Load
+from nodegate.model.lanes import BLOCKS_LANE
+from nodegate.policy.values import key_hash
 from support import until
 from support.gateway import Gateway, calm_lab, flowing, ids, unharmed
 from support.nodes.bitcoin import Litecoind, call, litecoin_cli, needs_litecoind, post, result

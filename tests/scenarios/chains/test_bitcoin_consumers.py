@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from nodegate.common.model.lanes import BLOCKS_LANE
-from nodegate.core.policy.values import key_hash
+from nodegate.model.lanes import BLOCKS_LANE
+from nodegate.policy.values import key_hash
 from support import until
 from support.gateway import Gateway, calm_lab, ids
 from support.manual import Page

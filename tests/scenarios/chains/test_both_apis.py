@@ -12,7 +12,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support import TEST_TIMEOUT, free_port, until
 from support.daemon.portal_rig import MailServer, portal_toml, submit
 from support.gateway import QUICK, Gateway, quick_lab, run

@@ -11,8 +11,8 @@ import aiohttp
 import pytest
 from aiohttp import ClientWebSocketResponse
 
-from nodegate.core.policy.values import key_hash
-from nodegate.tools.lab.cometbft.node import MAX_BATCH
+from nodegate.lab.cometbft.node import MAX_BATCH
+from nodegate.policy.values import key_hash
 from support import TEST_TIMEOUT, running, until
 from support.gateway import ROUND_ROBIN, Gateway, ids, quick_lab
 from support.nodes.cometbft import (

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.tools.lab.cometbft.node import transaction_hash, transaction_of
+from nodegate.lab.cometbft.node import transaction_hash, transaction_of
 from support import TEST_TIMEOUT, free_port, until
 from support.clients.programs import needs_chain_clients, output_of
 from support.gateway import QUICK, Gateway, calm_lab, ids

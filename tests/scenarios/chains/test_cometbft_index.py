@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 from aiohttp import ClientSession, TCPConnector
 
-from nodegate.tools.lab.cometbft.node import transaction_hash, transaction_of
+from nodegate.lab.cometbft.node import transaction_hash, transaction_of
 from support import until
 from support.gateway import Gateway, ids, quick_lab
 from support.nodes.cometbft import Comet, call, height_of, needs_cometbft, response_to, result

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, TCPConnector
 
-from nodegate.tools.lab.cometbft.node import transaction_hash, transaction_of
-from nodegate.tools.lab.outcomes import Reply
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.cometbft.node import transaction_hash, transaction_of
+from nodegate.lab.outcomes import Reply
+from nodegate.lab.server import NodeServer
 from support.gateway import Gateway, ids
 from support.nodes.cometbft import call
 from support.nodes.rebased_pool import Client, extend, intercept, still_lab

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.tools.lab.lab import KINDS
+from nodegate.lab.lab import KINDS
 from support import free_port
 from support.gateway import Gateway, quick_lab, run
 

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from nodegate.cli import application
-from nodegate.tools.lab.evm.habits import HABITS
+from nodegate.lab.evm.habits import HABITS
 from support import until
 from support.gateway import Gateway, declared, quick_lab
 

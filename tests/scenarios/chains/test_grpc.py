@@ -18,11 +18,11 @@ from aiohttp import web
 from h2.connection import H2Connection
 from playwright.async_api import expect
 
-from nodegate.nodes.kinds.protobuf import field, number, repeated
-from nodegate.nodes.kinds.rebased_grpc import results
-from nodegate.nodes.kinds.rebased_grpc.requests import Wanted
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.loopback import LoopbackServer
+from nodegate.chains.rebased_grpc import results
+from nodegate.chains.rebased_grpc.requests import Wanted
+from nodegate.kinds.protobuf import field, number, repeated
+from nodegate.lab.lab import Lab
+from nodegate.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until
 from support.clients.browser import chromium, needs_chromium, tab
 from support.clients.programs import JS, needs_npm, output_of

@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.nodes.kinds.protobuf import framed
+from nodegate.kinds.protobuf import framed
 from support import TEST_TIMEOUT, until
 from support.daemon.relay_outage import cut_off_relay
 from support.gateway import QUICK, Gateway, declared, ids

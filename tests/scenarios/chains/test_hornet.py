@@ -10,8 +10,8 @@ from json import JSONDecodeError
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.tools.lab.hornet.node import issued_by, peer_id_of
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.hornet.node import issued_by, peer_id_of
+from nodegate.lab.server import NodeServer
 from support import until
 from support.clients.programs import needs_iota_sdk, needs_npm, output_of, running
 from support.gateway import QUICK, ROUND_ROBIN, Gateway, calm_lab, declared, ids, quick_lab

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.tools.lab.iri.transaction import TRANSACTION_TRYTES, with_fields
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.iri.transaction import TRANSACTION_TRYTES, with_fields
+from nodegate.lab.lab import Lab
 from support.clients.programs import needs_npm, output_of
 from support.gateway import ROUND_ROBIN, Gateway, calm_lab, ids
 

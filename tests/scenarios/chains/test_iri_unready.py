@@ -8,9 +8,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Instant
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.iri.node import error
+from nodegate.lab.http1 import Request
+from nodegate.lab.iri.node import error
+from nodegate.model import Instant
 from support.gateway import QUICK, Gateway, calm_lab, ids
 
 pytestmark = pytest.mark.scenario

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.tools.lab.outcomes import rpc_error_response, rpc_response
-from nodegate.tools.lab.rebased.checkpoints import VALIDATOR
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.outcomes import rpc_error_response, rpc_response
+from nodegate.lab.rebased.checkpoints import VALIDATOR
+from nodegate.lab.server import NodeServer
 from support.gateway import Gateway
 from support.nodes.rebased_pool import (
     EFFECTS,

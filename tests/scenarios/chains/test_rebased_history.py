@@ -11,8 +11,8 @@ import psutil
 import pytest
 from aiohttp import ClientSession, TCPConnector
 
-from nodegate.common.model import Instant
-from nodegate.tools.lab.outcomes import rpc_error_response, rpc_response
+from nodegate.lab.outcomes import rpc_error_response, rpc_response
+from nodegate.model import Instant
 from support import until
 from support.gateway import Gateway, ids, quick_lab
 from support.nodes.rebased_pool import (

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Seconds
-from nodegate.common.model.node_errors import ErrorClass
-from nodegate.nodes.kinds.probe_errors import classify
+from nodegate.kinds.probe_errors import classify
+from nodegate.model import Seconds
+from nodegate.model.node_errors import ErrorClass
 from support.daemon.relay_outage import cut_off_relay
 from support.gateway import Gateway
 from support.nodes.rebased_pool import (

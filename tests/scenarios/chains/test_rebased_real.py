@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
-from nodegate.common.base58 import base58
-from nodegate.nodes.kinds.protobuf import child, fields, wrapped
+from nodegate.base.text.base58 import base58
+from nodegate.kinds.protobuf import child, fields, wrapped
 from support import until
 from support.gateway import Gateway, declared, ids
 from support.nodes import iota_grpc as grpc

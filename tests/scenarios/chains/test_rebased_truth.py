@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from nodegate.nodes.kinds.policies import load_policy
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.rebased.fields import EXCHANGE_RATES
-from nodegate.tools.lab.server import NodeServer
+from nodegate.kinds.policies import load_policy
+from nodegate.lab.lab import Lab
+from nodegate.lab.rebased.fields import EXCHANGE_RATES
+from nodegate.lab.server import NodeServer
 from support.gateway import QUICK, Gateway, declared
 from support.nodes.rebased_pool import (
     CHANGES,

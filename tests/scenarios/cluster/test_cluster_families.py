@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from nodegate.common.addresses import host_port
+from nodegate.base.net.addresses import host_port
 from nodegate.haproxy.config.cluster.forwarding import CHECKS_BACKEND
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.socket import RuntimeSocket

@@ -24,7 +24,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.core.views.cluster import WARNING_HEADER
+from nodegate.views.cluster import WARNING_HEADER
 from support import TEST_TIMEOUT, running, until, until_sync
 from support.cluster.consul import ConsulAgent, ConsulError, Ports
 from support.cluster.kubernetes import ApiServer, KubernetesCluster

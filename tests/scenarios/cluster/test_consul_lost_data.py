@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from nodegate.tools.lab.load import IRI_HEADERS, Load
+from nodegate.lab.load import IRI_HEADERS, Load
 from support import until
 from support.cluster.consul import ConsulAgent, consul_binary
 from support.cluster.consulservers import ConsulServers

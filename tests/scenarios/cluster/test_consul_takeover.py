@@ -7,13 +7,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Instant, Node, Snapshot
-from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
-from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.nodes.consul.client import ConsulClient
+from nodegate.daemon.clock import SteadyClock
+from nodegate.errors import NodegateError
+from nodegate.model import Instant, Node, Snapshot
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
+from nodegate.settings import FabioSettings, RegistrySettings, Settings
+from nodegate.store.consul.client import ConsulClient
 from support import until
 from support.cluster.consul import ConsulAgent, consul_binary
 from support.cluster.consulservers import ConsulServers

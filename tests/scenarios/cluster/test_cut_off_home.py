@@ -14,7 +14,7 @@ from nodegate.haproxy.config.cluster.standings import GRACE
 from nodegate.haproxy.config.firewall.sharing import HOMES
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support import TEST_TIMEOUT, free_port, until
 from support.cluster.consul import ConsulAgent
 from support.cluster.consulservers import ConsulServers

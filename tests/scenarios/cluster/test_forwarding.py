@@ -17,18 +17,18 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind, Instant
-from nodegate.common.ports import Clock
-from nodegate.gateway.cluster import members
-from nodegate.gateway.cluster.homes import Homes
-from nodegate.gateway.cluster.peers_tls import derive_pem
-from nodegate.gateway.cluster.standing import Standing
+from nodegate.daemon.cluster import members
+from nodegate.daemon.cluster.homes import Homes
+from nodegate.daemon.cluster.peers_tls import derive_pem
+from nodegate.daemon.cluster.standing import Standing
 from nodegate.haproxy.config.cluster import forwarding, peers_port, standings
 from nodegate.haproxy.config.firewall.counters import KEY_BANS
 from nodegate.haproxy.config.firewall.sharing import HOMES, PeerGateway, Sharing, gateway_number
 from nodegate.haproxy.contract.headers import CHARGED, CLIENT
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.standings import StandingsTable
+from nodegate.model import ChangeKind, Instant
+from nodegate.ports import Clock
 from support import TEST_TIMEOUT, free_port, until
 from support.cluster.haproxy_peers import secured, until_learned
 from support.daemon.daemon_double import SetClock

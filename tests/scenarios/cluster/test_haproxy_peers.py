@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.model import Change, ChangeKind, Plan
-from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import compile_policy
-from nodegate.gateway.cluster.peers_tls import derive_pem
+from nodegate.daemon.cluster.peers_tls import derive_pem
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Change, ChangeKind, Plan
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.settings import Settings
 from support import free_port, until
 from support.certificates import Authority
 from support.cluster.haproxy_peers import show_peers, until_learned

@@ -14,7 +14,7 @@ import pytest
 from mmdb_writer import MMDBWriter
 from netaddr import IPSet
 
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support import free_port, until, until_sync
 from support.cluster.consul import ConsulAgent, consul_binary
 from support.gateway import QUICK, Gateway, run

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.nodes.registry.kubernetes.layout import shard_of, shards_below
-from nodegate.nodes.registry.kubernetes.shard import DATA_KEY
+from nodegate.store.kubernetes.layout import shard_of, shards_below
+from nodegate.store.kubernetes.shard import DATA_KEY
 from support import free_port, until
 from support.clients.keys import outcome
 from support.cluster.consul import ConsulAgent

@@ -13,11 +13,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Node
+from nodegate.errors import Unavailable
 from nodegate.haproxy.config.firewall.sharing import HOMES
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
+from nodegate.model import Node
 from support import TEST_TIMEOUT, free_port, until
 from support.clients.dnsquery import addresses, services
 from support.clients.keys import add_key, calls_by_method, outcome

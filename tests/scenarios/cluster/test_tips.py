@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Heights
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.firewall.sharing import TIPS, PeerGateway, Sharing
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Heights
+from nodegate.model.node_heights import NodeHeight, PoolHeights
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
 from support import free_port, until

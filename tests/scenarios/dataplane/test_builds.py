@@ -10,9 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from nodegate.common.errors import Refused, Unsafe
-from nodegate.common.model import ChangeKind
-from nodegate.common.settings import Settings
+from nodegate.errors import Refused, Unsafe
 from nodegate.haproxy.config.backend.servers import NO_OPENSSL
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.runtime import binary as binaries
@@ -20,6 +18,8 @@ from nodegate.haproxy.runtime.binary import find_haproxy, inspect_binary
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.internals import scratch, trial
 from nodegate.haproxy.runtime.internals.exercises import EXERCISES
+from nodegate.model import ChangeKind
+from nodegate.settings import Settings
 from support.dataplane.builds import altered, labelled, without_symbol
 from support.dataplane.dataplane_support import Rig, server
 from support.dataplane.haproxies import ALL_VERSIONS, haproxy

@@ -21,10 +21,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Conflict, Unavailable
-from nodegate.common.model import Change, ChangeKind, ServerState, Traffic
-from nodegate.common.model.runtime_maps import SECRETS, STANDBY
-from nodegate.common.settings import Settings
+from nodegate.errors import Conflict, Unavailable
 from nodegate.haproxy.config.backend.affinity import MAX_REQUESTS_10S
 from nodegate.haproxy.config.language.syntax import Config, Frontend, to_text, words
 from nodegate.haproxy.contract.paths import Paths
@@ -32,6 +29,9 @@ from nodegate.haproxy.runtime import changes as server_changes
 from nodegate.haproxy.runtime import listeners
 from nodegate.haproxy.runtime.binary import find_haproxy
 from nodegate.haproxy.runtime.process import HaproxyProcess
+from nodegate.model import Change, ChangeKind, ServerState, Traffic
+from nodegate.model.runtime_maps import SECRETS, STANDBY
+from nodegate.settings import Settings
 from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.dataplane.dataplane_support import (
@@ -894,8 +894,8 @@ PARENT = """
 import asyncio, json, sys
 from pathlib import Path
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.common.settings import Settings
-from nodegate.common.model import Traffic
+from nodegate.settings import Settings
+from nodegate.model import Traffic
 driver = HaproxyDriver(Settings.model_validate(json.loads(sys.argv[1])), Path(sys.argv[2]))
 shape = driver.static_config(["main"], {"main": Traffic(method_key="command", idempotent=frozenset(["getNodeInfo", "findTransactions"]))})
 print(asyncio.run(driver.ensure(shape)), flush=True)

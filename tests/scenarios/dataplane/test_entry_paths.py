@@ -5,7 +5,7 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from nodegate.core.policy.values import key_hash
+from nodegate.policy.values import key_hash
 from support import until
 from support.dataplane.policy_rig import PolicyRig, rule
 from support.gateway import Gateway

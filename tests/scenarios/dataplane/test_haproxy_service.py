@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, suppress
 import aiohttp
 import pytest
 
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support import TEST_TIMEOUT, free_port, freeze, until
 from support.daemon.starting import Started, start
 from support.gateway import ONE_REQUEST, QUICK, Gateway, flowing, quick_lab, served_by, unharmed

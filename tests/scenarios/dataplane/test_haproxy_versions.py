@@ -10,8 +10,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind, FleetHealth, Instant, NodeHealth, Status
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy
+from nodegate.model import ChangeKind, FleetHealth, Instant, NodeHealth, Status
 from support import until
 from support.dataplane.dataplane_support import WEBSOCKET, Rig, call, drained, resting, server
 from support.dataplane.haproxies import ALL_VERSIONS, haproxy

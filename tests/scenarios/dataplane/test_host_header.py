@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.common.model import ChangeKind
 from nodegate.haproxy.runtime.binary import needs_second_trip
+from nodegate.model import ChangeKind
 from support import free_port, until
 from support.certificates import Authority
 from support.dataplane.dataplane_support import WEBSOCKET, Node, Rig, Stream, call, resting, server

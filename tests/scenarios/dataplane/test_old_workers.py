@@ -11,12 +11,12 @@ from itertools import count, islice
 
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import ChangeKind
+from nodegate.errors import Unavailable
 from nodegate.haproxy.runtime import retention
 from nodegate.haproxy.runtime.alive import alive
 from nodegate.haproxy.runtime.old_workers import GRACE_SECONDS, LIST_INTERVAL, OldWorkers
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import ChangeKind
 from support import until
 from support.dataplane.dataplane_support import IRI, WEBSOCKET, Client, Rig, drained, resting, server
 from support.dataplane.haproxies import VERSIONS, haproxy

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.tools.host.doctor.gather.gateway import dominant_client
+from nodegate.host.doctor.gather.gateway import dominant_client
 from support import TEST_TIMEOUT, free_port, until
 from support.dataplane.dataplane_support import Client, Response, Rig, call, server
 from support.dataplane.policy_rig import VERSION, PolicyRig, rule

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.tools.lab.load import Load, LoadOptions
+from nodegate.lab.load import Load, LoadOptions
 from support import free_port, until
 from support.gateway import Gateway, flowing, ids, quick_lab, restart_counts, served_by, unharmed
 

@@ -20,7 +20,7 @@ import grpc
 import pytest
 from aiohttp import web
 
-from nodegate.common.addresses import split_host_port
+from nodegate.base.net.addresses import split_host_port
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import free_port, until

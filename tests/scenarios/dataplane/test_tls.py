@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.tools.host.certificate import GatewayPaths, install
+from nodegate.host.certificate import GatewayPaths, install
 from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.gateway import QUICK, ROUND_ROBIN, Gateway, flowing, ids, quick_lab, unharmed

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 from multidict import CIMultiDict
 
-from nodegate.common.model import Node as NodeRecord
+from nodegate.model import Node as NodeRecord
 from support import until
 from support.clients.keys import add_key, post
 from support.dataplane.dataplane_support import Node, Request, http

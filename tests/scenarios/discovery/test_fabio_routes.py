@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.routes import PlacedRoute
-from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.service_routes.maps import rules_of
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.model.routes import PlacedRoute
+from nodegate.policy.compiler.pools import compile_policy
 from support.dataplane.dataplane_support import Node
 from support.dataplane.fabio_lookup import lookup
 from support.dataplane.fabio_rig import FabioRig, shared

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.tools.lab.control import Control
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.control import Control
+from nodegate.lab.lab import Lab
 from support import until
 from support.gateway import QUICK, Gateway, flowing, quick_lab, unharmed
 

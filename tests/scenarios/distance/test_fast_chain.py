@@ -7,7 +7,7 @@ import asyncio
 import aiohttp
 import pytest
 
-from nodegate.tools.lab.evm.node import LOGS_PER_BLOCK
+from nodegate.lab.evm.node import LOGS_PER_BLOCK
 from support import TEST_TIMEOUT
 from support.gateway import Gateway, quick_lab
 from support.links import Internet

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.model import PoolView
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import PoolView
 from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.dataplane.dataplane_support import WEBSOCKET, Rig, call, server

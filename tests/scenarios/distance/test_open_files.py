@@ -10,13 +10,13 @@ from contextlib import AsyncExitStack
 import psutil
 import pytest
 
-from nodegate.common.event_loop import EventLoop
-from nodegate.common.model import Answer, Node, Question
-from nodegate.common.settings import ProbeSettings
+from nodegate.base.process.event_loop import EventLoop
+from nodegate.lab.process import LabProcess
+from nodegate.model import Answer, Node, Question
 from nodegate.nodes.probe.connections import MAX_IDLE, raise_file_limit
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import Target
-from nodegate.tools.lab.remote import LabProcess
+from nodegate.settings import ProbeSettings
 
 pytestmark = pytest.mark.scenario
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.model import Answer, Node
-from nodegate.nodes.kinds import adapter_of
+from nodegate.kinds import adapter_of
+from nodegate.model import Answer, Node
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import Target
 from support import TEST_TIMEOUT

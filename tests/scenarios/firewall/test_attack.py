@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.attacks.report import AttackReport
-from nodegate.tools.lab.attacks.runner import AttackOptions
-from nodegate.tools.lab.attacks.runner import run as attack
-from nodegate.tools.lab.load import Load, LoadOptions
-from nodegate.tools.lab.remote import LabNode, LabProcess
-from nodegate.tools.lab.server import WORKERS
+from nodegate.lab.attacks.report import AttackReport
+from nodegate.lab.attacks.runner import AttackOptions
+from nodegate.lab.attacks.runner import run as attack
+from nodegate.lab.load import Load, LoadOptions
+from nodegate.lab.process import LabNode, LabProcess
+from nodegate.lab.server import WORKERS
+from nodegate.model import Seconds
 from support import TEST_TIMEOUT
 from support.gateway import Gateway, Said, run
 

@@ -9,8 +9,8 @@ import psutil
 import pytest
 
 from nodegate.haproxy.config.buffers import HANDSHAKE_BYTES, MIN_HANDSHAKES
-from nodegate.tools.lab.attacks.holds import HOLDS
-from nodegate.tools.lab.remote import LabProcess
+from nodegate.lab.attacks.holds import HOLDS
+from nodegate.lab.process import LabProcess
 from support.certificates import Authority
 from support.gateway import Gateway, ids, run
 from support.hosts.cgroups import Cgroup, memory_limit

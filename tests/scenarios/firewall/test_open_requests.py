@@ -16,7 +16,7 @@ import pytest
 from h2.connection import H2Connection
 from h2.events import ResponseReceived
 
-from nodegate.common.model.resources import Resources
+from nodegate.base.process.resources import Resources
 from nodegate.haproxy.config import buffers
 from nodegate.haproxy.config.firewall.counters import UPLOADS
 from nodegate.haproxy.config.firewall.crowding import FEW, USUAL

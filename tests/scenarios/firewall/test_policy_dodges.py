@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 
 from guard.reference.clients import client_address
-from nodegate.core.policy.values import key_hash
-from nodegate.enforcement.dry_run import GuardRequest, validate_request
+from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
+from nodegate.policy.values import key_hash
 from support import TEST_TIMEOUT, free_port
 from support.dataplane.dataplane_support import http
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import BadDocument, Malformed, Refused
-from nodegate.common.model import Change, ChangeKind, Heights, Plan, Seconds
+from nodegate.errors import BadDocument, Malformed, Refused
+from nodegate.model import Change, ChangeKind, Heights, Plan, Seconds
 from support import until
 from support.dataplane.dataplane_support import WEBSOCKET, Request, Response, Stream, call, http
 from support.dataplane.policy_rig import BEHIND, VERSION, PolicyRig, rule
@@ -460,11 +460,11 @@ async def test_a_policy_that_haproxy_rejects_is_rolled_back_completely(
         text = file.read_text()
         version = rig.policies.version("iri")
         maps = (await rig.driver.running()).routing.maps
-        monkeypatch.setattr("nodegate.gateway.daemon.policies.APPLY_TIMEOUT", Seconds(0.6))
+        monkeypatch.setattr("nodegate.daemon.policies.APPLY_TIMEOUT", Seconds(0.6))
         # HAProxy obeys only what the guard can read: a program with a broken part is such a thing.
-        from nodegate.enforcement import compiler
+        from nodegate.policy.compiler import pools
 
-        whole = compiler.guard_entries
+        whole = pools.guard_entries
 
         def broken(policy: Any, *arguments: Any) -> Any:
             entries = whole(policy, *arguments)
@@ -472,7 +472,7 @@ async def test_a_policy_that_haproxy_rejects_is_rolled_back_completely(
             return entries | {f"{policy.kind}/{version}/{int(count) - 1}": '{"t":"other"}'}
 
         with monkeypatch.context() as patch:
-            patch.setattr(compiler, "guard_entries", broken)
+            patch.setattr(pools, "guard_entries", broken)
             with pytest.raises(Refused):
                 await rig.put(BEHIND + "[methods.getNodeInfo]\ncost = 77\n")
         assert file.read_text() == text

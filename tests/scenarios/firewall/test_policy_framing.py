@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
-from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES
+from nodegate.model.bodies import MAX_UNSIZED_BODY_BYTES
+from nodegate.policy.values import MAX_INSPECTED_BODY_BYTES
 from support import TEST_TIMEOUT
 from support.dataplane.dataplane_support import Response, http
 from support.dataplane.haproxies import VERSIONS, haproxy

@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from nodegate.common.model.lanes import backend_name
-from nodegate.gateway.daemon.policies import Policies
+from nodegate.daemon.policies import Policies
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.nodes.kinds import adapters
+from nodegate.kinds import adapters
+from nodegate.model.lanes import backend_name
 from support import free_port
 from support.dataplane.dataplane_support import Client, Node, Response, Rig, call, server
 from support.dataplane.policy_rig import VERSION, rule

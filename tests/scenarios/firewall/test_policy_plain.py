@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model.lanes import backend_name
+from nodegate.model.lanes import backend_name
 from support.dataplane.dataplane_support import Response, call, server
 from support.dataplane.policy_rig import BEHIND, VERSION, PolicyRig, rule
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.documents import parse
-from nodegate.common.model.lanes import backend_name
-from nodegate.gateway.daemon.policies import Policies
+from nodegate.base.documents import parse
+from nodegate.daemon.policies import Policies
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.nodes.kinds import adapters
+from nodegate.kinds import adapters
+from nodegate.model.lanes import backend_name
 from support import until
 from support.dataplane.dataplane_support import (
     WEBSOCKET,

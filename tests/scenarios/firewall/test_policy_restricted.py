@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.core.policy.values import key_hash
+from nodegate.policy.values import key_hash
 from support.dataplane.dataplane_support import Request, http
 from support.dataplane.policy_rig import PolicyRig, rule
 

@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.tools.lab.lab import Kind
+from nodegate.lab.lab import Kind
 from support import TEST_TIMEOUT, free_port, until
 from support.cluster.consul import ConsulAgent
 from support.gateway import QUICK, ROUND_ROBIN, Gateway, declared, ids, quick_lab

@@ -8,8 +8,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.tools.lab.evm.habits import Habit, ResponseFields
-from nodegate.tools.lab.evm.node import LOGS_PER_BLOCK, EvmNode
+from nodegate.lab.evm.habits import Habit, ResponseFields
+from nodegate.lab.evm.node import LOGS_PER_BLOCK, EvmNode
 from support import until
 from support.gateway import ROUND_ROBIN, Gateway, calm_lab, ids, quick_lab
 

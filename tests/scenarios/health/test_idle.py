@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.core.health.activity import BUSY_AFTER_CHANGE
-from nodegate.tools.lab.evm.rpc_provider import LabProvider
+from nodegate.health.activity import BUSY_AFTER_CHANGE
+from nodegate.lab.evm.rpc_provider import LabProvider
 from support import TEST_TIMEOUT, until
 from support.gateway import Gateway, quick_lab, unharmed
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from nodegate.common.model import Seconds
+from nodegate.model import Seconds
 from support import until
 from support.gateway import Gateway, ids, quick_lab
 from support.nodes.iota_wallet import Wallet

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, restart_counts, served_by, unharmed
 
 pytestmark = pytest.mark.scenario

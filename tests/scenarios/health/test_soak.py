@@ -14,9 +14,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.lab import Lab
+from nodegate.lab.server import NodeServer
+from nodegate.model import Seconds
 from support.gateway import Gateway, declared, ids, quick_lab
 
 pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(0)]

@@ -16,10 +16,10 @@ from typing import IO, Any
 
 import pytest
 
-from nodegate.tools.host.capture.analysis import Analysis
-from nodegate.tools.host.capture.pcapfile import CaptureReader
-from nodegate.tools.host.capture.report import Report, report_of
-from nodegate.tools.host.sockets.gauge import Gauge
+from nodegate.host.capture.analysis import Analysis
+from nodegate.host.capture.pcapfile import CaptureReader
+from nodegate.host.capture.report import Report, report_of
+from nodegate.host.sockets.gauge import Gauge
 from support import TEST_TIMEOUT, until_sync
 from support.hosts.captures import PORT, Packet, daily, pcap
 from support.hosts.netlab import Host, network

@@ -18,8 +18,8 @@ from typing import Any
 import httpx
 import pytest
 
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import Seconds
 from support import TEST_TIMEOUT, free_port, until, until_sync
 from support.clients.terminal import NEEDS_TMUX, Terminal
 from support.hosts import netlab

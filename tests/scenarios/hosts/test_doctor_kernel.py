@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nodegate.tools.host.doctor.nft import FirewallAction, Packet, Ruleset
+from nodegate.host.doctor.nft import FirewallAction, Packet, Ruleset
 from support import until_sync
 from support.hosts import netlab
 

@@ -10,9 +10,9 @@ from typing import Any
 import httpx
 import pytest
 
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.hornet.peers_api import HornetNode
-from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.lab.hornet.peers_api import HornetNode
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import Seconds
 from support import free_port, until
 from support.clients.terminal import NEEDS_TMUX, Terminal
 from support.gateway import NODEGATE, Gateway

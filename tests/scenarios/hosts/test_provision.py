@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.tools.host.provision.run import ROLE
-from nodegate.tools.host.provision.variables import GATEWAY
+from nodegate.host.provision.run import ROLE
+from nodegate.host.provision.variables import GATEWAY
 from support import TEST_TIMEOUT, until_sync
 from support.cluster.consulpackage import consul_binary
 from support.hosts.acme import AcmeServer

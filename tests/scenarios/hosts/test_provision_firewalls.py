@@ -71,7 +71,7 @@ os.execvp("runc", ["runc", "--rootless=true", *words])
 """The host is a container itself, so its containers do without control groups and keyrings of their own."""
 PROBE = """
 import json, sys
-from nodegate.tools.host.doctor.gather.outside import probe_target
+from nodegate.host.doctor.gather.outside import probe_target
 print(json.dumps(probe_target({"target": sys.argv[1], "ports": list(map(int, sys.argv[2:]))})["ports"]))
 """
 

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from jinja2 import Environment, FileSystemLoader
 
-from nodegate.tools.host.provision.document import draft
-from nodegate.tools.host.provision.inputs import read_inputs
-from nodegate.tools.host.provision.reading import read_fleet
-from nodegate.tools.host.provision.run import ROLE
-from nodegate.tools.host.provision.variables import host_variables
+from nodegate.host.provision.document import draft
+from nodegate.host.provision.inputs import read_inputs
+from nodegate.host.provision.reading import read_fleet
+from nodegate.host.provision.run import ROLE
+from nodegate.host.provision.variables import host_variables
 from support import until_sync
 from support.cluster.consulpackage import consul_binary
 from support.hosts import hostlab, netlab

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import NotFound
-from nodegate.nodes.kinds import conventions_of
+from nodegate.errors import NotFound
+from nodegate.kinds import conventions_of
 from support import until_sync
 from support.hosts import hostimage, hostlab, netlab
 from support.hosts.acme import AcmeServer, needs_pebble

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from nodegate import __version__
-from nodegate.common.errors import Conflict, Unsafe
-from nodegate.tools.host.provision.wheel import own_wheel
+from nodegate.errors import Conflict, Unsafe
+from nodegate.host.provision.wheel import own_wheel
 from released.sources import last_release, sources_of
 from support import free_port, until_sync
 from support.daemon.portal_rig import MailServer, portal_toml, submit
@@ -90,7 +90,7 @@ def server(
 
 def released_wheel(folder: Path) -> Path:
     folder.mkdir()
-    script = "import sys, pathlib; from nodegate.tools.host.provision import wheel; p = pathlib.Path(sys.argv[1]); print(wheel.own_wheel(p, releases=p))"
+    script = "import sys, pathlib; from nodegate.host.provision import wheel; p = pathlib.Path(sys.argv[1]); print(wheel.own_wheel(p, releases=p))"
     environ = os.environ | {"PYTHONPATH": str(sources_of(last_release()))}
     return Path(
         subprocess.check_output([sys.executable, "-c", script, folder], env=environ, text=True).strip()

@@ -13,7 +13,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Node as NodeRecord
+from nodegate.model import Node as NodeRecord
 from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key, calls_by_method, outcome, post
 from support.dataplane.dataplane_support import Node, Request, http

@@ -12,9 +12,9 @@ import aiohttp
 import psutil
 import pytest
 
-from nodegate.common.model import Node as NodeRecord
-from nodegate.gateway.relay.process import KNOWN_MODULES
+from nodegate.daemon.relay_control.process import KNOWN_MODULES
 from nodegate.haproxy.runtime.alive import find_processes
+from nodegate.model import Node as NodeRecord
 from scenarios.keys.test_api_keys import respond
 from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key, calls_by_method, outcome, post

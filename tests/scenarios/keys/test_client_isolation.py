@@ -11,8 +11,8 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from nodegate.common.model import Node as NodeRecord
-from nodegate.core.policy.values import key_hash
+from nodegate.model import Node as NodeRecord
+from nodegate.policy.values import key_hash
 from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key, outcome, post
 from support.dataplane.dataplane_support import Node

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import aiohttp
 import pytest
 
-from nodegate.core.policy.values import key_hash
+from nodegate.policy.values import key_hash
 from support.clients.keys import outcome
 from support.dataplane.dataplane_support import WEBSOCKET
 from support.dataplane.policy_rig import PolicyRig

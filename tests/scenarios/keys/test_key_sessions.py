@@ -12,10 +12,10 @@ from hashlib import sha256
 
 import pytest
 
-from nodegate.common.model import Instant
-from nodegate.common.model.clients import MAX_SESSION_ADDRESSES
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.contract.headers import CLIENT, CLIENT_NETWORK
+from nodegate.model import Instant
+from nodegate.model.clients import MAX_SESSION_ADDRESSES
+from nodegate.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.relay.announcements import announce_block, sessions_of
 from support.dataplane.dataplane_support import Request, Response, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig

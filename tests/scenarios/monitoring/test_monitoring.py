@@ -14,8 +14,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.tools.render.grafana import render_grafana
-from nodegate.tools.render.prometheus import RULES, Scrape, render_prometheus
+from nodegate.render.grafana import render_grafana
+from nodegate.render.prometheus import RULES, Scrape, render_prometheus
 from support import free_port, until
 from support.gateway import QUICK, Gateway, ids, quick_lab
 

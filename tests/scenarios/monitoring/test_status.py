@@ -7,7 +7,7 @@ import json
 import aiohttp
 import pytest
 
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support.gateway import QUICK, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario

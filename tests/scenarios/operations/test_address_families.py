@@ -16,9 +16,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.cli.common.client import TIMEOUT
-from nodegate.common.addresses import host_port, is_ipv6
-from nodegate.tools.lab.lab import Lab
+from nodegate.base.net.addresses import host_port, is_ipv6
+from nodegate.cli.shared.client import TIMEOUT
+from nodegate.lab.lab import Lab
 from support import until
 from support.daemon.portal_rig import MailServer
 from support.gateway import QUICK, quick_lab

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.model import Seconds
-from nodegate.nodes.kinds.policies import load_policy
-from nodegate.tools.lab.lab import KINDS, Lab, LabOptions
+from nodegate.kinds.policies import load_policy
+from nodegate.lab.lab import KINDS, Lab, LabOptions
+from nodegate.model import Seconds
 from support.gateway import QUICK, Gateway, declared, ids
 from support.nodes.rebased_pool import still_lab, unequal_pool, until_known
 

@@ -14,7 +14,7 @@ import pytest
 
 from nodegate.cli.demo.environment import CONNECTIONS, DemoGateway
 from nodegate.cli.up import free_address
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from support.gateway import run
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]

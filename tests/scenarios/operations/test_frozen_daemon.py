@@ -23,7 +23,7 @@ import sys
 
 if "up" in sys.orig_argv:
     import asyncio, ctypes, os
-    from nodegate.gateway.daemon.reconciler import Reconciler
+    from nodegate.daemon.reconciler import Reconciler
 
     async def reconcile(self, original=Reconciler.reconcile):
         if os.path.exists("{trigger}"):

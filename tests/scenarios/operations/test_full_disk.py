@@ -12,7 +12,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from nodegate.common.systemfile import reserve
+from nodegate.base.files import reserve
 from support import until
 from support.disks import (
     Furnished,

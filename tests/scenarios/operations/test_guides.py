@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from nodegate.tools.lab.evm.rpc_provider import LabProvider, Terms
+from nodegate.lab.evm.rpc_provider import LabProvider, Terms
 from support import until
 from support.gateway import Declared, Gateway, ids, quick_lab
 from support.manual import Page

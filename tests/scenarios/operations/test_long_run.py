@@ -14,9 +14,9 @@ from statistics import median_low
 import aiohttp
 import pytest
 
+from nodegate.lab.process import LabProcess
 from nodegate.relay.http.client import IDLE_CHECK_INTERVAL
 from nodegate.relay.subscriptions.admission import CHECK_INTERVAL
-from nodegate.tools.lab.remote import LabProcess
 from support import running, until
 from support.clients.browser import chromium, is_live, tab
 from support.daemon.soak import CLIENTS, OLD_WORKERS, SETTINGS, Activity, Usage, usage_by_role

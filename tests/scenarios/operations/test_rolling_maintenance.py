@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from nodegate import __version__
-from nodegate.tools.lab.control import Control
+from nodegate.lab.control import Control
 from support.gateway import Gateway, flowing, ids, quick_lab, served_by, unharmed
 from support.manual import Page
 from support.shell import Operator

@@ -19,7 +19,7 @@ import psutil
 import pytest
 
 from nodegate.haproxy.guard import library
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support import free_port, until
 from support.hosts.hostimage import NEXT, base, overlay
 from support.hosts.wayout import way_out

@@ -23,7 +23,7 @@ import yaml
 from nodegate import __version__
 from nodegate.cli import COMMANDS
 from nodegate.haproxy.guard import library
-from nodegate.tools.host.provision.wheel import own_wheel
+from nodegate.host.provision.wheel import own_wheel
 from support import TEST_TIMEOUT, until
 from support.cluster.helm import needs_helm
 from support.gateway import QUICK, Gateway, ids, quick_lab

@@ -11,8 +11,8 @@ import pytest
 from aiohttp import web
 from eth_utils import keccak
 
-from nodegate.tools.lab.evm.rpc_provider import LabProvider
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.evm.rpc_provider import LabProvider
+from nodegate.lab.lab import Lab
 from support import until
 from support.dataplane.rpc_nodes import ADDRESS, rpc
 from support.gateway import ROUND_ROBIN, Gateway

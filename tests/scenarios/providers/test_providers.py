@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.tools.lab.evm.rpc_provider import LabProvider, Terms
+from nodegate.lab.evm.rpc_provider import LabProvider, Terms
 from support import until
 from support.certificates import Authority
 from support.clients.programs import output_of

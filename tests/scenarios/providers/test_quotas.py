@@ -8,8 +8,8 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
-from nodegate.core.planner.quotas import MAX_RESERVED_CALLS
-from nodegate.tools.lab.evm.rpc_provider import LabProvider, Terms
+from nodegate.lab.evm.rpc_provider import LabProvider, Terms
+from nodegate.planner.quotas import MAX_RESERVED_CALLS
 from support import until
 from support.clients.programs import needs_npm, output_of
 from support.gateway import ROUND_ROBIN, Gateway, flowing, unharmed

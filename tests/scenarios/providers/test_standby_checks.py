@@ -7,8 +7,8 @@ import re
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.common.model import Node
-from nodegate.tools.lab.evm.rpc_provider import LabProvider
+from nodegate.lab.evm.rpc_provider import LabProvider
+from nodegate.model import Node
 from support import until
 from support.gateway import Gateway, quick_lab
 

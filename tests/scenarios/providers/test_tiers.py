@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.tools.lab.evm.rpc_provider import LabProvider, Terms
+from nodegate.lab.evm.rpc_provider import LabProvider, Terms
 from support import until
 from support.dataplane.dataplane_support import Client, Node
 from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, served_by, unharmed

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Heights
+from nodegate.model import Heights
 from support.dataplane.dataplane_support import Answer
 from support.dataplane.policy_rig import running_relay
 from support.dataplane.rpc_nodes import RpcPool, responding, rpc, rpc_pool

@@ -7,7 +7,7 @@ import asyncio
 import aiohttp
 import pytest
 
-from nodegate.gateway.relay.process import RelayProcess
+from nodegate.daemon.relay_control.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
 from support import freeze, is_running, until
 from support.gateway import Gateway, quick_lab

@@ -9,8 +9,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Heights
-from nodegate.core.policy.values import key_hash
+from nodegate.model import Heights
+from nodegate.policy.values import key_hash
 from support.dataplane.dataplane_support import Answer, Request
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, RpcPool, encoded, responding, rpc, rpc_pool
 

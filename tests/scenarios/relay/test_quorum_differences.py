@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.core.policy.values import key_hash
+from nodegate.policy.values import key_hash
 from support.dataplane.policy_rig import PolicyRig
 from support.dataplane.rpc_nodes import BEHIND, RpcPool, responding, rpc
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import PoolView
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import PoolView
 from support import until
 from support.dataplane.cache_rig import (
     FINALIZED,

@@ -12,12 +12,12 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Node as NodeRecord
-from nodegate.gateway.relay.process import KNOWN_MODULES
+from nodegate.daemon.relay_control.process import KNOWN_MODULES
 from nodegate.haproxy.config.relay import restarts
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.alive import find_processes
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Node as NodeRecord
 from scenarios.keys.test_api_keys import respond
 from support import freeze, until
 from support.clients.keys import add_key, calls_by_method

@@ -19,8 +19,8 @@ from aiohttp import ClientSession, WSCloseCode
 from web3 import AsyncWeb3, WebSocketProvider
 from websockets import ConnectionClosed
 
-from nodegate.gateway.relay import process
-from nodegate.gateway.relay.process import RelayProcess
+from nodegate.daemon.relay_control import process
+from nodegate.daemon.relay_control.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
 from support import until
 from support.clients.programs import JS, NODE

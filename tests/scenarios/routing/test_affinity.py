@@ -11,9 +11,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.iri.transaction import TRANSACTION_TRYTES, fake_trytes, with_fields
-from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.lab.iri.transaction import TRANSACTION_TRYTES, fake_trytes, with_fields
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import Seconds
 from support import until
 from support.gateway import Declared, Gateway, ids, quick_lab, unharmed
 

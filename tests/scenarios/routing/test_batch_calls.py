@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Heights
+from nodegate.model import Heights
 from nodegate.relay.requests.messages.bodies import FREELY_INFLATED_BYTES, MAX_HELD_BYTES
 from support.dataplane.dataplane_support import CutOff, Request, http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, gzipped, responding, rpc, rpc_pool

@@ -7,11 +7,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import Instant
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.lab import Lab, LabOptions
-from nodegate.tools.lab.outcomes import Reply
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.http1 import Request
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.lab.outcomes import Reply
+from nodegate.lab.server import NodeServer
+from nodegate.model import Instant
 from support import until
 from support.gateway import Gateway, ids
 

@@ -10,8 +10,8 @@ from contextlib import suppress
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind, Heights
-from nodegate.core.policy.values import key_hash
+from nodegate.model import ChangeKind, Heights
+from nodegate.policy.values import key_hash
 from nodegate.relay.routing import handler
 from support import until
 from support.dataplane.dataplane_support import CutOff, http, read_request, resting

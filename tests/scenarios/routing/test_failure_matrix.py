@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 from eth_utils import keccak
 
-from nodegate.core.policy.values import key_hash
-from nodegate.haproxy.runtime.key_files import KeyFiles
+from nodegate.keys.guard_files import KeyFiles
+from nodegate.policy.values import key_hash
 from nodegate.relay.requests.messages.bodies import MAX_HELD_BYTES
 from support import until
 from support.dataplane.dataplane_support import CutOff, Request, http

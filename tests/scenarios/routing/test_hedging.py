@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import PoolView
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import PoolView
 from support import until
 from support.dataplane.dataplane_support import Node
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, RpcPool, rpc, rpc_pool

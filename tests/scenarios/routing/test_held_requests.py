@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from nodegate.common.model import Heights, PoolView
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.config.relay.held import MAX_IN_RELAY
+from nodegate.model import Heights, PoolView
 from nodegate.relay.memory.budget import Reservation
 from support import until
 from support.dataplane.dataplane_support import CutOff, http

@@ -12,11 +12,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.nodes.kinds.beacon.blobs import BLOB_BYTES
-from nodegate.tools.lab.beacon.node import versioned_hash
-from nodegate.tools.lab.evm import node as evm
-from nodegate.tools.lab.evm.node import LOGS_PER_BLOCK
-from nodegate.tools.lab.server import NodeServer
+from nodegate.chains.beacon.blobs import BLOB_BYTES
+from nodegate.lab.beacon.node import versioned_hash
+from nodegate.lab.evm import node as evm
+from nodegate.lab.evm.node import LOGS_PER_BLOCK
+from nodegate.lab.server import NodeServer
 from support import until
 from support.daemon.relay_outage import cut_off_relay
 from support.gateway import QUICK, Gateway, calm_lab, declared, ids

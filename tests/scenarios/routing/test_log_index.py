@@ -11,8 +11,8 @@ from unittest.mock import Mock
 import aiohttp
 import pytest
 
-from nodegate.common.model import Heights
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.model import Heights
+from nodegate.model.node_heights import NodeHeight, PoolHeights
 from nodegate.relay.subscriptions import block_logs
 from nodegate.relay.subscriptions.log_index import LogIndex
 from support import until

@@ -13,14 +13,14 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind, Heights, PoolView, Retention
-from nodegate.common.model.lanes import BLOCKS_LANE, HISTORY_LANE, RECEIPTS_LANE
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES
+from nodegate.lab.iri.transaction import GENESIS, with_fields
+from nodegate.model import ChangeKind, Heights, PoolView, Retention
+from nodegate.model.lanes import BLOCKS_LANE, HISTORY_LANE, RECEIPTS_LANE
+from nodegate.model.node_heights import NodeHeight, PoolHeights
 from nodegate.relay.announcements import announce_block
-from nodegate.tools.lab.iri.transaction import GENESIS, with_fields
 from support import until
 from support.dataplane.dataplane_support import Node, Request, http, resting, server
 from support.dataplane.policy_rig import PolicyRig

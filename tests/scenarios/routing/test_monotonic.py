@@ -15,13 +15,13 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind, Heights, Instant, PoolView, ServerState
-from nodegate.common.model.lanes import backend_name
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.config.backend.affinity import MAX_IN_FLIGHT, MAX_REQUESTS_10S
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
+from nodegate.model import ChangeKind, Heights, Instant, PoolView, ServerState
+from nodegate.model.lanes import backend_name
+from nodegate.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
 from nodegate.relay.requests.batches.splitting import MAX_CONCURRENT_PARTS

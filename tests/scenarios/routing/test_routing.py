@@ -9,13 +9,13 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.common.model import Seconds
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, field, number
-from nodegate.nodes.kinds.rebased_grpc import results
-from nodegate.nodes.kinds.rebased_grpc.requests import Wanted
-from nodegate.tools.lab.beacon.node import EVENTS_PATH
-from nodegate.tools.lab.lab import Lab, LabOptions
-from nodegate.tools.lab.loopback import LoopbackServer
+from nodegate.chains.rebased_grpc import results
+from nodegate.chains.rebased_grpc.requests import Wanted
+from nodegate.kinds.protobuf import GRPC_PREFIX_BYTES, field, number
+from nodegate.lab.beacon.node import EVENTS_PATH
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.lab.loopback import LoopbackServer
+from nodegate.model import Seconds
 from support import TEST_TIMEOUT, until
 from support.gateway import QUICK, Gateway, declared, ids
 from support.nodes.anvil import SharedChain, needs_anvil

@@ -22,12 +22,12 @@ import pytest
 from eth_utils import keccak
 
 from guard.policies import shipped
-from nodegate.common.model import Heights, Instant, PoolView
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
-from nodegate.core.policy.simplest import simplest_path
-from nodegate.core.policy.values import Method, Policy
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
+from nodegate.model import Heights, Instant, PoolView
+from nodegate.model.node_heights import NodeHeight, PoolHeights, ProbedHead
+from nodegate.policy.simplest import simplest_path
+from nodegate.policy.values import Method, Policy
 from support.dataplane.dataplane_support import Node, Request, http, server
 from support.dataplane.policy_rig import BEHIND, VERSION, PolicyRig
 from support.dataplane.rpc_nodes import encoded, gzipped

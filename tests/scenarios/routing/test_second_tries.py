@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from nodegate.tools.lab.evm.rpc_provider import LabProvider, Terms
-from nodegate.tools.lab.iri.transaction import TRANSACTION_TRYTES
+from nodegate.lab.evm.rpc_provider import LabProvider, Terms
+from nodegate.lab.iri.transaction import TRANSACTION_TRYTES
 from support import until
 from support.dataplane.dataplane_support import Client, Node, Request, call, http, read_request
 from support.dataplane.policy_rig import PolicyRig, rule

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from nodegate.common.model import ChangeKind, FleetHealth, Instant, NodeHealth, Status
+from nodegate.model import ChangeKind, FleetHealth, Instant, NodeHealth, Status
 from support import until
 from support.dataplane.dataplane_support import Node, resting
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, RpcPool, responding, rpc, rpc_pool

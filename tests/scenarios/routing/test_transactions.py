@@ -10,8 +10,8 @@ from typing import Any
 import aiohttp
 from eth_utils import keccak
 
-from nodegate.core.policy.values import key_hash
-from nodegate.haproxy.runtime.key_files import KeyFiles
+from nodegate.keys.guard_files import KeyFiles
+from nodegate.policy.values import key_hash
 from support import until
 from support.dataplane.dataplane_support import Request, http
 from support.dataplane.policy_rig import BEHIND

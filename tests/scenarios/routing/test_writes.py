@@ -13,8 +13,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.model import ChangeKind
+from nodegate.model.node_heights import NodeHeight, PoolHeights
 from support import until
 from support.dataplane.dataplane_support import Node, Request, Response, drained, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig

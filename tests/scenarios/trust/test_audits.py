@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.common.model import Seconds
+from nodegate.model import Seconds
 from support import until
 from support.gateway import ROUND_ROBIN, Gateway, declared, quick_lab
 from support.nodes.volunteer import CLIENT, Volunteer

@@ -14,7 +14,7 @@ from aiohttp.test_utils import RawTestServer
 
 from nodegate.cli.demo.mailbox import Mailbox, open_mailbox
 from nodegate.cli.demo.registration import register
-from nodegate.tools.lab.remote import LabNode
+from nodegate.lab.process import LabNode
 from support import free_port, until
 from support.cluster.consul import ConsulAgent
 from support.gateway import Gateway, quick_lab

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import ChangeKind, Heights, Server, ServerState
+from nodegate.model import ChangeKind, Heights, Server, ServerState
 from support import until
 from support.dataplane.dataplane_support import Request, drained, http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, responding, rpc, rpc_pool

@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model.lanes import BLOCKS_LANE, RECEIPTS_LANE
+from nodegate.model.lanes import BLOCKS_LANE, RECEIPTS_LANE
 from support import until
 from support.dataplane.cache_rig import CacheRig, block, get_logs, is_cached, rpc, without_deadlines
 from support.gateway import Gateway

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 from eth_account import Account
 
-from nodegate.nodes.kinds.evm.proofs import (
+from nodegate.chains.evm.proofs import (
     header_matches,
     receipts_match,
     transactions_match,

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.outcomes import Reply, rpc_error_response
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.http1 import Request
+from nodegate.lab.lab import Lab
+from nodegate.lab.outcomes import Reply, rpc_error_response
+from nodegate.lab.server import NodeServer
+from nodegate.model import Instant, Seconds
 from support import TEST_TIMEOUT, until
 from support.clients.programs import needs_npm, running
 from support.dataplane.rpc_nodes import rpc

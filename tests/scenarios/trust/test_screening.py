@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import ChangeKind
-from nodegate.common.model.call_stats import CallOutcome
-from nodegate.common.model.lanes import backend_name
-from nodegate.nodes.kinds import adapter_of
+from nodegate.kinds import adapter_of
+from nodegate.model import ChangeKind
+from nodegate.model.call_stats import CallOutcome
+from nodegate.model.lanes import backend_name
 from support import TEST_TIMEOUT
 from support.dataplane.dataplane_support import (
     WEBSOCKET,

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from aiohttp import WSMsgType
 
-from nodegate.core.policy.values import key_hash
+from nodegate.policy.values import key_hash
 from support import until
 from support.daemon.relay_outage import cut_off_relay
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc

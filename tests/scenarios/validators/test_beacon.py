@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from aiohttp import ClientSession, web
 
-from nodegate.tools.lab.beacon.node import EVENTS_PATH
+from nodegate.lab.beacon.node import EVENTS_PATH
 from support import free_port
 from support.gateway import ROUND_ROBIN, Gateway, ids, quick_lab
 

@@ -15,13 +15,13 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.core.policy.values import key_hash
-from nodegate.gateway.relay.process import RelayProcess
+from nodegate.daemon.relay_control.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.tools.lab.beacon.node import GENESIS_BALANCE, BeaconNode
-from nodegate.tools.lab.beacon.validators import error
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.outcomes import Rejected
+from nodegate.lab.beacon.node import GENESIS_BALANCE, BeaconNode
+from nodegate.lab.beacon.validators import error
+from nodegate.lab.lab import Lab
+from nodegate.lab.outcomes import Rejected
+from nodegate.policy.values import key_hash
 from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key
 from support.gateway import Gateway, ids, quick_lab

@@ -12,11 +12,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.gateway.relay.process import RelayProcess
+from nodegate.daemon.relay_control.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.tools.lab.beacon.node import EVENTS_PATH, BeaconNode
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.loopback import LoopbackServer
+from nodegate.lab.beacon.node import EVENTS_PATH, BeaconNode
+from nodegate.lab.lab import Lab
+from nodegate.lab.loopback import LoopbackServer
 from support import until
 from support.clients.keys import add_key, calls_by_method
 from support.gateway import QUICK, Gateway, ids, quick_lab

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 from aiohttp import ClientError, ClientSession, TCPConnector
 
-from nodegate.common.model.api_keys import KEY_PREFIX
-from nodegate.tools.lab.beacon.node import EVENTS_PATH
-from nodegate.tools.lab.beacon.validators import PROPOSERS, SLOTS_PER_EPOCH
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.beacon.node import EVENTS_PATH
+from nodegate.lab.beacon.validators import PROPOSERS, SLOTS_PER_EPOCH
+from nodegate.lab.lab import Lab
+from nodegate.model.api_keys import KEY_PREFIX
 from support import running, until
 from support.clients.validator_client import ValidatorClient, fee_recipient
 from support.gateway import Gateway, ids, quick_lab

@@ -13,8 +13,11 @@ import psutil
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.gateway.relay.process import KNOWN_MODULES
+from nodegate.daemon.relay_control.process import KNOWN_MODULES
 from nodegate.haproxy.runtime.alive import find_processes
+from nodegate.lab.beacon.node import BeaconNode
+from nodegate.lab.beacon.validators import PROPOSERS, ZERO_ADDRESS, Registrations
+from nodegate.lab.lab import Lab
 from nodegate.relay.validators.formats import (
     BUILDER_REGISTRATIONS,
     COMMITTEE_SUBSCRIPTIONS,
@@ -24,9 +27,6 @@ from nodegate.relay.validators.formats import (
     Topic,
 )
 from nodegate.relay.validators.store import RegistrationStore, Scope
-from nodegate.tools.lab.beacon.node import BeaconNode
-from nodegate.tools.lab.beacon.validators import PROPOSERS, ZERO_ADDRESS, Registrations
-from nodegate.tools.lab.lab import Lab
 from support import free_port, is_running, until
 from support.clients.validator_registrations import (
     ALICE,

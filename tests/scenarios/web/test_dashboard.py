@@ -18,9 +18,9 @@ import pytest_asyncio
 from aiohttp import web
 from playwright.async_api import Browser, Page, expect
 
-from nodegate.common.model import Seconds
-from nodegate.core.access import Role
-from nodegate.tools.lab.load import Load
+from nodegate.lab.load import Load
+from nodegate.model import Seconds
+from nodegate.model.access import Role
 from nodegate.web.dashboard.passwords import Passwords
 from support import until
 from support.clients.browser import PHONE, THEMES, Tab, chromium, is_live, needs_chromium, open_at, tab

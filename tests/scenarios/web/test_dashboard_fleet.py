@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from playwright.async_api import Browser, expect
 
-from nodegate.tools.lab.lab import Lab
+from nodegate.lab.lab import Lab
 from support import free_port, until
 from support.clients.browser import Tab, chromium, needs_chromium, open_at, tab
 from support.cluster.consul import ConsulAgent, consul_binary

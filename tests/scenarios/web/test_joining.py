@@ -16,9 +16,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.cli.common.options import DaemonOptions
 from nodegate.cli.setup.membership import join_chosen, leave_former
-from nodegate.tools.host.setup.answers import Answers
+from nodegate.cli.shared.options import DaemonOptions
+from nodegate.host.setup.answers import Answers
 from support import free_port, until
 from support.cluster.consul import ConsulAgent
 from support.daemon.portal_rig import MailServer, portal_toml, submit

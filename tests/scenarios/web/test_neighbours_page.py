@@ -7,7 +7,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from playwright.async_api import expect
 
-from nodegate.core.access import Role
+from nodegate.model.access import Role
 from nodegate.web.dashboard.passwords import Passwords
 from support.clients.browser import PHONE, chromium, is_live, needs_chromium, tab
 from support.gateway import Gateway, quick_lab

@@ -8,8 +8,8 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Page
 
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.lab import Lab
+from nodegate.lab.server import NodeServer
 from support import free_port, until
 from support.clients.browser import THEMES, Tab, chromium, needs_chromium, tab
 from support.daemon.portal_rig import MailServer, portal_toml, press, register

@@ -9,7 +9,7 @@ from typing import Any
 
 from aiohttp import ClientError, ClientSession
 
-from nodegate.tools.lab.beacon.validators import FORK, PROPOSERS, SLOTS_PER_EPOCH
+from nodegate.lab.beacon.validators import FORK, PROPOSERS, SLOTS_PER_EPOCH
 
 
 class RequestFailed(Exception):

@@ -26,7 +26,7 @@ from pathlib import Path
 from subprocess import Popen
 
 import support
-from nodegate.tools.render.consul import ConsulHost, render_consul
+from nodegate.render.consul import ConsulHost, render_consul
 from support import until
 from support.certificates import Authority
 from support.cluster.consul import consul_binary

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from nodegate.gateway.cluster.peers_tls import derive_pem
+from nodegate.daemon.cluster.peers_tls import derive_pem
 from nodegate.haproxy.config.cluster.forwarding import CHECKS_BACKEND
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from support import TEST_TIMEOUT, until

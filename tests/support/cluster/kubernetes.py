@@ -14,8 +14,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Self
 
-from nodegate.common.settings import RegistrySettings
-from nodegate.nodes.registry.kubernetes.layout import role_rules
+from nodegate.settings import RegistrySettings
+from nodegate.store.kubernetes.layout import role_rules
 from support import free_port, until_sync
 from support.certificates import Authority
 from support.packages.conda import conda_program

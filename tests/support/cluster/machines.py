@@ -18,7 +18,7 @@ from typing import Any, Self
 
 import aiohttp
 
-from nodegate.tools.render.keepalived import Vrrp, render_keepalived
+from nodegate.render.keepalived import Vrrp, render_keepalived
 from support import is_running, until
 from support.gateway import QUICK, TRUSTING, UNPROBED, Gateway
 from support.hosts.netlab import Host, Net

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
-from nodegate.common.errors import Conflict, NotFound
-from nodegate.common.model import Seconds
-from nodegate.common.ports import MAX_BLOCKING_WAIT, Entry, Listing
-from nodegate.nodes.registry.recovery.store import Container, Repair, Write, prefix_of
+from nodegate.errors import Conflict, NotFound
+from nodegate.model import Seconds
+from nodegate.ports import MAX_BLOCKING_WAIT, Entry, Listing
+from nodegate.store.recovery.store import Container, Repair, Write, prefix_of
 
 
 class MemoryStore:

@@ -11,14 +11,14 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from nodegate.common.model.holdings import Holdings
-from nodegate.common.model.trust import Trust
-from nodegate.nodes.kinds import adapter_of
-from nodegate.relay.audits import auditor
-from nodegate.relay.audits.messages import AuditedPool, Coverage, Findings
-from nodegate.relay.audits.samples import Sample, parse_sample
+from nodegate.kinds import adapter_of
+from nodegate.model.holdings import Holdings
+from nodegate.model.trust import Trust
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.members import Members
+from nodegate.trust.audits import auditor
+from nodegate.trust.audits.messages import AuditedPool, Coverage, Findings
+from nodegate.trust.audits.samples import Sample, parse_sample
 
 TX, OTHER_TX, HASH, ORPHAN = ("0x" + digit * 64 for digit in "abcd")
 ACCOUNT = "0x" + "e" * 40

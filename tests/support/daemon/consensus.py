@@ -7,7 +7,14 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from nodegate.common.model import (
+from nodegate.health.consensus.pool import PoolState
+from nodegate.health.consensus.schedule import Candidate
+from nodegate.kinds.adapter import Conversation
+from nodegate.lab.chain import Chain
+from nodegate.lab.evm.habits import Habit
+from nodegate.lab.evm.node import EvmNode
+from nodegate.lab.faults import fault
+from nodegate.model import (
     Answer,
     Consensus,
     Instant,
@@ -16,14 +23,7 @@ from nodegate.common.model import (
     Reading,
     Seconds,
 )
-from nodegate.common.model.trust import Trust
-from nodegate.core.health.consensus.pool import PoolState
-from nodegate.core.health.consensus.schedule import Candidate
-from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.tools.lab.chain import Chain
-from nodegate.tools.lab.evm.habits import Habit
-from nodegate.tools.lab.evm.node import EvmNode
-from nodegate.tools.lab.faults import fault
+from nodegate.model.trust import Trust
 from support.daemon.links import DirectLink, checked_pool, finish, reconcile
 
 Result = TypeVar("Result")

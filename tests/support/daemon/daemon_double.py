@@ -13,9 +13,13 @@ from typing import Any
 
 import uvicorn
 
-from nodegate.common.documents import Document
-from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
-from nodegate.common.model import (
+from nodegate.base.documents import Document
+from nodegate.components import GatewayContext, Registrations
+from nodegate.errors import Conflict, NotFound, Refused, Unavailable
+from nodegate.haproxy.runtime.cache import CacheEntry, CacheStats
+from nodegate.haproxy.runtime.tables import Ban, Tables, client_id, client_network
+from nodegate.kinds.policies import load_policy
+from nodegate.model import (
     FleetHealth,
     Instant,
     Intent,
@@ -34,26 +38,22 @@ from nodegate.common.model import (
     SourceState,
     Status,
 )
-from nodegate.common.settings import Settings
-from nodegate.context import GatewayContext, Registrations
-from nodegate.core.access import Role, role_of
-from nodegate.core.policy.active import ActivePolicy, PolicyApplied
-from nodegate.core.policy.check import require_valid
-from nodegate.core.policy.difference import differences
-from nodegate.core.policy.document import LoadedPolicy
-from nodegate.core.views.cluster import GatewaysDocument
-from nodegate.core.views.events import AlertsDocument
-from nodegate.core.views.models import OpenCounts, SubscriptionsView
-from nodegate.enforcement.compiler import compile_policy
-from nodegate.haproxy.runtime.cache import CacheEntry, CacheStats
-from nodegate.haproxy.runtime.tables import Ban, Tables, client_id, client_network
+from nodegate.model.access import Role, role_of
 from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.telemetry.events import Event, Severity
 from nodegate.monitoring.telemetry.metrics import Telemetry
-from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.registry.consul.registry import put_one_by_one
-from nodegate.nodes.registry.embedded.losses import loss_of
+from nodegate.policy.active import ActivePolicy, PolicyApplied
+from nodegate.policy.check import require_valid
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.policy.difference import differences
+from nodegate.policy.document import LoadedPolicy
+from nodegate.settings import Settings
+from nodegate.store.losses import loss_of
+from nodegate.views.cluster import GatewaysDocument
+from nodegate.views.events import AlertsDocument
+from nodegate.views.models import OpenCounts, SubscriptionsView
 from nodegate.web.api.app import create_app
 from support import free_port, until, until_sync
 

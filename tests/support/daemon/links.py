@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from nodegate.common.model import Consensus, Instant, Node, PoolView
-from nodegate.common.settings.pools import PoolSettings
-from nodegate.core.health.consensus.schedule import Candidate
-from nodegate.nodes.kinds import adapter_of
-from nodegate.nodes.kinds.adapter import Conversation, Result
-from nodegate.nodes.kinds.data_checks import CheckedPool, Link, checks_of
+from nodegate.health.consensus.schedule import Candidate
+from nodegate.kinds import adapter_of
+from nodegate.kinds.adapter import Conversation, Result
+from nodegate.kinds.data_checks import CheckedPool, Link, checks_of
+from nodegate.model import Consensus, Instant, Node, PoolView
+from nodegate.settings.pools import PoolSettings
 
 
 @dataclass

@@ -7,13 +7,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.memo import Memo
-from nodegate.common.model import FleetHealth, Instant, Inventory, Node, Routing
-from nodegate.common.settings import Settings
-from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.lanes import main_lane
+from nodegate.base.memo import Memo
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.health.facts import ReconcileFacts
+from nodegate.model import FleetHealth, Instant, Inventory, Node, Routing
+from nodegate.planner.lanes import main_lane
+from nodegate.settings import Settings
 
 NOW = Instant(1000.0)
 BARE = replace(

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import httpx
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import FleetHealth, Instant, NodeHealth, Snapshot, Status
-from nodegate.common.model.suspensions import Suspension
-from nodegate.common.settings import Settings
-from nodegate.common.settings.mail import MailSettings
-from nodegate.context import GatewayContext
-from nodegate.tools.lab.server import NodeServer
+from nodegate.components import GatewayContext
+from nodegate.errors import NodegateError
+from nodegate.lab.server import NodeServer
+from nodegate.model import FleetHealth, Instant, NodeHealth, Snapshot, Status
+from nodegate.model.suspensions import Suspension
+from nodegate.settings import Settings
+from nodegate.settings.mail import MailSettings
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.queries import save
 from nodegate.web.portal.records import Registration, State

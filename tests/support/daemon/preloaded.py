@@ -14,16 +14,16 @@ from pathlib import Path
 from typing import NoReturn
 
 from nodegate import cli
-from nodegate.common import programs
-from nodegate.common.settings import Settings
-from nodegate.core.policy.check import require_valid
-from nodegate.enforcement.compiler import compile_policy
-from nodegate.gateway.relay import process as relay_process
+from nodegate.base.process import programs
+from nodegate.daemon.relay_control import process as relay_process
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import build_static_config
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.check import require_valid
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.settings import Settings
 from nodegate.web.api.app import api_router
 from support.daemon.forking import MAX_REPORT_BYTES, request_fork, serve
 
@@ -31,14 +31,14 @@ LATE = (
     "anyio._backends._asyncio",
     "bs4",
     "cryptography.x509",
-    "nodegate.cli.common.detection",
-    "nodegate.gateway.cluster.cluster",
-    "nodegate.gateway.wiring.daemon",
-    "nodegate.nodes.kinds.evm.data_checks",
-    "nodegate.nodes.kinds.rebased.data_checks",
+    "nodegate.cli.shared.detection",
+    "nodegate.daemon.cluster.cluster",
+    "nodegate.daemon.wiring.daemon",
+    "nodegate.chains.evm.data_checks",
+    "nodegate.chains.rebased.data_checks",
     "nodegate.nodes.probe.http2",
     "nodegate.nodes.registry.consul.publisher",
-    "nodegate.nodes.registry.kubernetes.registry",
+    "nodegate.nodes.registry.kubernetes",
     "nodegate.web.dashboard.mount",
     "nodegate.web.portal.service",
     "openstack",

@@ -15,7 +15,7 @@ from typing import Self
 import aiohttp
 import psutil
 
-from nodegate.tools.lab.remote import LabNode
+from nodegate.lab.process import LabNode
 from support.gateway import Gateway
 from support.nodes.rebased_pool import rpc
 

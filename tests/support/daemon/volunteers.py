@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from nodegate.common.model import Node, Ownership
+from nodegate.model import Node, Ownership
 
 
 def volunteer(node: Node, owner: str, *, established: bool = True) -> Node:

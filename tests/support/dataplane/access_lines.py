@@ -6,7 +6,7 @@ import json
 from datetime import UTC, datetime
 from typing import Any
 
-from nodegate.core.access_line import AccessLine, parse_line
+from nodegate.model.access_line import AccessLine, parse_line
 
 START = 1_767_322_984.0
 """2026-01-02T03:03:04Z"""

@@ -12,8 +12,13 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common import model
-from nodegate.common.model import (
+from nodegate import model
+from nodegate.daemon.relay_control import cache_service
+from nodegate.daemon.relay_control.cache_service import CacheService
+from nodegate.haproxy.runtime import changes
+from nodegate.health.facts import ReconcileFacts
+from nodegate.keys.guard_files import KeyFiles
+from nodegate.model import (
     BlockParameter,
     BlockRef,
     Check,
@@ -26,14 +31,9 @@ from nodegate.common.model import (
     PoolView,
     Seconds,
 )
-from nodegate.common.settings import CacheSettings
-from nodegate.core.facts import ReconcileFacts
-from nodegate.gateway.relay import cache_service
-from nodegate.gateway.relay.cache_service import CacheService
-from nodegate.haproxy.runtime import changes
-from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.relay.cache import admission, anchors, reader, rechecks, state, writer
+from nodegate.settings import CacheSettings
 from support import until
 from support.dataplane.dataplane_support import Request, Response, http
 from support.dataplane.policy_rig import BEHIND, PolicyRig, running_relay

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from functools import cache
 
-from nodegate.common.documents import parse
-from nodegate.enforcement.program import program_parts
+from nodegate.base.documents import parse
 from nodegate.haproxy.guard.library import Guard
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import program_parts
 
 
 @cache

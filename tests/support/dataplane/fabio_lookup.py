@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from nodegate.common.routes import (
+from nodegate.model.routes import (
     Matcher,
     MatchOptions,
     PlacedRoute,

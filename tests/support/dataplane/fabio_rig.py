@@ -7,8 +7,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from nodegate.common.memo import Memo
-from nodegate.common.model import (
+from nodegate.base.memo import Memo
+from nodegate.daemon.pools import pools_of
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.model import (
     ChangeKind,
     FleetHealth,
     Instant,
@@ -19,11 +21,9 @@ from nodegate.common.model import (
     ServerState,
     Status,
 )
-from nodegate.core.planner.sharing import SharedRoutes, assign_route_pools
-from nodegate.gateway.daemon.pools import pools_of
-from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.nodes import CatalogNodes, convert_instances
+from nodegate.planner.sharing import SharedRoutes, assign_route_pools
 from support.dataplane.dataplane_support import Node, Request, Rig, http
 
 PASSING = (Check(id="own", name="own", status="passing", service_id="x"),)
@@ -92,7 +92,7 @@ class FabioRig(Rig):
             refused = await self.reload()
             assert refused == (), refused
         running = (await self.driver.running()).routing
-        from nodegate.core.planner.diff import diff
+        from nodegate.planner.diff import diff
 
         changes = diff(
             replace(running, maps=running.maps),

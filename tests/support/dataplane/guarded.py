@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.documents import parse
-from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import compile_policy
+from nodegate.base.documents import parse
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy, GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.settings import Settings
 
 
 def policy(kind: str = "iri", toml: str = "") -> EnforcedPolicy:

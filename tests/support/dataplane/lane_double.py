@@ -9,10 +9,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from nodegate.common.model.call_stats import CallOutcome
-from nodegate.common.model.holdings import Holdings
-from nodegate.common.model.lanes import MAIN_LANE
-from nodegate.common.model.node_errors import Classification
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import (
     REQUIRED_BLOCK,
@@ -25,6 +21,10 @@ from nodegate.haproxy.contract.decision import (
 from nodegate.haproxy.contract.headers import GRADES, SERVER
 from nodegate.haproxy.contract.referrals import Cause, Instruction, RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.model.call_stats import CallOutcome
+from nodegate.model.holdings import Holdings
+from nodegate.model.lanes import MAIN_LANE
+from nodegate.model.node_errors import Classification
 from nodegate.relay.members import Members
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.sending.job import Job

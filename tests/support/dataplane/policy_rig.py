@@ -13,22 +13,22 @@ from unittest.mock import patch
 
 import msgspec
 
-from nodegate.common.documents import parse
-from nodegate.common.model import Change, ChangeKind, Plan, Routing
-from nodegate.common.model.holdings import Holdings
-from nodegate.common.model.lanes import backend_name
-from nodegate.common.model.runtime_maps import HAS_HISTORY, HOLDINGS, SERVED
-from nodegate.common.model.trust import Trust
-from nodegate.common.systemfile.private import write_private
-from nodegate.core.policy.active import PolicyApplied
-from nodegate.gateway.daemon.policies import Policies
+from nodegate.base.documents import parse
+from nodegate.base.files.private import write_private
+from nodegate.daemon.policies import Policies
 from nodegate.haproxy.config import build
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.nodes.kinds import adapters
+from nodegate.kinds import adapters
+from nodegate.model import Change, ChangeKind, Plan, Routing
+from nodegate.model.holdings import Holdings
+from nodegate.model.lanes import backend_name
+from nodegate.model.runtime_maps import HAS_HISTORY, HOLDINGS, SERVED
+from nodegate.model.trust import Trust
+from nodegate.policy.active import PolicyApplied
 from nodegate.relay.members import Members
 from nodegate.relay.server import serve
 from support import until

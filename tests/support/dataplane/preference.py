@@ -12,9 +12,9 @@ from typing import Any
 
 from aiohttp import ClientError, ClientSession, TCPConnector
 
-from nodegate.common.model import Seconds
-from nodegate.gateway.relay.process import RelayProcess
+from nodegate.daemon.relay_control.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model import Seconds
 from support.dataplane.rpc_nodes import rpc
 from support.gateway import Gateway, declared, ids, quick_lab
 from support.nodes.ailing import AilingNode, ailing_node

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nodegate.tools.host.doctor.gather.base import read
+from nodegate.host.doctor.gather.base import read
 
 SYSTEMCTL = """\
 #!/bin/sh

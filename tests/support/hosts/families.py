@@ -24,8 +24,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from nodegate.common.addresses import host_port
-from nodegate.common.families import own_families
+from nodegate.base.net.addresses import host_port
+from nodegate.base.net.families import own_families
 from support import TEST_TIMEOUT, free_port
 from support.gateway import NODEGATE, Gateway, Said
 from support.hosts.netlab import NOBODY, Host, Net, network, why_not

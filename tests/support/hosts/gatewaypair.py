@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from nodegate.tools.render.consul import ConsulHost, render_consul
+from nodegate.render.consul import ConsulHost, render_consul
 from support import until_sync
 from support.hosts import hostlab
 from support.hosts.provisionbed import HOME, Bed

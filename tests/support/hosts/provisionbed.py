@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from nodegate.tools.host.provision.document import draft
-from nodegate.tools.host.provision.wheel import own_wheel
+from nodegate.host.provision.document import draft
+from nodegate.host.provision.wheel import own_wheel
 from support import until_sync
 from support.hosts import hostimage, hostlab, hostprogram, netlab
 from support.hosts.wayout import way_out

@@ -6,7 +6,7 @@ import json
 import re
 import urllib.request
 
-from nodegate.tools.host.provision.variables import GATEWAY
+from nodegate.host.provision.variables import GATEWAY
 from support import TEST_TIMEOUT, until_sync
 from support.hosts.provisionbed import Bed
 

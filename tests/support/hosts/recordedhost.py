@@ -6,11 +6,11 @@ import json
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.model import Instant
-from nodegate.tools.host.doctor.evaluation import evaluate_facts
-from nodegate.tools.host.doctor.facts import Expect, HostFacts, State
+from nodegate.host.doctor.evaluation import evaluate_facts
+from nodegate.host.doctor.facts import Expect, HostFacts, State
+from nodegate.model import Instant
 
-DATA = Path(__file__).parents[2] / "unit/tools/host/doctor/data"
+DATA = Path(__file__).parents[2] / "unit/host/doctor/data"
 NOW = Instant(1_790_000_000.0)
 GUARDED = [
     {"chain": {"family": "inet", "table": "t", "name": "i", "type": "filter", "hook": "input", "prio": 0, "policy": "drop"}},

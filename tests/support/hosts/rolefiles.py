@@ -8,7 +8,7 @@ import pwd
 from pathlib import Path
 from typing import Any
 
-from nodegate.tools.host.provision.run import ROLE
+from nodegate.host.provision.run import ROLE
 
 FILES = ROLE / "roles/nodehost/files"
 MODULES = (

@@ -7,7 +7,7 @@ import shlex
 import subprocess
 from pathlib import Path
 
-from nodegate.tools.host.provision.wheel import own_wheel
+from nodegate.host.provision.wheel import own_wheel
 from support.hosts import hostimage, hostlab
 
 SSH_PORT = 19522

@@ -14,9 +14,9 @@ from typing import Any
 
 from aiohttp import web
 
-from nodegate.tools.lab import http1
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.outcomes import rpc_error_response
+from nodegate.lab import http1
+from nodegate.lab.lab import Lab
+from nodegate.lab.outcomes import rpc_error_response
 from support import free_port
 from support.nodes.grpcnode import CHAIN, EXECUTION, MESSAGES, SERVICE, grpc
 

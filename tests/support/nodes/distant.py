@@ -10,8 +10,8 @@ from pathlib import Path
 from tempfile import gettempdir
 from urllib.parse import urlsplit
 
-from nodegate.tools.lab.connection import Connection
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.connection import Connection
+from nodegate.lab.server import NodeServer
 from support import free_port
 from support.certificates import Authority
 from support.links import Internet, Link

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 import pytest
 
-from nodegate.nodes.kinds.protobuf import child, children, field, fields, number
-from nodegate.tools.lab.rebased.transaction import from_base58, length_prefixed
+from nodegate.kinds.protobuf import child, children, field, fields, number
+from nodegate.lab.rebased.transaction import from_base58, length_prefixed
 
 LEDGER = "/iota.grpc.v1.ledger_service.LedgerService/"
 EXECUTE = "/iota.grpc.v1.transaction_execution_service.TransactionExecutionService/ExecuteTransactions"

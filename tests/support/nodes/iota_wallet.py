@@ -9,7 +9,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from nodegate.tools.lab.rebased.transaction import from_base58, length_prefixed
+from nodegate.lab.rebased.transaction import from_base58, length_prefixed
 
 IOTA = 10**9
 """In nanos."""

@@ -10,8 +10,8 @@ from typing import Any
 
 from aiohttp import web
 
-from nodegate.common.documents import parse, validate
-from nodegate.core.policy.values import Policy
+from nodegate.base.documents import parse, validate
+from nodegate.policy.values import Policy
 from support import free_port
 
 FINALITY_DEPTH = 6

@@ -10,13 +10,13 @@ from typing import Any
 
 from aiohttp import ClientSession, TCPConnector
 
-from nodegate.common.model import Instant, Seconds
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.lab import Lab
-from nodegate.tools.lab.outcomes import Reply
-from nodegate.tools.lab.rebased.checkpoints import VALIDATOR
-from nodegate.tools.lab.rebased.node import METHODS
-from nodegate.tools.lab.server import NodeServer
+from nodegate.lab.http1 import Request
+from nodegate.lab.lab import Lab
+from nodegate.lab.outcomes import Reply
+from nodegate.lab.rebased.checkpoints import VALIDATOR
+from nodegate.lab.rebased.node import METHODS
+from nodegate.lab.server import NodeServer
+from nodegate.model import Instant, Seconds
 from support.gateway import Gateway, ids, quick_lab
 from support.nodes.iota_wallet import Wallet
 

@@ -7,11 +7,11 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Any
 
-from nodegate.common.model import Instant
-from nodegate.tools.lab.http1 import Request
-from nodegate.tools.lab.outcomes import Reply, rpc_response
-from nodegate.tools.lab.rebased.calls import State
-from nodegate.tools.lab.rebased.node import METHODS, RebasedNode
+from nodegate.lab.http1 import Request
+from nodegate.lab.outcomes import Reply, rpc_response
+from nodegate.lab.rebased.calls import State
+from nodegate.lab.rebased.node import METHODS, RebasedNode
+from nodegate.model import Instant
 from support.nodes.iota_wallet import Wallet
 
 OBJECTS = ("iota_getObject", "iota_multiGetObjects")

@@ -11,7 +11,7 @@ from typing import Any, Self
 
 from aiohttp import web
 
-from nodegate.common.base58 import base58
+from nodegate.base.text.base58 import base58
 from support import free_port
 
 SLOT = 1000

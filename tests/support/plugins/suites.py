@@ -33,12 +33,13 @@ QUICK_SCENARIOS = (
 EXTENDED = (
     "scenarios/*",
     # Consul, from Debian.
-    "contract/test_*consul*.py", "released/test_released.py", "unit/nodes/consul/*", "unit/nodes/registry/consul/*",
-    "unit/gateway/wiring/test_daemon.py", "unit/tools/host/provision/test_role_consul.py",
+    "contract/test_*consul*.py", "released/test_released.py", "unit/nodes/consul/*", "unit/store/consul/*",
+    "unit/nodes/registry/consul/*",
+    "unit/daemon/wiring/test_daemon.py", "unit/host/provision/test_role_consul.py",
     # The Kubernetes API server, from conda-forge.
     "released/test_customers.py", "contract/test_*kubernetes*.py",
     # Programs from Debian or conda-forge that check what nodegate renders.
-    "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
+    "unit/render/test_consul.py", "unit/render/test_keepalived.py", "unit/render/test_prometheus.py",
     "unit/test_chart.py", "guard/test_lua_lint.py",
     "consistency/test_anvil.py",  # anvil, from npm
     "released/test_community.py", "released/test_transient.py",  # whole gateways

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli import run
-from nodegate.cli.common.client import AdminClient
+from nodegate.cli.shared.client import AdminClient
 from support import TEST_TIMEOUT
 from support.daemon.daemon_double import TOKEN, Command, DaemonDouble, Done, served
 

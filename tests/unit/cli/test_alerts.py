@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.model import Seconds
-from nodegate.common.settings import Settings
-from nodegate.context import GatewayContext
+from nodegate.components import GatewayContext
+from nodegate.model import Seconds
 from nodegate.monitoring.alerting.channels import channels_of
 from nodegate.monitoring.alerting.evaluation import EvaluationState
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
+from nodegate.settings import Settings
 from support.daemon.daemon_double import T0, Command, DaemonDouble
 
 SETTINGS = Settings.model_validate(

@@ -12,12 +12,12 @@ from contextlib import closing
 
 import pytest
 
-from nodegate.core.api_keys import KeyRecord, KeySettings
-from nodegate.gateway.api_keys.store import PREFIX
-from nodegate.gateway.backup import archive as backups
-from nodegate.gateway.daemon.clock import SystemClock
-from nodegate.gateway.daemon.state import StateDir
-from nodegate.nodes.registry.embedded.keys import SqliteKeys
+from nodegate.daemon.backup import archive as backups
+from nodegate.daemon.clock import SystemClock
+from nodegate.daemon.state import StateDir
+from nodegate.keys.definitions import KeyRecord, KeySettings
+from nodegate.keys.store import PREFIX
+from nodegate.store.sqlite import SqliteKeys
 
 
 def contents(directory):

@@ -10,7 +10,7 @@ import pytest
 from rich.console import Console
 
 from nodegate.cli.capture import _bytes, _summary, _time, commands_listing
-from nodegate.tools.host.capture.report import Report, Row
+from nodegate.host.capture.report import Report, Row
 
 STALL = Row(
     command="getTransactionsToApprove",

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant
+from nodegate.model import Instant
 from support.daemon.daemon_double import Command
 
 

@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from nodegate.cli import check as module
 from nodegate.cli import run
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from support import TEST_TIMEOUT, free_port
 
 INFO: dict[str, Any] = {

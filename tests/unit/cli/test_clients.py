@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.cli.common.options import parse_span
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import Instant
-from nodegate.core.views.models import OpenCounts
+from nodegate.cli.shared.options import parse_span
+from nodegate.errors import BadDocument
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables
+from nodegate.model import Instant
+from nodegate.views.models import OpenCounts
 from support.daemon.daemon_double import T0, Command, DaemonDouble
 from support.dataplane.access_lines import raw, refused
 

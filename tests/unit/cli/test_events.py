@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.cli import events
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
+from nodegate.views.cluster import GatewayRow, GatewaysDocument
 from support.daemon.daemon_double import Command, DaemonDouble
 
 pytestmark = pytest.mark.usefixtures("state")

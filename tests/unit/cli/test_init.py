@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.documents import load
-from nodegate.common.settings import load_settings
-from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import load
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
+from nodegate.settings import load_settings
 from support import TEST_TIMEOUT
 from support.daemon.daemon_double import Command
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from nodegate.cli.join.choices import matching_pool, public_url
-from nodegate.common.errors import BadDocument, Refused
-from nodegate.common.settings import Settings
-from nodegate.core.joining import Offer
-from nodegate.core.views.models import PoolRow
-from nodegate.core.views.status import endpoints_of
+from nodegate.errors import BadDocument, Refused
+from nodegate.nodes.joining.messages import Offer
+from nodegate.settings import Settings
+from nodegate.views.models import PoolRow
+from nodegate.views.status import endpoints_of
 
 SEEN = "203.0.113.7"
 

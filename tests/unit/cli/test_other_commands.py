@@ -13,11 +13,11 @@ import typer
 from typer.main import get_command
 
 from nodegate import __version__
+from nodegate.base.files import arguments as process
 from nodegate.cli import _hide_secrets, application
-from nodegate.cli.common import options
-from nodegate.cli.common.options import kinds, node_ids, pools
-from nodegate.common.model import Change, ChangeKind, Plan, Status, Withheld
-from nodegate.common.systemfile import arguments as process
+from nodegate.cli.shared import options
+from nodegate.cli.shared.options import kinds, node_ids, pools
+from nodegate.model import Change, ChangeKind, Plan, Status, Withheld
 from support import TEST_TIMEOUT, free_port, until_sync
 from support.daemon.daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
 

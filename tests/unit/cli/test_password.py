@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli import run
-from nodegate.core.access import Role
+from nodegate.model.access import Role
 from nodegate.web.dashboard.passwords import Passwords
 
 GOOD = "correct horse battery"

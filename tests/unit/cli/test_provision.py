@@ -12,7 +12,7 @@ import pytest
 
 from nodegate.cli import run
 from nodegate.cli.provision import _summary, show_progress
-from nodegate.tools.host.provision.events import HostOutcome, HostReport
+from nodegate.host.provision.events import HostOutcome, HostReport
 from support import free_port
 from support.manual import Page
 from support.packages import needs_program
@@ -175,7 +175,7 @@ def test_only_a_snapshot_for_an_old_version_warns_of_wrong_balances(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setattr("nodegate.tools.host.provision.run.provision", lambda *_: [])
+    monkeypatch.setattr("nodegate.host.provision.run.provision", lambda *_: [])
     download = f'url = "https://example.org/iota-v{version}.tgz"\nsha256 = ""\nextract = ["iota-node"]\n'
     table = node and f'[node]\nkind = "rebased"\n{node}\n[[downloads]]\n{download}'
     assert run(["provision", write(tmp_path, DOCUMENT.format(1, 2) + table)]) == 0

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import NotFound
-from nodegate.core.views.registrations import (
+from nodegate.errors import NotFound
+from nodegate.views.registrations import (
     MailsView,
     RegistrationBanRow,
     RegistrationBansDocument,

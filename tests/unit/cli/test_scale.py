@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.cli.common.options import DaemonOptions
-from nodegate.core.views.scaling import NextRequest, OwnNode, ScalingDocument, ScalingRow
+from nodegate.cli.shared.options import DaemonOptions
+from nodegate.views.scaling import NextRequest, OwnNode, ScalingDocument, ScalingRow
 from support.daemon.daemon_double import Command
 
 NODES = tuple(

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli import run
-from nodegate.common.errors import ORIGIN_FILE, install_command
-from nodegate.common.settings import Settings
-from nodegate.tools.host.addresses import taken_addresses
-from nodegate.tools.host.services import copy_environment
+from nodegate.errors import ORIGIN_FILE, install_command
+from nodegate.host.addresses import taken_addresses
+from nodegate.host.services import copy_environment
+from nodegate.settings import Settings
 from support import free_port
 
 
@@ -21,7 +21,7 @@ from support import free_port
 def test_a_command_without_sudo_points_to_the_service(
     command: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("nodegate.gateway.daemon.state.SERVICE_STATE", tmp_path)
+    monkeypatch.setattr("nodegate.daemon.state.SERVICE_STATE", tmp_path)
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     monkeypatch.delenv("NODEGATE_STATE", raising=False)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "home"))
@@ -38,8 +38,8 @@ def test_a_package_for_the_services_copy_is_added_to_its_original(
     packages = tmp_path / "packages"
     copy = tmp_path / "copy"
     packages.mkdir()
-    monkeypatch.setattr("nodegate.tools.host.services.installer_command", lambda: "pipx inject nodegate")
-    monkeypatch.setattr("nodegate.tools.host.services.own_program", lambda: Path("/home/a b/nodegate"))
+    monkeypatch.setattr("nodegate.host.services.installer_command", lambda: "pipx inject nodegate")
+    monkeypatch.setattr("nodegate.host.services.own_program", lambda: Path("/home/a b/nodegate"))
     copy_environment(packages, copy)
     assert (copy / ORIGIN_FILE).exists()
     monkeypatch.setattr(sys, "prefix", str(copy))

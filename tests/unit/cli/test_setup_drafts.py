@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from nodegate.base.kind_files import built_in_kind_files
 from nodegate.cli.setup import drafts
-from nodegate.common.kind_files import built_in_kind_files
 
 
 def test_a_changed_configuration_still_finds_the_owners_kind_files(

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from nodegate.cli.common.options import DaemonOptions
+from nodegate.cli.shared.options import DaemonOptions
 from nodegate.cli.up import _second_gateway_options, free_address
-from nodegate.common.errors import Conflict
-from nodegate.common.model import Change, ChangeKind, Plan
-from nodegate.common.settings import Settings
-from nodegate.gateway import wiring
+from nodegate.daemon import wiring
+from nodegate.errors import Conflict
+from nodegate.model import Change, ChangeKind, Plan
+from nodegate.settings import Settings
 from support import free_port
 from support.daemon.daemon_double import Command, DaemonDouble, Done, a_server
 

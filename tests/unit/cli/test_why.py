@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from nodegate.cli.why import _facts
-from nodegate.core.views.attempts import Attempt
-from nodegate.core.views.why import Explanation, Stretch, Termination
+from nodegate.views.attempts import Attempt
+from nodegate.views.why import Explanation, Stretch, Termination
 
 NOTHING = dict.fromkeys(Explanation.model_fields) | dict.fromkeys(
     ("times", "attempts", "batch", "same_trace", "advice"), ()

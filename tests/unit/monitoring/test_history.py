@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import FleetHealth, Instant, Inventory, Seconds, ServerTraffic, Snapshot, Status
-from nodegate.common.model.call_stats import Rescues, RetryReason
+from nodegate.model import FleetHealth, Instant, Inventory, Seconds, ServerTraffic, Snapshot, Status
+from nodegate.model.call_stats import Rescues, RetryReason
 from nodegate.monitoring.history import (
     HEIGHT,
     LATENCY,

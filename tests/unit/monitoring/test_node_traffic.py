@@ -2,8 +2,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nodegate.common.model import Instant, ServerTraffic, Snapshot
-from nodegate.common.model.call_stats import CallOutcome, MethodStats
+from nodegate.model import Instant, ServerTraffic, Snapshot
+from nodegate.model.call_stats import CallOutcome, MethodStats
 from nodegate.monitoring.history import NODE_STEP, History
 from nodegate.monitoring.node_traffic import NodeTraffic, Traffic
 from support.daemon.daemon_double import T0, a_server, running

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.cli.common.fleet import pools_listing
-from nodegate.common.model import (
+from nodegate.cli.shared.fleet import pools_listing
+from nodegate.model import (
     Change,
     ChangeKind,
     FleetHealth,
@@ -20,10 +20,10 @@ from nodegate.common.model import (
     Standing,
     Status,
 )
-from nodegate.core.views.status import pool_rows
 from nodegate.monitoring.alerting.facts import serving
 from nodegate.monitoring.alerting.summaries import PoolState, RequestCounts, pool_states
 from nodegate.monitoring.telemetry.logs import MAX_FIRST_FAILURES, log_reconciliation
+from nodegate.views.status import pool_rows
 from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 START = Snapshot(at=T0, started_at=T0)

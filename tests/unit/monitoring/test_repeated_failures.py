@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nodegate.gateway.daemon.log_sample import LogTail
-from nodegate.monitoring.key_activity import digest
+from nodegate.daemon.log_sample import LogTail
+from nodegate.keys.activity import digest
 from nodegate.monitoring.telemetry.access_log import NAME, newest
 from support.dataplane.access_lines import raw
 

@@ -13,7 +13,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
-from nodegate.common.model import (
+from nodegate.daemon.relay_control.monitor import parse_relay_state
+from nodegate.haproxy.runtime.tables import Ban, MethodCount, RuleCount, Tables
+from nodegate.keys.metrics import key_metrics
+from nodegate.keys.views.keys import KeyRow
+from nodegate.model import (
     Change,
     ChangeKind,
     DeprioritisedReason,
@@ -34,17 +38,14 @@ from nodegate.common.model import (
     Usage,
     Withheld,
 )
-from nodegate.common.model.call_stats import CallOutcome, MethodStats, Rescues, RetryReason
-from nodegate.core.views.api_keys import KeyRow
-from nodegate.core.views.cache import CacheSummary, PersistentCacheView, PoolCacheRow
-from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
-from nodegate.gateway.relay.monitor import parse_relay_state
-from nodegate.haproxy.runtime.tables import Ban, MethodCount, RuleCount, Tables
+from nodegate.model.call_stats import CallOutcome, MethodStats, Rescues, RetryReason
 from nodegate.monitoring.telemetry.catalog import METRICS
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
 from nodegate.monitoring.telemetry.logs import LogEvent, configure_logging, log_reconciliation, record
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.monitoring.telemetry.state import Figures, LabelValues
+from nodegate.views.cache import CacheSummary, PersistentCacheView, PoolCacheRow
+from nodegate.views.cluster import GatewayRow, GatewaysDocument
 from support.daemon.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
 
 HELD = Withheld(
@@ -105,7 +106,9 @@ def busy() -> DaemonDouble:
     daemon.telemetry.record_probe(observed(Reading()), "iri")
     daemon.telemetry.lateness.observe(0.01)
     daemon.telemetry.in_flight.set(3)
-    daemon.telemetry.api_keys.rows = [KeyRow(name="acme", state="active", calls_per_day=1)]
+    daemon.telemetry.api_keys.families = [
+        *key_metrics([KeyRow(name="acme", state="active", calls_per_day=1)])
+    ]
     daemon.telemetry.task_restarts.labels("passes").inc()
     names = LabelValues(
         methods={"iri": frozenset({"getTips"})}, rules=frozenset({"rate"}), versions={"iri": "f00"}

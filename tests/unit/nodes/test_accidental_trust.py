@@ -7,26 +7,26 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import Instant, Intent, Inventory, Node, Ownership
-from nodegate.common.model.trust import is_on_probation, owner_of
-from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings, Settings, SourceSettings
-from nodegate.core.views.nodes import node_rows
-from nodegate.core.views.trust import trust_notes
+from nodegate.errors import BadDocument
+from nodegate.model import Instant, Intent, Inventory, Node, Ownership
+from nodegate.model.trust import is_on_probation, owner_of
 from nodegate.nodes.catalog import Instance
-from nodegate.nodes.registry.consul.convert import import_services
-from nodegate.nodes.registry.consul.services import definition
-from nodegate.nodes.registry.records.importing import (
+from nodegate.nodes.records.importing import (
     FORMATS,
     Format,
     ImportStatus,
     format_nodes,
     import_steps,
 )
-from nodegate.nodes.registry.records.lists.read import read_list
-from nodegate.nodes.registry.records.node import document_of, new_node, revise
+from nodegate.nodes.records.lists.read import read_list
+from nodegate.nodes.records.node import document_of, new_node, revise
+from nodegate.nodes.registry.consul.convert import import_services
+from nodegate.nodes.registry.consul.services import definition
 from nodegate.nodes.sources.kubernetes.slices import nodes_of
 from nodegate.nodes.sources.watch import SourceList, update_list
+from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings, Settings, SourceSettings
+from nodegate.views.nodes import node_rows
+from nodegate.views.trust import trust_notes
 from support.daemon.daemon_double import DaemonDouble
 
 URL = "http://192.0.2.1:8545"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import Instant, Ownership
-from nodegate.common.settings import SourceSettings
-from nodegate.nodes.registry.records.lists.read import read_list
-from nodegate.nodes.registry.records.node import new_node, write_record
+from nodegate.errors import BadDocument
+from nodegate.model import Instant, Ownership
+from nodegate.nodes.records.lists.read import read_list
+from nodegate.nodes.records.node import new_node, write_record
 from nodegate.nodes.sources.watch import SourceList, update_list
 from nodegate.nodes.sources.workload import Port, node_at
+from nodegate.settings import SourceSettings
 
 NODE = {"kind": "evm", "url": "http://192.0.2.1:8545"}
 PASSWORD = {"url": "http://staker:secret@192.0.2.1:8545"}

@@ -12,7 +12,7 @@ from support.policy_calls import open_methods
 
 FILES = {
     file.name.removesuffix(".toml").replace("_", "-"): file
-    for folder in resources.files("nodegate.nodes.kinds").iterdir()
+    for folder in resources.files("nodegate.chains").iterdir()
     if (file := folder / f"{folder.name}.toml").is_file()
 }
 

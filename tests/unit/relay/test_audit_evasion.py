@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.relay.audits import retries
+from nodegate.trust.audits import retries
 from support.daemon.audits import (
     BLOCK,
     FAILED,

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE
-from nodegate.relay.audits import retries
-from nodegate.relay.audits.messages import BLOCKS, Coverage
+from nodegate.model.trust import Trust
+from nodegate.trust.audits import retries
+from nodegate.trust.audits.messages import BLOCKS, Coverage
 from support.daemon.audits import (
     BLOCK,
     FAILED,

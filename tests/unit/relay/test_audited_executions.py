@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from nodegate.relay.audits import backlog, retries
-from nodegate.relay.audits.auditor import Auditor
-from nodegate.relay.audits.messages import BLOCKS
-from nodegate.tools.lab.rebased.transaction import digest_of
+from nodegate.lab.rebased.transaction import digest_of
+from nodegate.trust.audits import backlog, retries
+from nodegate.trust.audits.auditor import Auditor
+from nodegate.trust.audits.messages import BLOCKS
 from support import until
 from support.daemon.audits import Pool, sample
 

@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.audits import audits_of
-from nodegate.relay.audits import retries
-from nodegate.relay.audits.samples import claims_of
+from nodegate.kinds import adapters
+from nodegate.kinds.audits import audits_of
+from nodegate.trust.audits import retries
+from nodegate.trust.audits.samples import claims_of
 from support.daemon.audits import (
     ACCOUNT,
     BLOCK,

@@ -18,8 +18,7 @@ from aiohttp import web
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.documents import parse
-from nodegate.enforcement.program import guard_entries
+from nodegate.base.documents import parse
 from nodegate.haproxy.contract.headers import (
     CLIENT,
     CLIENT_NETWORK,
@@ -32,7 +31,8 @@ from nodegate.haproxy.contract.headers import (
     WORKER,
 )
 from nodegate.haproxy.contract.paths import GUARD, Paths
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import guard_entries
 from nodegate.relay.server import Server
 from support import TEST_TIMEOUT, remove_folder, until
 

@@ -13,7 +13,6 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_PARAMS
 from nodegate.haproxy.contract.headers import (
     CLIENT,
     CLIENT_NETWORK,
@@ -26,6 +25,7 @@ from nodegate.haproxy.contract.headers import (
     WORKER,
 )
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model.refusals import INTERNAL_ERROR, INVALID_PARAMS
 from nodegate.relay.__main__ import LOG_REPEAT_INTERVAL, RepeatFilter
 from nodegate.relay.server import Server, serve
 from nodegate.relay.subscriptions.calls import SubscriptionCalls

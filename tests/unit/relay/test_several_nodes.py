@@ -14,9 +14,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from nodegate.common.documents import parse
-from nodegate.common.model.trust import Trust
-from nodegate.enforcement.program import guard_entries
+from nodegate.base.documents import parse
 from nodegate.haproxy.contract import referrals
 from nodegate.haproxy.contract.headers import (
     ANSWERED,
@@ -32,7 +30,9 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.haproxy.contract.referrals import RECORD_PATH, RecordText
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.model.trust import Trust
+from nodegate.policy.compiler.program import guard_entries
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import HttpServer
 from nodegate.relay.members import Members

@@ -14,16 +14,16 @@ from rich.live import Live
 from rich.text import Text
 from typer import Option
 
-from nodegate.cli.common.fleet import methods_listing, nodes_listing
-from nodegate.cli.common.options import AsJson
-from nodegate.cli.common.output import print_json
 from nodegate.cli.demo.chapters import ACCOUNT, CHAPTERS, WITH_PROVIDER
 from nodegate.cli.demo.environment import DemoEvent, Stage, demo_directory, staged
 from nodegate.cli.lab import shutdown_event
-from nodegate.common.errors import BadDocument, NodegateError
-from nodegate.core.views.costs import CostsDocument, NodeCosts
-from nodegate.core.views.models import NodeRow
-from nodegate.tools.lab.load import LoadReport
+from nodegate.cli.shared.fleet import methods_listing, nodes_listing
+from nodegate.cli.shared.options import AsJson
+from nodegate.cli.shared.output import print_json
+from nodegate.errors import BadDocument, NodegateError
+from nodegate.lab.load import LoadReport
+from nodegate.views.costs import CostsDocument, NodeCosts
+from nodegate.views.models import NodeRow
 
 Story = Literal["nodes", "providers"]
 REFRESH_INTERVAL = 0.25

@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable
 
 from nodegate.cli.demo.environment import CONNECTIONS, PROVIDER, Stage, T, scaled_by_the_lab
 from nodegate.cli.demo.public_pool import attack_of_2018, lying_volunteer
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Intent, Status
-from nodegate.core.planner.quotas import MAX_RESERVED_CALLS
-from nodegate.core.views.models import NodeRow
-from nodegate.tools.lab.faults import FaultName
+from nodegate.errors import Unavailable
+from nodegate.lab.faults import FaultName
+from nodegate.model import Intent, Status
+from nodegate.planner.quotas import MAX_RESERVED_CALLS
+from nodegate.views.models import NodeRow
 
 Chapter = Callable[[Stage], Awaitable[None]]
 """One step of a demo story. It raises Unavailable with an explanation if the gateway does not behave as promised."""

@@ -18,17 +18,17 @@ from typing import IO, TypeVar
 
 import aiohttp
 
-from nodegate.cli.common.client import AdminClient
-from nodegate.cli.common.connection import find_daemon
 from nodegate.cli.demo.mailbox import Mailbox, open_mailbox
+from nodegate.cli.shared.client import AdminClient
+from nodegate.cli.shared.connection import find_daemon
 from nodegate.cli.up import free_address
-from nodegate.common.errors import Conflict, NodegateError, Unavailable
-from nodegate.common.model import Question, Seconds
-from nodegate.core.views.models import NodeDetail, NodeRow, StatusDocument
-from nodegate.nodes.kinds import typical_request
-from nodegate.tools.lab.evm.rpc_provider import LabProvider
-from nodegate.tools.lab.load import Load, LoadOptions
-from nodegate.tools.lab.remote import LabNode, LabProcess
+from nodegate.errors import Conflict, NodegateError, Unavailable
+from nodegate.kinds import typical_request
+from nodegate.lab.evm.rpc_provider import LabProvider
+from nodegate.lab.load import Load, LoadOptions
+from nodegate.lab.process import LabNode, LabProcess
+from nodegate.model import Question, Seconds
+from nodegate.views.models import NodeDetail, NodeRow, StatusDocument
 
 T = TypeVar("T")
 

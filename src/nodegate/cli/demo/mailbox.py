@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from email.policy import default
 
-from nodegate.tools.lab.loopback import LOOPBACK
+from nodegate.lab.loopback import LOOPBACK
 
 MAX_MAILS = 20
 MAX_MAIL_BYTES = 64 * 1024

@@ -10,12 +10,12 @@ import aiohttp
 
 from nodegate.cli.demo.environment import TIMEOUT, Stage, until
 from nodegate.cli.demo.registration import register
-from nodegate.common.errors import Unavailable
-from nodegate.core.views.models import NodeDetail
-from nodegate.tools.lab.faults import FaultName
-from nodegate.tools.lab.iri.tangle import OLD_REFERENCE
-from nodegate.tools.lab.load import IRI_HEADERS
-from nodegate.tools.lab.remote import LabNode
+from nodegate.errors import Unavailable
+from nodegate.lab.faults import FaultName
+from nodegate.lab.iri.tangle import OLD_REFERENCE
+from nodegate.lab.load import IRI_HEADERS
+from nodegate.lab.process import LabNode
+from nodegate.views.models import NodeDetail
 
 WALLET_ADDRESSES = tuple(f"127.0.1.{number}" for number in range(1, 255))
 ATTACKER_ADDRESS = "127.0.2.1"

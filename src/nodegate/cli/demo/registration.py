@@ -9,8 +9,8 @@ import aiohttp
 
 from nodegate.cli.demo.environment import TIMEOUT, until
 from nodegate.cli.demo.mailbox import Mailbox
-from nodegate.common.errors import Unavailable
-from nodegate.tools.lab.remote import LabNode
+from nodegate.errors import Unavailable
+from nodegate.lab.process import LabNode
 
 OWNER = "volunteer@example.org"
 FORM_ATTEMPTS = 5

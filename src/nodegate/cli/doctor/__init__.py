@@ -14,16 +14,16 @@ import typer
 from typer import Argument, Option
 
 from nodegate import __version__
-from nodegate.cli.common.options import AsJson
-from nodegate.cli.common.output import note, print_json
+from nodegate.base.documents import Document
 from nodegate.cli.doctor import tables
-from nodegate.common.documents import Document
-from nodegate.common.model import Instant
-from nodegate.tools.host.doctor.document import DoctorDocument, expired, load_document, silenced
-from nodegate.tools.host.doctor.facts import Expect, State
-from nodegate.tools.host.doctor.hosts import LOCAL, Host
-from nodegate.tools.host.doctor.report import exit_code, json_document, sarif_document
-from nodegate.tools.host.doctor.run import Audit, audit
+from nodegate.cli.shared.options import AsJson
+from nodegate.cli.shared.output import note, print_json
+from nodegate.host.doctor.document import DoctorDocument, expired, load_document, silenced
+from nodegate.host.doctor.facts import Expect, State
+from nodegate.host.doctor.hosts import LOCAL, Host
+from nodegate.host.doctor.report import exit_code, json_document, sarif_document
+from nodegate.host.doctor.run import Audit, audit
+from nodegate.model import Instant
 
 DEFAULT_CONFIG = Path("/etc/nodegate/doctor.toml")
 

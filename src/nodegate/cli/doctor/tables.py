@@ -10,12 +10,12 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 from rich.text import Text
 
-from nodegate.cli.common.output import cell, console, print_json, table
-from nodegate.tools.host.doctor.facts import Result, State
-from nodegate.tools.host.doctor.report import counts
-from nodegate.tools.host.doctor.run import Audit
-from nodegate.tools.host.doctor.run import Progress as ProgressCallback
-from nodegate.tools.host.rules import RULES, Severity
+from nodegate.cli.shared.output import cell, console, print_json, table
+from nodegate.host.doctor.facts import Result, State
+from nodegate.host.doctor.report import counts
+from nodegate.host.doctor.run import Audit
+from nodegate.host.doctor.run import Progress as ProgressCallback
+from nodegate.host.rules import RULES, Severity
 
 _STATES = {State.PASS: "green", State.FAIL: "bold red", State.UNKNOWN: "yellow"}
 _ORDER = {State.FAIL: 0, State.UNKNOWN: 1, State.PASS: 2}

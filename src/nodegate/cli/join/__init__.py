@@ -9,17 +9,17 @@ from typing import Annotated
 
 from typer import Argument, Option
 
-from nodegate.cli.common.options import DaemonOptions, parse_span, pools
-from nodegate.cli.common.output import note
+from nodegate.base.net.addresses import is_ipv6, url_host_port
 from nodegate.cli.join.choices import matching_pool, public_url
 from nodegate.cli.join.membership import Application, NotAccepted, withdraw
-from nodegate.common.addresses import is_ipv6, url_host_port
-from nodegate.common.errors import BadDocument, NotFound, Unavailable
-from nodegate.common.settings import checked_url
-from nodegate.common.settings.mail import checked_mailbox
-from nodegate.core.joining import DEFAULT_CAPACITY, MAX_CAPACITY, MIN_CAPACITY, Offer
-from nodegate.core.views.state_index import state_index_advice
-from nodegate.nodes.pool_page import PoolPage
+from nodegate.cli.shared.options import DaemonOptions, parse_span, pools
+from nodegate.cli.shared.output import note
+from nodegate.errors import BadDocument, NotFound, Unavailable
+from nodegate.nodes.joining.messages import DEFAULT_CAPACITY, MAX_CAPACITY, MIN_CAPACITY, Offer
+from nodegate.nodes.joining.pool_page import PoolPage
+from nodegate.settings import checked_url
+from nodegate.settings.mail import checked_mailbox
+from nodegate.views.state_index import state_index_advice
 
 IPV4_TIMEOUT = 5.0
 """The timeout, in seconds, for asking a remote pool over IPv4 which address it sees for this machine. It is short,

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import WILDCARDS, host_port, is_address, is_loopback, url_host_port
-from nodegate.common.errors import BadDocument, Refused
-from nodegate.common.model.companions import companion_name
-from nodegate.common.suggestions import did_you_mean
-from nodegate.core.joining import Offer
-from nodegate.core.views.models import PoolRow
+from nodegate.base.net.addresses import WILDCARDS, host_port, is_address, is_loopback, url_host_port
+from nodegate.base.text.suggestions import did_you_mean
+from nodegate.errors import BadDocument, Refused
+from nodegate.model.companions import companion_name
+from nodegate.nodes.joining.messages import Offer
+from nodegate.views.models import PoolRow
 
 
 def matching_pool(offer: Offer, pools: Sequence[PoolRow], wanted: str | None) -> PoolRow:

@@ -13,15 +13,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
-from nodegate.cli.common.client import AdminClient
-from nodegate.cli.common.output import note
-from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
-from nodegate.common.model import Instant
-from nodegate.core.joining import MAX_EARLIER_KEYS, Member, PoolKeys, key_name_prefix, rate_limits
-from nodegate.core.views.api_keys import IssuedKey
-from nodegate.core.views.formats import iso, span
-from nodegate.core.views.models import PoolRow
-from nodegate.nodes.pool_page import PoolPage
+from nodegate.base.text.formats import iso, span
+from nodegate.cli.shared.client import AdminClient
+from nodegate.cli.shared.output import note
+from nodegate.errors import NodegateError, NotFound, Refused, Unavailable
+from nodegate.keys.views.keys import IssuedKey
+from nodegate.model import Instant
+from nodegate.nodes.joining.messages import MAX_EARLIER_KEYS, Member, PoolKeys, key_name_prefix, rate_limits
+from nodegate.nodes.joining.pool_page import PoolPage
+from nodegate.views.models import PoolRow
 
 POLL_INTERVAL = 1.0
 FIRST_CHECK_TIMEOUT = 60.0

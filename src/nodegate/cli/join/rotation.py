@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from nodegate.cli.common import output
-from nodegate.cli.common.client import AdminClient
-from nodegate.common.errors import Unavailable, Unsafe
-from nodegate.core.views.api_keys import IssuedKey
-from nodegate.core.views.formats import span
-from nodegate.core.views.models import MembershipRow
-from nodegate.nodes.key_handover import HANDOVER_GRACE, ask_pool, hand_over
+from nodegate.base.text.formats import span
+from nodegate.cli.shared import output
+from nodegate.cli.shared.client import AdminClient
+from nodegate.errors import Unavailable, Unsafe
+from nodegate.keys.views.keys import IssuedKey
+from nodegate.nodes.joining.key_handover import HANDOVER_GRACE, ask_pool, hand_over
+from nodegate.views.models import MembershipRow
 
 
 def rotate_pool_key(daemon: AdminClient, membership: MembershipRow, grace: float, *, yes: bool) -> IssuedKey:

@@ -14,20 +14,20 @@ import typer
 import uvloop
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import AsJson, gateway_variable
+from nodegate.base.process.event_loop import EventLoop
+from nodegate.base.process.limits import raise_open_file_limit
 from nodegate.cli.lab.attack import attack, load
-from nodegate.common.errors import BadDocument, Conflict, NotFound, Unavailable
-from nodegate.common.event_loop import EventLoop
-from nodegate.common.model import Seconds
-from nodegate.common.systemfile.resources import raise_open_file_limit
-from nodegate.tools.lab.evm.habits import HABITS
-from nodegate.tools.lab.faults import FaultName, parse_fault
-from nodegate.tools.lab.rebased import indexer
-from nodegate.tools.lab.remote import RemoteLab
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import AsJson, gateway_variable
+from nodegate.errors import BadDocument, Conflict, NotFound, Unavailable
+from nodegate.lab.evm.habits import HABITS
+from nodegate.lab.faults import FaultName, parse_fault
+from nodegate.lab.process import RemoteLab
+from nodegate.lab.rebased import indexer
+from nodegate.model import Seconds
 
 if TYPE_CHECKING:
-    from nodegate.tools.lab.lab import Lab
+    from nodegate.lab.lab import Lab
 
 T = TypeVar("T")
 
@@ -68,7 +68,7 @@ def hornet(
     json_: AsJson = False,
 ) -> None:
     """Run a simulated HORNET peers API on the loopback until Ctrl-C or SIGTERM."""
-    from nodegate.tools.lab.hornet.peers_api import HornetNode
+    from nodegate.lab.hornet.peers_api import HornetNode
 
     async def run() -> None:
         shutdown = shutdown_event()
@@ -144,7 +144,7 @@ def nodes(
     json_: AsJson = False,
 ) -> None:
     """Run simulated nodes on the loopback until Ctrl-C or SIGTERM."""
-    from nodegate.tools.lab.lab import KINDS, Lab, LabOptions
+    from nodegate.lab.lab import KINDS, Lab, LabOptions
 
     chosen = next((known for known in KINDS if known == kind), None)
     if chosen is None:
@@ -254,7 +254,7 @@ def shutdown_event() -> asyncio.Event:
 
 
 async def _serve(running: Lab, port: int | None, *, json_: bool, shutdown: asyncio.Event) -> None:
-    from nodegate.tools.lab.control import DEFAULT_PORT, Control, ready_document
+    from nodegate.lab.control import DEFAULT_PORT, Control, ready_document
 
     control = Control(running)
     if port is not None:

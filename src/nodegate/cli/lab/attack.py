@@ -12,16 +12,16 @@ from rich.console import Console
 from rich.table import Table
 from typer import Argument, Option
 
-from nodegate.cli.common.options import AsJson
-from nodegate.common.errors import BadDocument
-from nodegate.common.event_loop import EventLoop
-from nodegate.common.model import Seconds
-from nodegate.nodes.kinds import typical_request
-from nodegate.tools.lab.attacks.catalogue import ATTACKS, Attack
-from nodegate.tools.lab.attacks.holds import HOLDS
-from nodegate.tools.lab.attacks.report import AttackReport, Campaign
-from nodegate.tools.lab.attacks.runner import DEFAULT_SECONDS, HOLD_SECONDS, AttackOptions, run
-from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
+from nodegate.base.process.event_loop import EventLoop
+from nodegate.cli.shared.options import AsJson
+from nodegate.errors import BadDocument
+from nodegate.kinds import typical_request
+from nodegate.lab.attacks.catalogue import ATTACKS, Attack
+from nodegate.lab.attacks.holds import HOLDS
+from nodegate.lab.attacks.report import AttackReport, Campaign
+from nodegate.lab.attacks.runner import DEFAULT_SECONDS, HOLD_SECONDS, AttackOptions, run
+from nodegate.lab.load import Load, LoadOptions, LoadReport
+from nodegate.model import Seconds
 
 
 def attack(

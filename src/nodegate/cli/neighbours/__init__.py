@@ -12,21 +12,21 @@ from typing import Annotated, Any, TypeVar
 import typer
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import AsJson, DaemonOptions, parse_span
+from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.cli.neighbours import table
-from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
-from nodegate.common.model import Seconds
-from nodegate.common.settings import checked_url
-from nodegate.common.settings.checks import checked_address
-from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.nodes.kinds import conventions_of
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import AsJson, DaemonOptions, parse_span
+from nodegate.errors import BadDocument, NodegateError, Refused, Unavailable
+from nodegate.host.neighbours import store
+from nodegate.host.neighbours.files import KEYS, Edit, apply_edit
+from nodegate.host.neighbours.watch import WatchOptions
+from nodegate.kinds import conventions_of
+from nodegate.model import Seconds
 from nodegate.nodes.neighbours.clients import Node, NotApplied, node
 from nodegate.nodes.neighbours.tracks import list_document
 from nodegate.nodes.neighbours.values import NodeKind, validate_token, validate_uris
-from nodegate.tools.host.neighbours import store
-from nodegate.tools.host.neighbours.files import KEYS, Edit, apply_edit
-from nodegate.tools.host.neighbours.watch import WatchOptions
+from nodegate.settings import checked_url
+from nodegate.settings.checks import checked_address
 
 T = TypeVar("T")
 

@@ -8,11 +8,11 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from nodegate.cli.common.output import cell, table
-from nodegate.core.views.formats import span
+from nodegate.base.text.formats import span
+from nodegate.cli.shared.output import cell, table
+from nodegate.host.neighbours.watch import PollResult
 from nodegate.nodes.neighbours.tracks import SPARKS, State, Track, cut_off, sparkline
 from nodegate.nodes.neighbours.values import COUNTERS, Counters, Neighbour
-from nodegate.tools.host.neighbours.watch import PollResult
 
 SHOWN = ("all", "new", "invalid", "stale", "known", "sent")
 STYLES: Mapping[State, str] = {State.LIVE: "green", State.QUIET: "yellow", State.DEAD: "bold red"}

@@ -13,17 +13,17 @@ from typing import Any
 
 from rich.live import Live
 
-from nodegate.cli.common import output
-from nodegate.cli.common.client import AdminClient
-from nodegate.cli.common.connection import Target
 from nodegate.cli.neighbours import table
-from nodegate.common.errors import NodegateError, NotFound, Unavailable
-from nodegate.common.model import Instant
+from nodegate.cli.shared import output
+from nodegate.cli.shared.client import AdminClient
+from nodegate.cli.shared.connection import Target
+from nodegate.errors import NodegateError, NotFound, Unavailable
+from nodegate.host.exporter import serving
+from nodegate.host.neighbours.exporter import NeighbourCollector
+from nodegate.host.neighbours.watch import PollResult, Watch, WatchOptions, any_dead, utc_now
+from nodegate.model import Instant
 from nodegate.nodes.neighbours.clients import Node
 from nodegate.nodes.neighbours.tracks import State, cut_off, poll_document
-from nodegate.tools.host.exporter import serving
-from nodegate.tools.host.neighbours.exporter import NeighbourCollector
-from nodegate.tools.host.neighbours.watch import PollResult, Watch, WatchOptions, any_dead, utc_now
 
 MAX_QUEUED_REPORTS = 1000
 """The maximum number of reports about dead or recovered neighbours that are queued while the gateway is unreachable.

@@ -13,16 +13,6 @@ import typer
 from rich.live import Live
 from typer import Argument, Option
 
-from nodegate.cli.common import options, output
-from nodegate.cli.common.fleet import (
-    costs_listing,
-    errors_listing,
-    methods_listing,
-    node_facts,
-    nodes_listing,
-)
-from nodegate.cli.common.options import JsonOptions
-from nodegate.cli.common.waiting import note_on_interrupt, until
 from nodegate.cli.nodes import changing, errors, roll, transfer
 from nodegate.cli.nodes.changing import WaitTimeout, warn_duplicate_addresses
 from nodegate.cli.nodes.naming import no_such_nodes
@@ -37,13 +27,23 @@ from nodegate.cli.nodes.values import (
     parse_headers,
     parse_options,
 )
-from nodegate.common.errors import NotFound, Unavailable
-from nodegate.common.model import Status
-from nodegate.common.model.companions import LABEL, PRIMARY_KIND, companion_name
-from nodegate.core.views.state_index import state_index_advice
+from nodegate.cli.shared import options, output
+from nodegate.cli.shared.fleet import (
+    costs_listing,
+    errors_listing,
+    methods_listing,
+    node_facts,
+    nodes_listing,
+)
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.cli.shared.waiting import note_on_interrupt, until
+from nodegate.errors import NotFound, Unavailable
+from nodegate.model import Status
+from nodegate.model.companions import LABEL, PRIMARY_KIND, companion_name
+from nodegate.views.state_index import state_index_advice
 
 if TYPE_CHECKING:
-    from nodegate.core.views.models import NodeDetail
+    from nodegate.views.models import NodeDetail
 
 nodes = typer.Typer(
     no_args_is_help=True, help="Manage the gateway's nodes. Changes take effect without a restart."
@@ -168,13 +168,13 @@ def add_node(
     options: JsonOptions,
 ) -> None:
     """Add a node. It gets requests as soon as it is healthy."""
-    from nodegate.core.views.models import NodeDetail
+    from nodegate.views.models import NodeDetail
 
     given = parse_options(option or [])
     headers = parse_headers(header or [])
     labels = label_pairs(label)
     if kind is None:
-        from nodegate.cli.common.detection import find_node, grpc_port_of
+        from nodegate.cli.shared.detection import find_node, grpc_port_of
 
         found, reading = asyncio.run(
             find_node(url, "URL", tls_verify=tls_verify, options=given, headers=headers, key=key)
@@ -253,7 +253,7 @@ def node_costs(
 
     Days and months are in UTC.
     """
-    from nodegate.core.views.costs import CostsDocument
+    from nodegate.views.costs import CostsDocument
 
     document = options.call(CostsDocument, "GET", "costs")
     known = {node.id: node for node in document.nodes}

@@ -7,9 +7,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from typer import Argument, Option
 
-from nodegate.cli.common import options, output
-from nodegate.cli.common.options import JsonOptions
-from nodegate.cli.common.waiting import note_on_interrupt, until_drained, until_gone
 from nodegate.cli.nodes.naming import duplicate_address_warnings, emptied_pools, no_such_nodes
 from nodegate.cli.nodes.values import (
     Header,
@@ -22,12 +19,15 @@ from nodegate.cli.nodes.values import (
     merge_provider,
     parse_headers,
 )
-from nodegate.common.errors import BadDocument, NodegateError, NotFound, Refused
-from nodegate.common.model import Intent, Node, Source
+from nodegate.cli.shared import options, output
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.cli.shared.waiting import note_on_interrupt, until_drained, until_gone
+from nodegate.errors import BadDocument, NodegateError, NotFound, Refused
+from nodegate.model import Intent, Node, Source
 
 if TYPE_CHECKING:
-    from nodegate.cli.common.client import AdminClient
-    from nodegate.core.views.models import NodeRow
+    from nodegate.cli.shared.client import AdminClient
+    from nodegate.views.models import NodeRow
 
 NodeIds = Annotated[
     list[str], Argument(metavar="ID", help="IDs of the nodes.", autocompletion=options.node_ids)
@@ -186,7 +186,7 @@ def set_nodes(
 def warn_duplicate_addresses(new: Sequence[Node | NodeRow], known: Iterable[NodeRow]) -> None:
     """Warn if a node in `new` has the same address as another node of its pool. `known` are the nodes that the gateway
     already had."""
-    from nodegate.core.views.nodes import record_of
+    from nodegate.views.nodes import record_of
 
     records = [each if isinstance(each, Node) else record_of(each) for each in (*known, *new)]
     for warning in duplicate_address_warnings([each.id for each in new], records):

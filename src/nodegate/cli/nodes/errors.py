@@ -6,9 +6,9 @@ from typing import Annotated
 
 from typer import Argument
 
-from nodegate.cli.common import options, output
-from nodegate.cli.common.options import JsonOptions
-from nodegate.cli.common.output import Listing
+from nodegate.cli.shared import options, output
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.cli.shared.output import Listing
 
 
 def node_errors(
@@ -23,7 +23,7 @@ def node_errors(
 
     Message and data are patterns, which you can copy into an entry. The counts start with the daemon.
     """
-    from nodegate.core.views.calls import UnmatchedErrorsDocument
+    from nodegate.views.calls import UnmatchedErrorsDocument
 
     document = options.call(UnmatchedErrorsDocument, "GET", "unmatched-errors")
     chosen = tuple(row for row in document.errors if not node_ids or row.node in node_ids)

@@ -6,7 +6,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path, PurePath
 
-from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.base.files.text import UnusableFile, read_text
 
 
 @dataclass(frozen=True, slots=True)

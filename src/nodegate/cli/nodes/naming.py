@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from nodegate.common.addresses import host_port, url_host_port
-from nodegate.common.errors import NotFound
-from nodegate.common.model import Node, Source
-from nodegate.common.model.companions import companion_name
-from nodegate.common.suggestions import did_you_mean
+from nodegate.base.net.addresses import host_port, url_host_port
+from nodegate.base.text.suggestions import did_you_mean
+from nodegate.errors import NotFound
+from nodegate.model import Node, Source
+from nodegate.model.companions import companion_name
 
 if TYPE_CHECKING:
-    from nodegate.core.views.models import NodeRow
+    from nodegate.views.models import NodeRow
 
 
 def no_such_nodes(typed: Iterable[str], rows: Sequence[NodeRow]) -> NotFound:
@@ -51,7 +51,7 @@ def emptied_pools(rows: Iterable[NodeRow], leaving: Collection[str]) -> tuple[st
 def duplicate_address_warnings(new: Collection[str], nodes: Iterable[Node]) -> tuple[str, ...]:
     """A warning for each address with several ids in one pool, at least one of them in `new`. That may be
     intended, but is otherwise easy to miss."""
-    from nodegate.nodes.registry.records.pools import ids_by_endpoint
+    from nodegate.nodes.records.pools import ids_by_endpoint
 
     known = {node.id: node for node in nodes}
     return tuple(

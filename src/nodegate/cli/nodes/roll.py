@@ -12,19 +12,19 @@ from urllib.parse import urlsplit
 import typer
 from typer import Argument, Option
 
-from nodegate.cli.common import options, output
-from nodegate.cli.common.options import JsonOptions
-from nodegate.cli.common.waiting import status, until, until_drained
+from nodegate.base.net.addresses import without_final_slash
 from nodegate.cli.nodes import roll_rules
 from nodegate.cli.nodes.naming import companions_of
 from nodegate.cli.nodes.roll_rules import Selection, drain_objection, failed_ids, has_recovered, healthy_ids
-from nodegate.common.addresses import without_final_slash
-from nodegate.common.errors import BadDocument, NodegateError, Unavailable, Unsafe
-from nodegate.common.model import Intent, Status
+from nodegate.cli.shared import options, output
+from nodegate.cli.shared.options import JsonOptions
+from nodegate.cli.shared.waiting import status, until, until_drained
+from nodegate.errors import BadDocument, NodegateError, Unavailable, Unsafe
+from nodegate.model import Intent, Status
 
 if TYPE_CHECKING:
-    from nodegate.cli.common.client import AdminClient
-    from nodegate.core.views.models import NodeDetail, NodeRow
+    from nodegate.cli.shared.client import AdminClient
+    from nodegate.views.models import NodeDetail, NodeRow
 
 EXIT_INTERRUPTED = 130
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from nodegate.cli.nodes.naming import no_such_nodes
-from nodegate.common.errors import NotFound
-from nodegate.common.model import Intent, Source, Status
+from nodegate.errors import NotFound
+from nodegate.model import Intent, Source, Status
 
 if TYPE_CHECKING:
-    from nodegate.core.views.models import NodeDetail, NodeRow
+    from nodegate.views.models import NodeDetail, NodeRow
 
 _WORST_FIRST = (Status.DOWN, Status.UNKNOWN, Status.DEGRADED, Status.UP)
 
@@ -67,7 +67,7 @@ def drain_objection(node: NodeRow, rows: Sequence[NodeRow], panic_threshold: flo
     `node` is its row from before the drain, and `rows` are all nodes now. At most the share `panic_threshold` of the
     pool may be out of service, and at least one healthy node must remain.
     """
-    from nodegate.core.planner.safety import may_be_out
+    from nodegate.planner.safety import may_be_out
 
     if not node.serving:
         return None

@@ -16,24 +16,24 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 from pydantic import ValidationError
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import DaemonOptions, JsonOptions
-from nodegate.cli.common.waiting import note_on_interrupt
+from nodegate.base.documents import Document
+from nodegate.base.files import write
+from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.cli.nodes.changing import warn_duplicate_addresses
 from nodegate.cli.nodes.included import LocalFiles
-from nodegate.common.documents import Document
-from nodegate.common.errors import BadDocument, Fault
-from nodegate.common.model import Intent, Ownership, Source
-from nodegate.common.systemfile import write
-from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import DaemonOptions, JsonOptions
+from nodegate.cli.shared.waiting import note_on_interrupt
+from nodegate.daemon.clock import SteadyClock
+from nodegate.errors import BadDocument, Fault
+from nodegate.model import Intent, Ownership, Source
 from nodegate.nodes.catalog import Catalog
 
 if TYPE_CHECKING:
-    from nodegate.cli.common.client import AdminClient
-    from nodegate.core.views.models import NodeRow
-    from nodegate.core.views.nodes import ImportDocument
-    from nodegate.nodes.registry.records.node import NodeDocument
+    from nodegate.cli.shared.client import AdminClient
+    from nodegate.nodes.records.node import NodeDocument
+    from nodegate.views.models import NodeRow
+    from nodegate.views.nodes import ImportDocument
 
 F = TypeVar("F", bound=str)
 
@@ -69,8 +69,8 @@ def export_nodes(
 
     The default is JSON on standard output.
     """
-    from nodegate.core.views.nodes import record_of
-    from nodegate.nodes.registry.records.importing import FORMATS, format_nodes, format_of
+    from nodegate.nodes.records.importing import FORMATS, format_nodes, format_of
+    from nodegate.views.nodes import record_of
 
     if form not in {None, CONSUL}:
         raise BadDocument.at("--to", f"{form!r} is not {CONSUL}")
@@ -106,9 +106,9 @@ def _declared(daemon: AdminClient, pool: str | None) -> Sequence[NodeRow]:
 def _for_consul(daemon: AdminClient, pool: str | None, tag_prefix: str) -> str:
     """Format all nodes as JSON for `consul services register`. Prints a note for each node that is marked for draining
     or removal, because Consul cannot represent that."""
-    from nodegate.common.settings import ProbeSettings, RegistrySettings
-    from nodegate.core.views.nodes import record_of
     from nodegate.nodes.registry.consul.convert import service_definitions
+    from nodegate.settings import ProbeSettings, RegistrySettings
+    from nodegate.views.nodes import record_of
 
     nodes = [record_of(row) for row in _without_suspended(_declared(daemon, pool))]
     routes = daemon.text("/api/routes", raw="", all="")
@@ -176,7 +176,7 @@ def import_nodes(
 
     If one node is invalid, none is added. Unknown fields are reported.
     """
-    from nodegate.core.views.nodes import ImportDocument
+    from nodegate.views.nodes import ImportDocument
 
     if source is not None and file is None and not block:
         nodes, left, document = _read_consul(source, token_file, tls_ca, tag_prefix)
@@ -211,7 +211,7 @@ def import_nodes(
 
 
 def _suspension_notes(listed: Sequence[NodeDocument], known: Sequence[NodeRow]) -> list[str]:
-    from nodegate.common.model.trust import owner_of
+    from nodegate.model.trust import owner_of
 
     suspended = [row for row in known if row.suspended]
     return [
@@ -233,7 +233,7 @@ supplies line numbers for errors."""
 def _read_file(
     file: str, given: str | None, kind: str | None, pool: str | None, blocks: Sequence[str]
 ) -> ParsedNodes:
-    from nodegate.nodes.registry.records.lists.read import FORMS, form_of, read_list
+    from nodegate.nodes.records.lists.read import FORMS, form_of, read_list
 
     name = "standard input" if file == "-" else file
     try:
@@ -242,7 +242,7 @@ def _read_file(
         raise error.of(name) from error
     form = choose_format(given, FORMS) or form_of(text, file)
     if kind is None and form == "plain":
-        from nodegate.cli.common.detection import with_kinds_in
+        from nodegate.cli.shared.detection import with_kinds_in
 
         text = with_kinds_in(text, name)
     disk = None if file == "-" else LocalFiles(Path(os.path.expanduser(file)))
@@ -258,11 +258,11 @@ def _read_file(
 def _read_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_prefix: str) -> ParsedNodes:
     """Read the services of the Consul at the URL `source` as nodes. Raises BadDocument for an invalid URL, and another
     NodegateError if a request to Consul fails."""
-    from nodegate.common.settings import FabioSettings, RegistrySettings
     from nodegate.nodes.consul.watch import CatalogWatch
+    from nodegate.nodes.records.node import NodeDocument, document_of
     from nodegate.nodes.registry.consul.convert import import_services
     from nodegate.nodes.registry.make import make_client
-    from nodegate.nodes.registry.records.node import NodeDocument, document_of
+    from nodegate.settings import FabioSettings, RegistrySettings
 
     try:
         settings = RegistrySettings.model_validate(
@@ -296,7 +296,7 @@ def _with_line(fault: Fault, document: Document) -> Fault:
 
 
 def _all_new(nodes: Sequence[NodeDocument]) -> ImportDocument:
-    from nodegate.core.views.nodes import ImportDocument, ImportRow
+    from nodegate.views.nodes import ImportDocument, ImportRow
 
     rows = (
         ImportRow(id=node.id, url=node.url, kind=node.kind, pool=node.pool, outcome=OUTCOMES[0], changes=())

@@ -8,8 +8,8 @@ from typing import Annotated, Any
 
 from typer import Option
 
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import Ownership
+from nodegate.errors import BadDocument
+from nodegate.model import Ownership
 
 KeyReference = Annotated[
     str | None,
@@ -59,7 +59,7 @@ Label = Annotated[
 
 def label_pairs(pairs: list[str] | None) -> dict[str, str]:
     """Parse `--label` options. Raises BadDocument."""
-    from nodegate.common.settings.labels import parse_labels
+    from nodegate.settings.labels import parse_labels
 
     try:
         return parse_labels(pairs or ())
@@ -70,8 +70,8 @@ def label_pairs(pairs: list[str] | None) -> dict[str, str]:
 def format_value(name: str, value: object) -> str:
     """Format the value of the node setting `name` for a message. Header values and a literal API key are hidden; a
     reference to a key's file or variable is shown."""
-    from nodegate.common.settings.labels import format_labels
-    from nodegate.common.settings.nodes import is_reference
+    from nodegate.settings.labels import format_labels
+    from nodegate.settings.nodes import is_reference
 
     if name == "labels" and isinstance(value, dict):
         return format_labels(value)
@@ -134,7 +134,7 @@ class ProviderOptions:
 
 def merge_provider(known: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any] | None:
     """Merge `given` into a record's `provider` table; None if the result is empty."""
-    from nodegate.common.settings import provider_value
+    from nodegate.settings import provider_value
 
     merged = {**known, **{name: provider_value(name, value) for name, value in given.items()}}
     return {name: value for name, value in merged.items() if value} or None

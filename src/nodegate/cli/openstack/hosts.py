@@ -14,13 +14,13 @@ from typing import Annotated
 import typer
 from typer import Option
 
-from nodegate.cli.common import output
+from nodegate.base import files
+from nodegate.base.text.formats import plural
 from nodegate.cli.openstack.provider import Cloud
-from nodegate.common import systemfile
-from nodegate.common.errors import Conflict, NodegateError, Refused, Unsafe
-from nodegate.core.views.formats import plural
-from nodegate.tools.openstack import hostsfile, writefile
-from nodegate.tools.openstack.cloud import connect, servers_on
+from nodegate.cli.shared import output
+from nodegate.errors import Conflict, NodegateError, Refused, Unsafe
+from nodegate.openstack import hostsfile, writefile
+from nodegate.openstack.cloud import connect, servers_on
 
 EXIT_OUT_OF_DATE = 1
 """Exit code of --check and --diff when the file is out of date, as in diff(1)."""
@@ -109,7 +109,7 @@ def update_file(
     """Write the `entries` to the block named `tag` in the hosts file. With `check` or `diff`, only report what would
     change. Raises NodegateError, leaving the file unchanged."""
     wanted = entries()
-    before = systemfile.read(file)
+    before = files.read(file)
     found = hostsfile.without_collisions(before, wanted, tag)
     after = hostsfile.updated(before, found.entries, tag)
     lines = plural(len(found.entries), "line")

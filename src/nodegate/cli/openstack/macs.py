@@ -9,9 +9,9 @@ from typing import Annotated, Literal
 import typer
 from typer import Option
 
-from nodegate.cli.common import output
-from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.tools.openstack.domains import FORMATS, Power, machines_on
+from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.cli.shared import output
+from nodegate.openstack.domains import FORMATS, Power, machines_on
 
 POWER_PANEL = "Power settings (ironic, instackenv)"
 

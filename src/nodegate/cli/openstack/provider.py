@@ -12,14 +12,14 @@ from typing import Annotated
 import typer
 from typer import Option
 
-from nodegate.cli.common.options import gateway_variable
-from nodegate.common.addresses import host_port
-from nodegate.common.model import Seconds
-from nodegate.common.systemfile.text import UnusableFile, read_bytes, text_of
-from nodegate.tools.openstack.cloud import connect
-from nodegate.tools.openstack.instance import Template
-from nodegate.tools.openstack.instance import start as start_server
-from nodegate.tools.openstack.instance import stop as stop_server
+from nodegate.base.files.text import UnusableFile, read_bytes, text_of
+from nodegate.base.net.addresses import host_port
+from nodegate.cli.shared.options import gateway_variable
+from nodegate.model import Seconds
+from nodegate.openstack.cloud import connect
+from nodegate.openstack.instance import Template
+from nodegate.openstack.instance import start as start_server
+from nodegate.openstack.instance import stop as stop_server
 
 provider = typer.Typer(
     no_args_is_help=True, help="Scaling provider: start and stop cloud servers for a pool."

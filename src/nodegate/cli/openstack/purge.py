@@ -17,19 +17,19 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.tree import Tree
 from typer import Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import AsJson, span_seconds
+from nodegate.base.files.private import write_private
 from nodegate.cli.openstack.provider import Cloud
-from nodegate.common.errors import BadDocument, NotFound, Refused
-from nodegate.common.model import Instant, Seconds
-from nodegate.common.systemfile.private import write_private
-from nodegate.gateway.daemon.state import default_state_dir
-from nodegate.tools.openstack import purging
-from nodegate.tools.openstack.cloud import connect, log_in, translate_errors
-from nodegate.tools.openstack.neutron import resources_of
-from nodegate.tools.openstack.purgeplan import Kind, PurgePlan, Selection, plan, to_json
-from nodegate.tools.openstack.purging import Deletion, Result
-from nodegate.tools.openstack.review import from_saved, rechecked, to_saved
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import AsJson, span_seconds
+from nodegate.daemon.state import default_state_dir
+from nodegate.errors import BadDocument, NotFound, Refused
+from nodegate.model import Instant, Seconds
+from nodegate.openstack import purging
+from nodegate.openstack.cloud import connect, log_in, translate_errors
+from nodegate.openstack.neutron import resources_of
+from nodegate.openstack.purgeplan import Kind, PurgePlan, Selection, plan, to_json
+from nodegate.openstack.purging import Deletion, Result
+from nodegate.openstack.review import from_saved, rechecked, to_saved
 
 if TYPE_CHECKING:
     from openstack.connection import Connection

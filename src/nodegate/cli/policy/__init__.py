@@ -13,22 +13,22 @@ from pydantic import TypeAdapter, ValidationError
 from rich.text import Text
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import AsJson, DaemonOptions, JsonOptions
+from nodegate.base.documents import load, parse
+from nodegate.base.text.formats import plural
 from nodegate.cli.policy import tables, trial
 from nodegate.cli.policy.confirmation import confirm_replacement
 from nodegate.cli.policy.sources import ResolvedPolicy, load_file, resolve_policy
-from nodegate.common.documents import load, parse
-from nodegate.common.errors import BadDocument, Conflict, Malformed, NotFound
-from nodegate.core.policy.active import PolicyApplied
-from nodegate.core.policy.check import Level, PolicyFinding, require_valid
-from nodegate.core.policy.check import check as find
-from nodegate.core.policy.difference import differences
-from nodegate.core.policy.limits import with_values
-from nodegate.core.policy.values import KEY_BYTES, KEY_HEADER, MethodName, key_hash
-from nodegate.core.views.formats import plural
-from nodegate.core.views.policy import PoliciesDocument, PolicyDetail, PolicyHistory
-from nodegate.nodes.kinds import adapters
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import AsJson, DaemonOptions, JsonOptions
+from nodegate.errors import BadDocument, Conflict, Malformed, NotFound
+from nodegate.kinds import adapters
+from nodegate.policy.active import PolicyApplied
+from nodegate.policy.check import Level, PolicyFinding, require_valid
+from nodegate.policy.check import check as find
+from nodegate.policy.difference import differences
+from nodegate.policy.limits import with_values
+from nodegate.policy.values import KEY_BYTES, KEY_HEADER, MethodName, key_hash
+from nodegate.views.policy import PoliciesDocument, PolicyDetail, PolicyHistory
 
 policy = typer.Typer(
     no_args_is_help=True,

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import DaemonOptions
+from nodegate.base.documents import Document
 from nodegate.cli.policy.sources import resolve_policy
-from nodegate.common.documents import Document
-from nodegate.core.policy.controls import new_exposures
-from nodegate.core.policy.difference import Effect, differences
-from nodegate.core.policy.document import removals
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import DaemonOptions
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.controls import new_exposures
+from nodegate.policy.difference import Effect, differences
+from nodegate.policy.document import removals
 
 
 def confirm_replacement(

@@ -7,15 +7,15 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from nodegate.cli.common.options import DaemonOptions
-from nodegate.common.documents import Document, load
-from nodegate.common.errors import BadDocument, Malformed, NotFound
-from nodegate.common.kind_names import unknown_kind_message
-from nodegate.core.policy.document import LoadedPolicy, kind_of
-from nodegate.core.policy.values import Policy
-from nodegate.core.views.policy import PolicyDetail
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.base.documents import Document, load
+from nodegate.base.plugins import unknown_kind_message
+from nodegate.cli.shared.options import DaemonOptions
+from nodegate.errors import BadDocument, Malformed, NotFound
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.document import LoadedPolicy, kind_of
+from nodegate.policy.values import Policy
+from nodegate.views.policy import PolicyDetail
 
 SHIPPED = "shipped"
 

@@ -8,11 +8,11 @@ from typing import Any
 from rich.table import Table
 from rich.text import Text
 
-from nodegate.cli.common.output import Listing, cell, console, note, number
 from nodegate.cli.policy.sources import ResolvedPolicy
-from nodegate.core.policy.difference import format_client_limits, format_price, format_rate, is_open
-from nodegate.core.policy.values import Method, Policy, Rate
-from nodegate.core.views.policy import PolicyHistory
+from nodegate.cli.shared.output import Listing, cell, console, note, number
+from nodegate.policy.difference import format_client_limits, format_price, format_rate, is_open
+from nodegate.policy.values import Method, Policy, Rate
+from nodegate.views.policy import PolicyHistory
 
 EFFECTS: Mapping[str, str] = {
     "opens": "yellow",

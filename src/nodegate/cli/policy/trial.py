@@ -13,24 +13,24 @@ from typing import Annotated, Any, Literal
 import typer
 from typer import Argument, Option
 
-from nodegate.cli.common import output
-from nodegate.cli.common.options import DaemonOptions, JsonOptions
+from nodegate.base.text.formats import plural
 from nodegate.cli.policy import tables
 from nodegate.cli.policy.sources import SHIPPED, ResolvedPolicy, load_file, resolve_policy
-from nodegate.common.errors import BadDocument, Malformed, Unavailable
-from nodegate.common.model import Heights
-from nodegate.core.access_line import parse_line
-from nodegate.core.policy.key_requirement import with_key_required
-from nodegate.core.policy.values import Policy
-from nodegate.core.views.formats import plural
-from nodegate.core.views.models import StatusDocument
-from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from nodegate.enforcement.replay import Replay
-from nodegate.gateway.daemon.state import default_state_dir
+from nodegate.cli.shared import output
+from nodegate.cli.shared.options import DaemonOptions, JsonOptions
+from nodegate.daemon.state import default_state_dir
+from nodegate.errors import BadDocument, Malformed, Unavailable
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.library import refresh_keys
+from nodegate.kinds import conventions_of
+from nodegate.model import Heights
+from nodegate.model.access_line import parse_line
 from nodegate.monitoring.telemetry.access_log import raw_lines
-from nodegate.nodes.kinds import conventions_of
+from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
+from nodegate.policy.compiler.replay import Replay
+from nodegate.policy.key_requirement import with_key_required
+from nodegate.policy.values import Policy
+from nodegate.views.models import StatusDocument
 
 EXIT_UNEXPECTED = 1
 """Exit code if the decision differs from --expect."""

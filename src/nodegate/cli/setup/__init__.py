@@ -9,17 +9,17 @@ import typer
 from pydantic import Field
 from typer import Option
 
-from nodegate.cli.common.detection import NamedNode
-from nodegate.cli.common.output import confirm, is_interactive, note
-from nodegate.cli.common.waiting import note_on_interrupt
 from nodegate.cli.setup import drafts, questions, steps
-from nodegate.common.errors import Conflict
-from nodegate.common.settings import Settings
-from nodegate.tools.host.provision.document import User
-from nodegate.tools.host.provision.rebased import Release
-from nodegate.tools.host.services import begin_as_root
-from nodegate.tools.host.setup import machine, preflight
-from nodegate.tools.host.setup.answers import Answers, read_answers
+from nodegate.cli.shared.detection import NamedNode
+from nodegate.cli.shared.output import confirm, is_interactive, note
+from nodegate.cli.shared.waiting import note_on_interrupt
+from nodegate.errors import Conflict
+from nodegate.host.provision.document import User
+from nodegate.host.provision.rebased import Release
+from nodegate.host.services import begin_as_root
+from nodegate.host.setup import machine, preflight
+from nodegate.host.setup.answers import Answers, read_answers
+from nodegate.settings import Settings
 
 EXIT_UNFINISHED = 1
 

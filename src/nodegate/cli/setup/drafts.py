@@ -13,29 +13,29 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from nodegate.base.files.text import read_text
+from nodegate.base.kind_files import FOLDER_VARIABLE, kind_folder
+from nodegate.base.net.addresses import host_port, is_loopback, split_host_port, url_host_port
+from nodegate.base.text.redaction import shown_url
 from nodegate.cli import init
-from nodegate.cli.common.detection import NamedNode
 from nodegate.cli.setup.questions import checked
-from nodegate.common.addresses import host_port, is_loopback, split_host_port, url_host_port
-from nodegate.common.errors import Conflict
-from nodegate.common.kind_files import FOLDER_VARIABLE, kind_folder
-from nodegate.common.model.companions import COMPANION_KIND, LABEL, PRIMARY_KIND
-from nodegate.common.redaction import shown_url
-from nodegate.common.settings import Settings, load_settings
-from nodegate.common.settings.companions import companion_pools
-from nodegate.common.settings.nodes import NodeSettings
-from nodegate.common.systemfile.text import read_text
-from nodegate.core.views.status import endpoints_of
-from nodegate.tools.host.provision.document import Fleet, User
-from nodegate.tools.host.provision.firewall import public_ports
-from nodegate.tools.host.provision.gateway_config import HTTPS_PORT, with_https
-from nodegate.tools.host.provision.kinds import KINDS
-from nodegate.tools.host.provision.reading import read_fleet
-from nodegate.tools.host.provision.rebased import Release
-from nodegate.tools.host.services import CONFIG
-from nodegate.tools.host.setup import edits, machine, plan
-from nodegate.tools.host.setup.answers import Answers
-from nodegate.tools.host.setup.machine import FLEET
+from nodegate.cli.shared.detection import NamedNode
+from nodegate.errors import Conflict
+from nodegate.host.provision.document import Fleet, User
+from nodegate.host.provision.firewall import public_ports
+from nodegate.host.provision.gateway_config import HTTPS_PORT, with_https
+from nodegate.host.provision.kinds import KINDS
+from nodegate.host.provision.reading import read_fleet
+from nodegate.host.provision.rebased import Release
+from nodegate.host.services import CONFIG
+from nodegate.host.setup import edits, machine, plan
+from nodegate.host.setup.answers import Answers
+from nodegate.host.setup.machine import FLEET
+from nodegate.model.companions import COMPANION_KIND, LABEL, PRIMARY_KIND
+from nodegate.settings import Settings, load_settings
+from nodegate.settings.companions import companion_pools
+from nodegate.settings.nodes import NodeSettings
+from nodegate.views.status import endpoints_of
 
 T = TypeVar("T")
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from nodegate.cli.common.options import DaemonOptions
-from nodegate.cli.common.output import note
 from nodegate.cli.join import join, leave
-from nodegate.common.errors import NodegateError, NotFound
-from nodegate.common.settings import checked_url
-from nodegate.core.joining import key_name_prefix
-from nodegate.core.views.models import MembershipRow
-from nodegate.nodes.pool_page import PoolPage
-from nodegate.tools.host.setup.answers import Answers
+from nodegate.cli.shared.options import DaemonOptions
+from nodegate.cli.shared.output import note
+from nodegate.errors import NodegateError, NotFound
+from nodegate.host.setup.answers import Answers
+from nodegate.nodes.joining.messages import key_name_prefix
+from nodegate.nodes.joining.pool_page import PoolPage
+from nodegate.settings import checked_url
+from nodegate.views.models import MembershipRow
 
 
 def leave_former(before: Answers, gateway: DaemonOptions) -> None:

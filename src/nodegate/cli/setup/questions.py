@@ -8,23 +8,23 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, TypeAdapter, ValidationError
 
-from nodegate.cli.common.detection import TIMEOUT, NamedNode, grpc_port_of, with_kinds
-from nodegate.cli.common.output import ask, note
-from nodegate.common.addresses import host_port
-from nodegate.common.errors import BadDocument, Conflict, NotFound
-from nodegate.common.families import loopback
-from nodegate.common.model import Reading
-from nodegate.common.settings import ProbeSettings, Settings, checked_url
-from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.nodes.kinds import adapters, conventions_of
-from nodegate.nodes.kinds.detect import candidates, description, is_node
+from nodegate.base.net.addresses import host_port
+from nodegate.base.net.families import loopback
+from nodegate.cli.shared.detection import TIMEOUT, NamedNode, grpc_port_of, with_kinds
+from nodegate.cli.shared.output import ask, note
+from nodegate.daemon.clock import SteadyClock
+from nodegate.errors import BadDocument, Conflict, NotFound
+from nodegate.host.provision.document import Domain, Mailbox, Version
+from nodegate.host.provision.reading import read_fleet
+from nodegate.host.provision.rebased import RELEASES
+from nodegate.host.setup import machine
+from nodegate.host.setup.answers import Answers
+from nodegate.kinds import adapters, conventions_of
+from nodegate.kinds.detect import candidates, description, is_node
+from nodegate.model import Reading
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.second_api import likely_ports
-from nodegate.tools.host.provision.document import Domain, Mailbox, Version
-from nodegate.tools.host.provision.reading import read_fleet
-from nodegate.tools.host.provision.rebased import RELEASES
-from nodegate.tools.host.setup import machine
-from nodegate.tools.host.setup.answers import Answers
+from nodegate.settings import ProbeSettings, Settings, checked_url
 
 Page = Annotated[str, AfterValidator(checked_url)]
 

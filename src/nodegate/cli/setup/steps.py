@@ -10,40 +10,40 @@ from functools import partial
 from ipaddress import ip_address
 
 from nodegate import __version__
-from nodegate.cli.common.output import note
+from nodegate.base.files import rewrite
+from nodegate.base.files.private import write_private
+from nodegate.base.net.addresses import is_address, url_host_port
+from nodegate.base.net.families import loopback
+from nodegate.base.text.formats import plural
 from nodegate.cli.doctor import show_findings
 from nodegate.cli.nodes.naming import companions_of
 from nodegate.cli.provision import show_progress
 from nodegate.cli.setup import membership
 from nodegate.cli.setup.drafts import Draft, has_text
+from nodegate.cli.shared.output import note
 from nodegate.cli.up import SERVICE, wait_until_healthy
-from nodegate.common.addresses import is_address, url_host_port
-from nodegate.common.errors import NodegateError, Unavailable, Unsafe
-from nodegate.common.families import loopback
-from nodegate.common.model import Failure, Node, Reading
-from nodegate.common.model.companions import url_at_port
-from nodegate.common.settings import ProbeSettings, load_settings
-from nodegate.common.systemfile import rewrite
-from nodegate.common.systemfile.private import write_private
-from nodegate.core.views.formats import plural
-from nodegate.core.views.state_index import snapshot_advice
-from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.gateway.daemon.state import SERVICE_STATE
+from nodegate.daemon.clock import SteadyClock
+from nodegate.daemon.state import SERVICE_STATE
+from nodegate.errors import NodegateError, Unavailable, Unsafe
+from nodegate.host import certificate, packages, services
+from nodegate.host.copies import keep_copy
+from nodegate.host.provision import run
+from nodegate.host.provision.downloads import CACHE, pin_checksums
+from nodegate.host.provision.events import HostOutcome
+from nodegate.host.provision.gateway_config import CERTIFICATE_FILE
+from nodegate.host.provision.reading import read_fleet
+from nodegate.host.services import CONFIG
+from nodegate.host.setup import machine, plan
+from nodegate.host.setup.answers import Answers, read_answers, write_answers
+from nodegate.host.setup.machine import DOWNLOADS, FLEET
+from nodegate.host.survey import Survey
+from nodegate.host.versions import is_older, upgrade_advice
+from nodegate.model import Failure, Node, Reading
+from nodegate.model.companions import url_at_port
 from nodegate.nodes.probe.detect import detect
-from nodegate.tools.host import certificate, packages, services
-from nodegate.tools.host.copies import keep_copy
-from nodegate.tools.host.provision import run
-from nodegate.tools.host.provision.downloads import CACHE, pin_checksums
-from nodegate.tools.host.provision.events import HostOutcome
-from nodegate.tools.host.provision.gateway_config import CERTIFICATE_FILE
-from nodegate.tools.host.provision.reading import read_fleet
-from nodegate.tools.host.services import CONFIG
-from nodegate.tools.host.setup import machine, plan
-from nodegate.tools.host.setup.answers import Answers, read_answers, write_answers
-from nodegate.tools.host.setup.machine import DOWNLOADS, FLEET
-from nodegate.tools.host.survey import Survey
-from nodegate.tools.host.versions import is_older, upgrade_advice
-from nodegate.tools.render.systemd import CONTROL
+from nodegate.render.systemd import CONTROL
+from nodegate.settings import ProbeSettings, load_settings
+from nodegate.views.state_index import snapshot_advice
 
 CALL_TIMEOUT = 30.0
 """Seconds to retry the test call through the gateway, which may take ten seconds to load a new certificate."""

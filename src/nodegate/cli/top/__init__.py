@@ -12,8 +12,8 @@ from typing import Annotated
 
 from typer import Option
 
-from nodegate.cli.common.options import DaemonOptions
-from nodegate.common.errors import NodegateError, install_command
+from nodegate.cli.shared.options import DaemonOptions
+from nodegate.errors import NodegateError, install_command
 
 INSTALL = f"this command needs textual: {install_command('textual>=3')}"
 

@@ -13,8 +13,9 @@ from textual.binding import Binding, BindingType
 from textual.coordinate import Coordinate
 from textual.widgets import DataTable, Footer, Input, Static, TabbedContent, TabPane
 
-from nodegate.cli.common.client import AdminClient
-from nodegate.cli.common.output import clean
+from nodegate.base.text.formats import span
+from nodegate.cli.shared.client import AdminClient
+from nodegate.cli.shared.output import clean
 from nodegate.cli.top.dialogs import Action, Confirm, Help, action_for
 from nodegate.cli.top.feed import Feed, TopData
 from nodegate.cli.top.rows import (
@@ -29,8 +30,7 @@ from nodegate.cli.top.rows import (
     sortable,
     visible_rows,
 )
-from nodegate.common.errors import NodegateError
-from nodegate.core.views.formats import span
+from nodegate.errors import NodegateError
 
 SCROLLBAR_WIDTH = 2
 

@@ -13,12 +13,12 @@ from textual.containers import Vertical
 from textual.screen import ModalScreen
 from textual.widgets import Static
 
-from nodegate.cli.common.client import AdminClient
 from nodegate.cli.nodes.naming import emptied_pools
+from nodegate.cli.shared.client import AdminClient
 from nodegate.cli.top.feed import TopData
-from nodegate.common.model import Intent
-from nodegate.core.views.models import NodeRow
-from nodegate.core.views.policy import ClientRow
+from nodegate.model import Intent
+from nodegate.views.models import NodeRow
+from nodegate.views.policy import ClientRow
 
 HELP = """\
 Tab, 1-5      switch between nodes, methods, clients, events, pools

@@ -10,11 +10,11 @@ from typing import TypeVar
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from nodegate.cli.common.client import AdminClient
-from nodegate.common.errors import Malformed, NodegateError
-from nodegate.core.views.events import EventRow, EventsDocument
-from nodegate.core.views.models import NodeRow, StatusDocument
-from nodegate.core.views.policy import BanRow, ClientRow, ClientsDocument
+from nodegate.cli.shared.client import AdminClient
+from nodegate.errors import Malformed, NodegateError
+from nodegate.views.events import EventRow, EventsDocument
+from nodegate.views.models import NodeRow, StatusDocument
+from nodegate.views.policy import BanRow, ClientRow, ClientsDocument
 
 K = TypeVar("K")
 

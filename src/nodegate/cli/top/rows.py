@@ -10,13 +10,13 @@ from typing import Any
 
 from rich.text import Text
 
-from nodegate.cli.common.fleet import STYLES, status_text
-from nodegate.cli.common.output import NONE, SEVERITIES, ago, clean
+from nodegate.base.text.formats import plural
+from nodegate.base.text.natural_order import natural
+from nodegate.cli.shared.fleet import STYLES, status_text
+from nodegate.cli.shared.output import NONE, SEVERITIES, ago, clean
 from nodegate.cli.top.feed import TopData, client_key
-from nodegate.common.model import Intent, Status
-from nodegate.common.natural_order import natural
-from nodegate.core.views.formats import plural
-from nodegate.core.views.models import StatusDocument
+from nodegate.model import Intent, Status
+from nodegate.views.models import StatusDocument
 
 MAX_ROWS = 200
 """Row limit per pane; sort or filter to see the others. A table of thousands takes seconds to update."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import MAIN_LANE
-from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config import buffers, internals, releases, sizing
 from nodegate.haproxy.config.backend import error_responses, screening
 from nodegate.haproxy.config.backend.backends import link_of, pool_backend
@@ -21,6 +19,8 @@ from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import host_header, key_mask, quotas, rewriting
 from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.config.service_routes import access, rules
+from nodegate.model.lanes import MAIN_LANE
+from nodegate.settings import GatewaySettings
 
 _ADMIN = ("mode", "600", "level", "admin", "expose-fd", "listeners")
 """The `bind` options of the runtime socket. They give its owner admin rights, including the right to take over

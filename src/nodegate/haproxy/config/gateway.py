@@ -6,9 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from nodegate.common.model import Traffic
-from nodegate.common.model.resources import Resources
-from nodegate.common.settings import PoolSettings, Settings, routes_of
+from nodegate.base.process.resources import Resources
 from nodegate.haproxy.config.backend.server_names import named_pools, node_sample
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy, GuardedPools
 from nodegate.haproxy.config.language.conditions import if_equals, if_found
@@ -17,6 +15,8 @@ from nodegate.haproxy.config.pools import pool_names
 from nodegate.haproxy.config.service_routes.maps import Services
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model import Traffic
+from nodegate.settings import PoolSettings, Settings, routes_of
 
 
 @dataclass(frozen=True)

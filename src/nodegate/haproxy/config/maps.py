@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from nodegate.common.model.runtime_maps import ISSUERS, STANDBY
-from nodegate.common.settings import routes_of
 from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.firewall import tokens
@@ -12,6 +10,8 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.config.service_routes.maps import CATCH_ALL, maps_of
 from nodegate.haproxy.contract.paths import METHODS, ROUTES
+from nodegate.model.runtime_maps import ISSUERS, STANDBY
+from nodegate.settings import routes_of
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nodegate.common.model.lanes import MAIN_LANE
-from nodegate.common.settings import Settings
 from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.model.lanes import MAIN_LANE
+from nodegate.settings import Settings
 
 
 def other_lanes(guarded: GuardedPools, pool: str) -> tuple[str, ...]:

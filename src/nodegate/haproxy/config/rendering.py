@@ -6,9 +6,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from nodegate.common.errors import Unsafe
-from nodegate.common.memo import fleet_cache
-from nodegate.common.model import Server
+from nodegate.base.memo import fleet_cache
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config.backend.server_names import node_entries, server_ids
 from nodegate.haproxy.config.backend.servers import Transport, Transports, parse_traits, server_line
 from nodegate.haproxy.config.language.syntax import (
@@ -19,6 +18,7 @@ from nodegate.haproxy.config.language.syntax import (
     to_text,
     words,
 )
+from nodegate.model import Server
 
 HASH_PREFIX = "nodegate:"
 """The prefix of the config hash in HAProxy's `description`."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from nodegate.common.model import Traffic
-from nodegate.common.model.resources import Resources
-from nodegate.common.settings import GatewaySettings, Settings
+from nodegate.base.process.resources import Resources
 from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.model import Traffic
+from nodegate.settings import GatewaySettings, Settings
 
 MIB = 2**20
 

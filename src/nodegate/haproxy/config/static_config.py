@@ -5,12 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from nodegate.common.errors import Unsafe
-from nodegate.common.model import Server, Traffic
-from nodegate.common.model.lanes import MAIN_LANE, TRUSTED_SUFFIX, Topology, backend_name
-from nodegate.common.model.resources import Resources
-from nodegate.common.routes import PlacedRoute
-from nodegate.common.settings import Settings
+from nodegate.base.process.resources import Resources
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config import buffers, pools, sizing
 from nodegate.haproxy.config.backend.backends import lane_connections, pool_ca_bundle
 from nodegate.haproxy.config.backend.servers import NO_OPENSSL, Transport, Transports
@@ -23,6 +19,10 @@ from nodegate.haproxy.config.maps import map_entries
 from nodegate.haproxy.config.rendering import is_writable, render
 from nodegate.haproxy.config.service_routes.maps import Services, Users, services_of
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model import Server, Traffic
+from nodegate.model.lanes import MAIN_LANE, TRUSTED_SUFFIX, Topology, backend_name
+from nodegate.model.routes import PlacedRoute
+from nodegate.settings import Settings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from enum import StrEnum, auto
 from typing import NamedTuple
 
-from nodegate.common.model.call_stats import RetryReason
+from nodegate.model.call_stats import RetryReason
 
 _WORD = re.compile(rf"(?:#(\d+) )?([^ =]+)=({'|'.join(RetryReason)})\b")
 _ADVICE = re.compile(r"(?: >([^ =]+))?(?: \^([^ =]+))?(?: (\d+))?(?: ~(\w+))?(?: !([a-z,]+))? ?$")

@@ -238,7 +238,7 @@ class Part(StrEnum):
     ACCOUNT = auto()
     """The account that is charged (line 6 of the decision)."""
     CLIENT_ID = auto()
-    """The client's network or API key, derived from its address and account: see `nodegate.common.model.clients`."""
+    """The client's network or API key, derived from its address and account: see `nodegate.model.clients`."""
     API_KEY = auto()
     """The name of the API key. This member, `METHOD`, `CLASS` and `LANE` must be declared in the same order as the
     access log fields in the guard's decision."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from enum import Enum
 
-from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_REQUEST, LIMIT_EXCEEDED, SERVER_ERROR
+from nodegate.model.refusals import INTERNAL_ERROR, INVALID_REQUEST, LIMIT_EXCEEDED, SERVER_ERROR
 
 
 class Style(Enum):

@@ -34,7 +34,7 @@ CHARGED = "x-nodegate-charged"
 - In a response to the relay, it has the token of a new reservation, which the relay must then bill."""
 
 CLIENT_NETWORK = "x-nodegate-client-network"
-"""The client id (`nodegate.common.model.clients`): based on the client's API key if it has a valid one, and otherwise
+"""The client id (`nodegate.model.clients`): based on the client's API key if it has a valid one, and otherwise
 its network."""
 
 ACCOUNT = "x-nodegate-account"

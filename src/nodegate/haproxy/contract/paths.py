@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from nodegate.common.model.runtime_maps import STANDBY
+from nodegate.model.runtime_maps import STANDBY
 
 ROUTES = "routes"
 METHODS = "methods"
@@ -121,7 +121,7 @@ class Paths:
     forwarded_socket = _File("forwarded.sock")
     """HTTP on a UNIX socket, behind the peers port: requests that other gateways forward."""
     api_keys = _File("api-keys")
-    """The stored API keys, for the guard (`haproxy.runtime.key_files`)."""
+    """The stored API keys, for the guard (`keys.guard_files`)."""
     quotas = _File("quotas")
     """The remaining provider quotas, saved for a new HAProxy process that has not counted any calls yet."""
     listeners_socket = _File("listeners.sock")

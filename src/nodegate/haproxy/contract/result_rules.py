@@ -1,5 +1,5 @@
 """The parts of a compiled policy that tell the relay how to find missing data in a method's results.
-`core.policy.values` describes the keys. Pure."""
+`policy.values` describes the keys. Pure."""
 
 from __future__ import annotations
 

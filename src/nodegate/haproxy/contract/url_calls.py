@@ -14,9 +14,9 @@ from enum import StrEnum, auto
 from typing import Any
 from urllib.parse import unquote, unquote_plus
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model.refusals import INVALID_PARAMS
+from nodegate.errors import Malformed
 from nodegate.haproxy.contract.decision import Refusal
+from nodegate.model.refusals import INVALID_PARAMS
 
 CALL_ID = -1
 """The JSON-RPC id of a call that was translated from a URL, and so of its response."""

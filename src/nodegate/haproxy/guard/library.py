@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from pathlib import Path
 
-from nodegate.common.model import Heights, Retention
-from nodegate.common.model.call_stats import CallOutcome
-from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.haproxy.contract.decision import BatchCall, Decision, parse_batch
+from nodegate.model import Heights, Retention
+from nodegate.model.call_stats import CallOutcome
+from nodegate.model.node_errors import Classification, ErrorClass
 
 FILE = Path(__file__).with_name(f"libguard-{platform.machine()}.so")
 """The guard's shared library for this architecture, which `scripts/build_guard.py` builds."""

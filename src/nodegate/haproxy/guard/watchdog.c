@@ -1,4 +1,4 @@
-/* The daemon's watchdog timer: see `gateway/daemon/watchdog.py`. It is in C, because Python itself may hang.
+/* The daemon's watchdog timer: see `daemon/watchdog.py`. It is in C, because Python itself may hang.
  *
  * Its signal is SIGCONT, by which the kernel also resumes a stopped process. Expirations that the process misses count
  * as one, so a paused machine or container restarts nothing. */

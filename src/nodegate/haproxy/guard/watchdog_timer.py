@@ -6,7 +6,7 @@ import ctypes
 import os
 from collections.abc import Iterable, Mapping, Sequence
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.haproxy.guard.library import load
 
 PERIODS = 4

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import NamedTuple
 
-from nodegate.common.addresses import table_key_of
+from nodegate.base.net.addresses import table_key_of
 from nodegate.haproxy.config.firewall.crowding import FEW
 from nodegate.haproxy.protocol.streams import Connection
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from nodegate.common.model.latency import ClientVotes, Votes
+from nodegate.model.latency import ClientVotes, Votes
 
 SHOW_LATENCY = "nodegate latency"
 

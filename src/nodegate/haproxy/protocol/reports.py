@@ -8,9 +8,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from operator import itemgetter
 
-from nodegate.common.errors import Malformed, Refused
-from nodegate.common.memo import fleet_cache
-from nodegate.common.model import Server, ServerState, ServerTraffic
+from nodegate.base.memo import fleet_cache
+from nodegate.errors import Malformed, Refused
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.config.caching import cache
@@ -22,6 +21,7 @@ from nodegate.haproxy.config.frontend.listeners import CLIENTS, RESERVED_CONNECT
 from nodegate.haproxy.config.providers import rewriting
 from nodegate.haproxy.config.relay import grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.protocol.wire import check_reply
+from nodegate.model import Server, ServerState, ServerTraffic
 
 Key = tuple[str, str]
 

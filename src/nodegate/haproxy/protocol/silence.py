@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model.lanes import BACKEND_PREFIX, UPGRADE_LANE
+from nodegate.errors import Malformed
 from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.protocol.reports import stat_rows
+from nodegate.model.lanes import BACKEND_PREFIX, UPGRADE_LANE
 
 SHOW_SERVERS = "show stat -1 4 -1"
 

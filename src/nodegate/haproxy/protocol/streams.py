@@ -8,13 +8,13 @@ from collections.abc import Container
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model.lanes import EVENTS_LANE, MAIN_LANE, pool_and_lane
+from nodegate.errors import Malformed
 from nodegate.haproxy.config.relay import events, grpc
 from nodegate.haproxy.config.relay.handover import CALLS
 from nodegate.haproxy.config.relay.subscriptions import FRONTEND
 from nodegate.haproxy.contract.headers import STREAM
 from nodegate.haproxy.protocol.wire import check_reply
+from nodegate.model.lanes import EVENTS_LANE, MAIN_LANE, pool_and_lane
 
 SHOW_STREAMS = "show sess all"
 

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from nodegate.common.addresses import table_key_of
-from nodegate.common.errors import Malformed
+from nodegate.base.net.addresses import table_key_of
+from nodegate.errors import Malformed
 from nodegate.haproxy.config.firewall.api_keys import MIN_TARGET_WITH_KEY
 from nodegate.haproxy.config.firewall.connections import kept_of
 from nodegate.haproxy.config.firewall.crowding import FEW, FULL_SHARE

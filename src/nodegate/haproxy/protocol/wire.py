@@ -9,12 +9,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 
-from nodegate.common.errors import Malformed, Refused, Unsafe
-from nodegate.common.model import Heights, Server
+from nodegate.errors import Malformed, Refused, Unsafe
 from nodegate.haproxy.config.backend.server_names import node_entries, server_name
 from nodegate.haproxy.config.backend.servers import Transport, address_of, server_options, target_address
 from nodegate.haproxy.config.language.syntax import section_name
 from nodegate.haproxy.contract.paths import NODES, map_reference
+from nodegate.model import Heights, Server
 
 SESSION_SETUP = ("prompt", "set severity-output number")
 """The commands that open each session on the runtime socket, and turn on prompts and severity prefixes. Both have an

@@ -6,7 +6,7 @@ import shlex
 from pathlib import Path
 
 from nodegate import __version__
-from nodegate.common.errors import Unsafe
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config.releases import PRECEDING_RELEASE, is_config_too_old
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.alive import is_listening

@@ -11,8 +11,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from nodegate.common.errors import Refused, Unsafe
-from nodegate.common.systemfile.private import Fingerprint
+from nodegate.base.files.private import Fingerprint
+from nodegate.errors import Refused, Unsafe
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.reports import Info
 from nodegate.haproxy.runtime.binary import (

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field, replace
 from datetime import date, timedelta
 from pathlib import Path
 
-from nodegate.common.errors import Unsafe
-from nodegate.common.systemfile.private import Fingerprint, fingerprint
+from nodegate.base.files.private import Fingerprint, fingerprint
+from nodegate.errors import Unsafe
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.runtime.internals.scratch import CutShort, Failed
 from nodegate.haproxy.runtime.internals.trial import Build, try_once

@@ -6,12 +6,12 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nodegate.common.model import Server
-from nodegate.common.model.lanes import pool_and_lane
 from nodegate.haproxy.config.caching.generations import Cacheable, Generations, PoolSnapshot
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Server
+from nodegate.model.lanes import pool_and_lane
 
 MAX_DISTRUSTED = 1500
 """The most nodes per pool that the daemon lists when it asks the guard to drop their responses from the head cache. The

@@ -8,10 +8,10 @@ import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Instant
-from nodegate.common.systemfile.pem import read_chain
-from nodegate.common.systemfile.text import UnusableFile
+from nodegate.base.files.pem import read_chain
+from nodegate.base.files.text import UnusableFile
+from nodegate.errors import Unavailable
+from nodegate.model import Instant
 
 
 def system_ca_bundle() -> Path | None:

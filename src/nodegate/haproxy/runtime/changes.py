@@ -7,15 +7,15 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 
-from nodegate.common.errors import Malformed, Refused, Unsafe
-from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Server, ServerState
-from nodegate.common.model.runtime_maps import SECRETS
+from nodegate.errors import Malformed, Refused, Unsafe
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.contract.paths import MAPS, NODES
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.silence import SHOW_SERVERS
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Change, ChangeKind, Heights, Plan, Routing, Server, ServerState
+from nodegate.model.runtime_maps import SECRETS
 
 log = logging.getLogger("nodegate.dataplane")
 

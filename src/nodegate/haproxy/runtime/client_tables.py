@@ -8,13 +8,13 @@ import re
 import time
 from collections.abc import Collection, Iterable, Iterator
 
-from nodegate.common.model.clients import ALL_POLICIES, is_key_client
 from nodegate.haproxy.config.firewall.counters import CLIENTS, CLIENTS_1M
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import strip_suffix
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_sizes
+from nodegate.model.clients import ALL_POLICIES, is_key_client
 
 SMALL_TABLE = 500
 """The number of entries up to which a stick table is read in full at every query."""

@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 
-from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.firewall.connections import kept_of, kept_per_address
 from nodegate.haproxy.config.firewall.counters import CONNECTIONS, REFUSED_CONNECTIONS
 from nodegate.haproxy.config.firewall.crowding import FEW
@@ -20,6 +19,7 @@ from nodegate.haproxy.runtime.exclusions import bans_of, exclusions_of
 from nodegate.haproxy.runtime.lifecycle import read_load
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_counter
+from nodegate.settings import GatewaySettings
 
 
 class ClientConnections:

@@ -16,7 +16,10 @@ from itertools import groupby
 from pathlib import Path
 from typing import NoReturn
 
-from nodegate.common.errors import (
+from nodegate.base.files.private import DiskFull
+from nodegate.base.process.limits import own_resources, resources_of
+from nodegate.base.process.offload import offload
+from nodegate.errors import (
     BadDocument,
     Conflict,
     Malformed,
@@ -25,15 +28,6 @@ from nodegate.common.errors import (
     Unavailable,
     Unsafe,
 )
-from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Running, Server
-from nodegate.common.model.node_heights import PoolHeights
-from nodegate.common.model.runtime_maps import SECRETS
-from nodegate.common.model.trust import Trust
-from nodegate.common.offload import offload
-from nodegate.common.settings import Settings
-from nodegate.common.settings.fabio import read_users
-from nodegate.common.systemfile.private import DiskFull
-from nodegate.common.systemfile.resources import own_resources, resources_of
 from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.backend.server_names import has_aliases
 from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
@@ -72,6 +66,12 @@ from nodegate.haproxy.runtime.retention import Access
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, make_private
 from nodegate.haproxy.runtime.uploads import ClientUploads
+from nodegate.model import Change, ChangeKind, Heights, Plan, Routing, Running, Server
+from nodegate.model.node_heights import PoolHeights
+from nodegate.model.runtime_maps import SECRETS
+from nodegate.model.trust import Trust
+from nodegate.settings import Settings
+from nodegate.settings.fabio import read_users
 
 log = logging.getLogger("nodegate.dataplane")
 

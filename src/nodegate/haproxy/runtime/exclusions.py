@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterable
 
-from nodegate.common.model import Instant
 from nodegate.haproxy.config.firewall.counters import BANS
 from nodegate.haproxy.config.firewall.policies import CLOSED_NETWORKS, GuardedPools, policy_map
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.uploads import Exclusion
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import client_network, read_exclusion
+from nodegate.model import Instant
 
 
 async def exclusions_of(

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import aiohttp
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Server
-from nodegate.common.model.lanes import TRUSTED_SUFFIX
+from nodegate.errors import Unavailable
 from nodegate.haproxy.config.backend.server_names import server_name
+from nodegate.model import Server
+from nodegate.model.lanes import TRUSTED_SUFFIX
 
 METRICS_TIMEOUT = 10.0
 VERSION_CHECKS = 6

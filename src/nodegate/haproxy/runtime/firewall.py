@@ -13,13 +13,11 @@ from pathlib import Path
 
 from pydantic import TypeAdapter
 
-from nodegate.common.errors import Malformed, Refused, Unavailable
-from nodegate.common.model import Instant
-from nodegate.common.model.clients import is_key_client
-from nodegate.common.offload import offload
-from nodegate.common.systemfile.kept import keep
-from nodegate.common.systemfile.private import read_private, set_aside
-from nodegate.common.systemfile.reserve import Purpose
+from nodegate.base.files.kept import keep
+from nodegate.base.files.private import read_private, set_aside
+from nodegate.base.files.reserve import Purpose
+from nodegate.base.process.offload import offload
+from nodegate.errors import Malformed, Refused, Unavailable
 from nodegate.haproxy.config.firewall.counters import BANS, BY_NODE, CLIENTS_1M, KEY_BANS, METHODS, RULES
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.protocol import wire
@@ -27,6 +25,8 @@ from nodegate.haproxy.runtime import tables
 from nodegate.haproxy.runtime.client_tables import SMALL_TABLE, ClientTables, reusable_until
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import Ban, Tables
+from nodegate.model import Instant
+from nodegate.model.clients import is_key_client
 
 log = logging.getLogger("nodegate.dataplane")
 

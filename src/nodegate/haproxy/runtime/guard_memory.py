@@ -10,9 +10,9 @@ import logging
 import re
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.systemfile.private import write_private
-from nodegate.common.systemfile.reserve import Purpose
+from nodegate.base.files.private import write_private
+from nodegate.base.files.reserve import Purpose
+from nodegate.errors import Unavailable
 
 log = logging.getLogger("nodegate.dataplane")
 

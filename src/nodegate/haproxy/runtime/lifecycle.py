@@ -8,8 +8,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime
 from typing import TypeVar
 
-from nodegate.common.addresses import split_host_port
-from nodegate.common.errors import (
+from nodegate.base.files.private import DiskFull
+from nodegate.base.net.addresses import split_host_port
+from nodegate.errors import (
     BadDocument,
     Conflict,
     Malformed,
@@ -18,9 +19,6 @@ from nodegate.common.errors import (
     Unavailable,
     Unsafe,
 )
-from nodegate.common.model import Routing
-from nodegate.common.settings import GatewaySettings
-from nodegate.common.systemfile.private import DiskFull
 from nodegate.haproxy.config.rendering import parse_binds
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import reports, wire
@@ -30,6 +28,8 @@ from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.served_certificate import ServedCertificate
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, write_text
+from nodegate.model import Routing
+from nodegate.settings import GatewaySettings
 
 log = logging.getLogger("nodegate.dataplane")
 

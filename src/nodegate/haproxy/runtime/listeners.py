@@ -16,8 +16,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from nodegate.common.addresses import split_host_port
-from nodegate.common.errors import Conflict
+from nodegate.base.net.addresses import split_host_port
+from nodegate.errors import Conflict
 
 log = logging.getLogger("nodegate.dataplane")
 

@@ -19,8 +19,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.programs import spawn_detached
+from nodegate.base.process.programs import spawn_detached
+from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import logwriter
 from nodegate.haproxy.runtime.alive import alive, find_processes, send_signal

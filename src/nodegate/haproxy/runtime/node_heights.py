@@ -6,13 +6,13 @@ import logging
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 
-from nodegate.common.model import Routing, Server
-from nodegate.common.model.lanes import backend_name
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.protocol.wire import check_reply, command_word
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Routing, Server
+from nodegate.model.lanes import backend_name
+from nodegate.model.node_heights import NodeHeight, PoolHeights
+from nodegate.model.trust import Trust
 
 log = logging.getLogger(__name__)
 

@@ -16,11 +16,9 @@ from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Server, ServerState
-from nodegate.common.model.lanes import BACKEND_PREFIX, backend_name, pool_and_lane
-from nodegate.common.model.resources import Resources
-from nodegate.common.pace import until_tick
+from nodegate.base.pace import until_tick
+from nodegate.base.process.resources import Resources
+from nodegate.errors import NodegateError
 from nodegate.haproxy.config.frontend.listeners import CLIENTS, RETIRED, RETIRED_ACL
 from nodegate.haproxy.config.relay.subscriptions import FRONTEND
 from nodegate.haproxy.protocol import reports, wire
@@ -38,6 +36,8 @@ from nodegate.haproxy.runtime.changes import Key
 from nodegate.haproxy.runtime.release import HANDOVER_TIMEOUT
 from nodegate.haproxy.runtime.retention import Access, WorkerLoad, workers_to_stop
 from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
+from nodegate.model import Server, ServerState
+from nodegate.model.lanes import BACKEND_PREFIX, backend_name, pool_and_lane
 
 log = logging.getLogger("nodegate.dataplane")
 

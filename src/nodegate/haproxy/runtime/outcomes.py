@@ -12,13 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Instant, Routing, Running
-from nodegate.common.model.call_stats import CallCount, CallOutcome, RescueCount, RetryReason
-from nodegate.common.model.lanes import pool_and_lane
-from nodegate.common.model.node_errors import UnmatchedError, UnmatchedErrors, with_occurrences
-from nodegate.common.model.preferences import FailedCall, OverdueCall, PreferredOutcome, ServedCalls
-from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.base.files.private import read_private, write_private
+from nodegate.errors import Unavailable
 from nodegate.haproxy.protocol.error_counts import (
     ErrorCount,
     ErrorCounts,
@@ -29,6 +24,11 @@ from nodegate.haproxy.protocol.error_counts import (
 from nodegate.haproxy.protocol.wire import SHOW_INFO
 from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Instant, Routing, Running
+from nodegate.model.call_stats import CallCount, CallOutcome, RescueCount, RetryReason
+from nodegate.model.lanes import pool_and_lane
+from nodegate.model.node_errors import UnmatchedError, UnmatchedErrors, with_occurrences
+from nodegate.model.preferences import FailedCall, OverdueCall, PreferredOutcome, ServedCalls
 
 TAKE_COUNTS = "nodegate outcomes"
 

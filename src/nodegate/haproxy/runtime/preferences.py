@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from nodegate.common.model import Instant, Routing
-from nodegate.common.model.lanes import MAIN_LANE, backend_name
-from nodegate.common.model.preferences import LostPreference, Strain
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.contract.paths import LOST_PREFERENCES
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Instant, Routing
+from nodegate.model.lanes import MAIN_LANE, backend_name
+from nodegate.model.preferences import LostPreference, Strain
 
 
 def preference_entries(

@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
-from nodegate.common.errors import Conflict, Malformed, NodegateError, Refused, Unavailable, Unsafe
-from nodegate.common.programs import spawn_detached
+from nodegate.base.process.programs import spawn_detached
+from nodegate.errors import Conflict, Malformed, NodegateError, Refused, Unavailable, Unsafe
 from nodegate.haproxy.config.frontend.listeners import CLIENTS
 from nodegate.haproxy.config.frontend.log_format import DESCRIPTOR
 from nodegate.haproxy.contract.paths import Paths

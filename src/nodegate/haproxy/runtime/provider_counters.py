@@ -6,14 +6,14 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.model import CallCounts, Seconds
-from nodegate.common.model.runtime_maps import QUOTA
+from nodegate.errors import Malformed, Unavailable
 from nodegate.haproxy.config.providers.quotas import CALLS, COOLDOWNS, METHODS
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import write_text
 from nodegate.haproxy.runtime.tables import read_counter
+from nodegate.model import CallCounts, Seconds
+from nodegate.model.runtime_maps import QUOTA
 
 
 class ProviderCounters:

@@ -15,9 +15,6 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Mapping, Set
 
-from nodegate.common.model import FailureKind, FleetHealth, Instant, Routing, Server, ServerState, Status
-from nodegate.common.model.lanes import TRUSTED_SUFFIX, Topology, backend_name, pool_and_lane
-from nodegate.common.settings import PoolSettings, Settings
 from nodegate.haproxy.config.backend.backends import is_never_repeated
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.contract.paths import HUNG_SERVERS
@@ -26,6 +23,9 @@ from nodegate.haproxy.protocol.streams import SHOW_STREAMS, Stream, end_stream, 
 from nodegate.haproxy.runtime.changes import Key, key_of
 from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import FailureKind, FleetHealth, Instant, Routing, Server, ServerState, Status
+from nodegate.model.lanes import TRUSTED_SUFFIX, Topology, backend_name, pool_and_lane
+from nodegate.settings import PoolSettings, Settings
 
 MAX_REMEMBERED_MOVES = 2000
 """How many requests are remembered after being moved off a hung node, so that none is moved twice. This is enough,

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from nodegate.common.settings import Settings, routes_of
 from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.settings import Settings, routes_of
 
 MAX_OLD_WORKERS = 24
 

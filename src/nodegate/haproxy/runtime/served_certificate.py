@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from nodegate.common.errors import BadDocument, Refused
-from nodegate.common.settings import GatewaySettings
-from nodegate.common.systemfile.private import DiskFull
-from nodegate.common.systemfile.text import is_missing
+from nodegate.base.files.private import DiskFull
+from nodegate.base.files.text import is_missing
+from nodegate.errors import BadDocument, Refused
 from nodegate.haproxy.contract.paths import Paths, certificate_name
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.certificate import PLACEHOLDER_HEADER, make_placeholder, read_certificate
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import read_text, write_text
+from nodegate.settings import GatewaySettings
 
 log = logging.getLogger("nodegate.dataplane")
 

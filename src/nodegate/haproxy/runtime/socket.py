@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from nodegate.common.errors import Malformed, Unavailable
+from nodegate.errors import Malformed, Unavailable
 from nodegate.haproxy.protocol.wire import PROMPT, SESSION_SETUP, split_replies, worker_command
 
 READ_TIMEOUT = 10.0

@@ -7,7 +7,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping
 
-from nodegate.common.model import Seconds
 from nodegate.haproxy.config.cluster import forwarding
 from nodegate.haproxy.config.cluster.standings import Heartbeat, exclusion_key, heartbeat_key
 from nodegate.haproxy.config.firewall.sharing import STANDINGS, STANDINGS_EXPIRY
@@ -23,6 +22,7 @@ from nodegate.haproxy.protocol.streams import (
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_counter, read_remaining
 from nodegate.haproxy.runtime.workers import all_workers
+from nodegate.model import Seconds
 
 
 class StandingsTable:

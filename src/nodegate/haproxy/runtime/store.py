@@ -12,11 +12,10 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable, Unsafe
-from nodegate.common.model.runtime_maps import SECRETS
-from nodegate.common.systemfile import kept
-from nodegate.common.systemfile.private import DiskFull, read_private, set_aside, write_private
-from nodegate.common.systemfile.reserve import Purpose, release_inodes
+from nodegate.base.files import kept
+from nodegate.base.files.private import DiskFull, read_private, set_aside, write_private
+from nodegate.base.files.reserve import Purpose, release_inodes
+from nodegate.errors import Unavailable, Unsafe
 from nodegate.haproxy.config import internals
 from nodegate.haproxy.config.backend import screening
 from nodegate.haproxy.config.firewall import program
@@ -31,6 +30,7 @@ from nodegate.haproxy.contract.paths import HUNG_SERVERS, LOST_PREFERENCES, MAPS
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.guard_memory import HANDLE_SUFFIX, hand_over_memory
+from nodegate.model.runtime_maps import SECRETS
 
 log = logging.getLogger("nodegate.dataplane")
 

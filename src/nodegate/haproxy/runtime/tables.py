@@ -7,10 +7,8 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from nodegate.common.addresses import limit_key_of, table_key_of
-from nodegate.common.errors import Malformed
-from nodegate.common.model import Instant
-from nodegate.common.model.clients import ALL_POLICIES, KEY_CLIENT_PREFIX, is_key_client
+from nodegate.base.net.addresses import limit_key_of, table_key_of
+from nodegate.errors import Malformed
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
     BY_NODE,
@@ -24,6 +22,8 @@ from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
 from nodegate.haproxy.config.firewall.sharing import strip_suffix
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.uploads import Exclusion
+from nodegate.model import Instant
+from nodegate.model.clients import ALL_POLICIES, KEY_CLIENT_PREFIX, is_key_client
 
 BAN_TABLES = (BANS, KEY_BANS)
 

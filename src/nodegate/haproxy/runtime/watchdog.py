@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from pathlib import Path
 
-from nodegate.common.pace import until_tick
+from nodegate.base.pace import until_tick
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.alive import send_signal
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-from nodegate.common.errors import Malformed, Unavailable
+from nodegate.errors import Malformed, Unavailable
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 

@@ -1,4 +1,4 @@
-"""Events and alerts as the documents of the admin API (`nodegate.core.views.events`). Pure."""
+"""Events and alerts as the documents of the admin API (`nodegate.views.events`). Pure."""
 
 from __future__ import annotations
 
@@ -6,9 +6,14 @@ from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import Any, TypeVar
 
-from nodegate.common.model import Instant
-from nodegate.common.settings import ChannelSettings
-from nodegate.core.views.events import (
+from nodegate.base.text.formats import iso
+from nodegate.model import Instant
+from nodegate.monitoring.alerting.outboxes import ChannelOutbox
+from nodegate.monitoring.alerting.remedies import remedy_of
+from nodegate.monitoring.alerting.rules import Alert, Alerts, Rule, Silence, muted
+from nodegate.monitoring.telemetry.events import Event
+from nodegate.settings import ChannelSettings
+from nodegate.views.events import (
     AlertRow,
     AlertsDocument,
     ChannelRow,
@@ -17,12 +22,7 @@ from nodegate.core.views.events import (
     RuleRow,
     SilenceRow,
 )
-from nodegate.core.views.formats import iso
-from nodegate.core.views.models import View
-from nodegate.monitoring.alerting.outboxes import ChannelOutbox
-from nodegate.monitoring.alerting.remedies import remedy_of
-from nodegate.monitoring.alerting.rules import Alert, Alerts, Rule, Silence, muted
-from nodegate.monitoring.telemetry.events import Event
+from nodegate.views.models import View
 
 Row = TypeVar("Row", bound=View)
 

@@ -8,17 +8,17 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from nodegate.common.ports import Clock
-from nodegate.core.views.formats import iso
+from nodegate.base.text.formats import iso
 from nodegate.haproxy.runtime.tables import Ban, client_id
 from nodegate.monitoring.alerting.changes import ban_event
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.telemetry.audit import audit_event, current_actor, current_reason
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.ports import Clock
 
 
 class Bans(Protocol):
-    """The methods of `nodegate.context.Firewall` that look up, add and lift bans of clients."""
+    """The methods of `nodegate.components.Firewall` that look up, add and lift bans of clients."""
 
     async def ban_of(self, client: str) -> Ban | None: ...
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban: ...

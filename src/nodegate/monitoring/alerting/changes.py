@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from nodegate.common.model import Instant, Intent, Node, Source
-from nodegate.common.model.actor import Actor, ActorType, peer
-from nodegate.common.redaction import without_secrets
-from nodegate.core.views.formats import iso
+from nodegate.base.text.formats import iso
+from nodegate.base.text.redaction import without_secrets
 from nodegate.haproxy.runtime.tables import Ban
+from nodegate.model import Instant, Intent, Node, Source
+from nodegate.model.actor import Actor, ActorType, peer
 from nodegate.monitoring.telemetry.events import Event, Kind, event
-from nodegate.nodes.registry.records.node import FIELDS, document_of
+from nodegate.nodes.records.node import FIELDS, document_of
 
 _INTENT_PHRASES = {Intent.SERVE: "back in service", Intent.DRAIN: "draining", Intent.REMOVE: "being removed"}
 _BAN_REASONS = {

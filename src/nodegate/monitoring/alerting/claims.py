@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 
-from nodegate.common.model import Instant
+from nodegate.model import Instant
 from nodegate.monitoring.telemetry.events import Event, Kind
 
 CLAIM_TTL = 30.0

@@ -15,13 +15,13 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Snapshot
-from nodegate.common.settings import AlertsSettings
+from nodegate.model import Instant, Snapshot
 from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.rules import Rule
 from nodegate.monitoring.alerting.signals import NODE_STATES, signals
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.settings import AlertsSettings
 
 MAX_LISTED_NODES = 3
 """Up to this many unhealthy nodes of a pool are listed with reasons; beyond that, only this many names are."""

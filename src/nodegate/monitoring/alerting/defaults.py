@@ -10,13 +10,13 @@ from __future__ import annotations
 from dataclasses import fields, replace
 from typing import Any
 
-from nodegate.common.documents import Document
-from nodegate.common.errors import BadDocument, Fault
-from nodegate.common.model import Seconds
-from nodegate.common.settings import AlertsSettings
-from nodegate.common.settings.alerts import ALERT_EVENTS
+from nodegate.base.documents import Document
+from nodegate.errors import BadDocument, Fault
+from nodegate.model import Seconds
 from nodegate.monitoring.alerting.rules import Rule
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.settings import AlertsSettings
+from nodegate.settings.alerts import ALERT_EVENTS
 
 _HOUR = Seconds(3600.0)
 _MINUTE = Seconds(60.0)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from nodegate.common.model import Instant
+from nodegate.model import Instant
 from nodegate.monitoring.alerting import sharing
 from nodegate.monitoring.alerting.rules import (
     Alerts,

@@ -10,9 +10,9 @@ from dataclasses import replace
 from itertools import chain
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Snapshot
-from nodegate.common.model.actor import AUTOMATIC, Actor, ActorType, peer
-from nodegate.core.views.formats import plural
+from nodegate.base.text.formats import plural
+from nodegate.model import Instant, Snapshot
+from nodegate.model.actor import AUTOMATIC, Actor, ActorType, peer
 from nodegate.monitoring.alerting.changes import (
     added_event,
     attributed,

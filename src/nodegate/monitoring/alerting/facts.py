@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from nodegate.common.model import Instant, Intent, Node, NodeHealth, Server, Snapshot, Status
-from nodegate.core.planner.diff import applied
-from nodegate.core.views.nodes import gets_requests, is_on_standby, status_of
 from nodegate.haproxy.runtime.tables import Ban
+from nodegate.model import Instant, Intent, Node, NodeHealth, Server, Snapshot, Status
+from nodegate.planner.diff import applied
+from nodegate.views.nodes import gets_requests, is_on_standby, status_of
 
 FIRST_PROBE_GRACE = 60.0
 """Seconds that a node's first probe may take before the node is reported as unknown."""

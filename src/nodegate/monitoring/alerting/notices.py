@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
 
-from nodegate.common.model import Instant
-from nodegate.core.views.formats import iso, readable
+from nodegate.base.text.formats import iso, readable
+from nodegate.model import Instant
 from nodegate.monitoring.alerting.remedies import remedy_of, silence_command
 from nodegate.monitoring.alerting.rules import Alert, Notice
 from nodegate.monitoring.alerting.summaries import PoolState, summary

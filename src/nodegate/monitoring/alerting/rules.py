@@ -12,11 +12,11 @@ from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
-from nodegate.common.model import Instant, Seconds
-from nodegate.common.settings.alerts import ALERT_EVENTS
+from nodegate.model import Instant, Seconds
 from nodegate.monitoring.alerting.signals import MEASURED
 from nodegate.monitoring.alerting.states import Signal
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.settings.alerts import ALERT_EVENTS
 
 NO_DELAY = Seconds(0.0)
 CLEAR_DELAY = Seconds(30.0)

@@ -12,15 +12,11 @@ from dataclasses import fields, replace
 from operator import attrgetter
 from pathlib import Path
 
-from nodegate.common.addresses import local_host_port
-from nodegate.common.errors import NotFound, Unavailable
-from nodegate.common.model import Instant, Seconds, Snapshot, Status
-from nodegate.common.model.actor import ActorType
-from nodegate.common.pace import IDLE_INTERVAL, Pace
-from nodegate.common.ports import Clock, clock_error
-from nodegate.common.settings import Settings
-from nodegate.common.settings.alerts import ALERT_EVENTS
-from nodegate.core.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument
+from nodegate.base.net.addresses import local_host_port
+from nodegate.base.pace import IDLE_INTERVAL, Pace
+from nodegate.errors import NotFound, Unavailable
+from nodegate.model import Instant, Seconds, Snapshot, Status
+from nodegate.model.actor import ActorType
 from nodegate.monitoring.alerting import api_documents, notices, sharing
 from nodegate.monitoring.alerting.channels import Channel, channels_of, try_channel
 from nodegate.monitoring.alerting.claims import Claims
@@ -36,6 +32,10 @@ from nodegate.monitoring.alerting.states import Signal
 from nodegate.monitoring.alerting.store import EventStore, Query
 from nodegate.monitoring.alerting.summaries import RequestCounts, pool_states
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
+from nodegate.ports import Clock, clock_error
+from nodegate.settings import Settings
+from nodegate.settings.alerts import ALERT_EVENTS
+from nodegate.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument
 
 log = logging.getLogger("nodegate.alerts")
 

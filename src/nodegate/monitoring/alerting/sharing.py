@@ -18,9 +18,9 @@ from operator import itemgetter
 
 from pydantic import TypeAdapter, ValidationError
 
-from nodegate.common.model import Instant, Seconds
-from nodegate.common.settings.alerts import ALERT_EVENTS
+from nodegate.model import Instant, Seconds
 from nodegate.monitoring.alerting.rules import Alert, Alerts, Key, Notice, Silence
+from nodegate.settings.alerts import ALERT_EVENTS
 
 FAILOVER_DELAY = Seconds(20.0)
 """Seconds that each gateway of a cluster gets to send an alert before the next gateway sends it instead. A gateway may

@@ -11,7 +11,10 @@ from itertools import chain
 from operator import itemgetter
 from typing import NamedTuple
 
-from nodegate.common.model import (
+from nodegate.base.text.formats import plural, span
+from nodegate.health.formats import format_heights
+from nodegate.kinds import adapter_of
+from nodegate.model import (
     Instant,
     Intent,
     Node,
@@ -22,12 +25,9 @@ from nodegate.common.model import (
     Usage,
     quotas_of,
 )
-from nodegate.core.health.formats import format_heights
-from nodegate.core.views.formats import plural, span
 from nodegate.monitoring.alerting.facts import DAY, AlertFacts, is_new, nodes_with_health
 from nodegate.monitoring.alerting.states import Signal, parts, pools, services
 from nodegate.monitoring.telemetry.events import Event, Kind
-from nodegate.nodes.kinds import adapter_of
 
 NODE_STATES: Mapping[str, str] = {
     "node-down": "down",

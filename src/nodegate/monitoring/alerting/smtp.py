@@ -15,13 +15,13 @@ from email.utils import formataddr, make_msgid
 
 import aiosmtplib
 
-from nodegate.common.addresses import is_ipv6, split_host_port
-from nodegate.common.dialing import connect, resolve
-from nodegate.common.errors import Refused, Unavailable
-from nodegate.common.settings.mail import MailSettings
-from nodegate.common.systemfile.pem import client_context
-from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.base.files.pem import client_context
+from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.base.net.addresses import is_ipv6, split_host_port
+from nodegate.base.net.dialing import connect, resolve
+from nodegate.errors import Refused, Unavailable
 from nodegate.monitoring.alerting.channels import on_one_line
+from nodegate.settings.mail import MailSettings
 
 PASSWORD = "NODEGATE_MAIL_PASSWORD"  # noqa: S105 -- the variable's name
 

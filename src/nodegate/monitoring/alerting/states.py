@@ -9,7 +9,10 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from nodegate.common.model import (
+from nodegate.base.text.formats import iso, plural, span
+from nodegate.health.formats import format_chain, listed
+from nodegate.health.rules import CHAIN
+from nodegate.model import (
     WRONG_DATA_RULES,
     Instant,
     Intent,
@@ -19,13 +22,10 @@ from nodegate.common.model import (
     Snapshot,
     Status,
 )
-from nodegate.common.model.preferences import LostPreference
-from nodegate.core.health.formats import format_chain, listed
-from nodegate.core.health.rules import CHAIN
-from nodegate.core.views.formats import iso, plural, span
-from nodegate.core.views.preferences import describe_loss
+from nodegate.model.preferences import LostPreference
 from nodegate.monitoring.alerting.facts import DAY, AlertFacts, is_new, nodes_with_health, serving
 from nodegate.monitoring.telemetry.events import Kind, Severity
+from nodegate.views.preferences import describe_loss
 
 STALL_BLOCK_TIMES = 20
 """A pool counts as stalled when its height has not risen for this many block intervals. The limit is higher than for
@@ -42,7 +42,7 @@ has failed."""
 class Signal(NamedTuple):
     """One observation that alert rules can match, such as a node's lag.
 
-    - `name`: a key of `nodegate.common.settings.alerts.SIGNALS`, or an event's kind.
+    - `name`: a key of `nodegate.settings.alerts.SIGNALS`, or an event's kind.
     - `since`: when the observed state began, if known.
     - `recovers`: the state is about to end, and `text` describes the recovery.
     - `summary`: replaces `text` for unauthenticated readers, if `text` quotes a node or another server.

@@ -15,16 +15,16 @@ from typing import Any, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
-from nodegate.common import migrations
-from nodegate.common.model import Instant, Seconds, Status
-from nodegate.common.model.actor import Actor, ActorType
-from nodegate.common.ports import Clock, retention_time
-from nodegate.common.systemfile.private import set_aside
-from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
-from nodegate.core.views.formats import readable
+from nodegate.base.files.private import set_aside
+from nodegate.base.files.sqlite import DatabaseSpec, SqliteFile, SqliteStore
+from nodegate.base.text.formats import readable
+from nodegate.model import Instant, Seconds, Status
+from nodegate.model.actor import Actor, ActorType
 from nodegate.monitoring.alerting.events import GONE, StateChange
 from nodegate.monitoring.alerting.rules import Alert, Key, Silence
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
+from nodegate.ports import Clock, retention_time
+from nodegate.store import migrations
 
 _TABLES = """
     CREATE TABLE events (

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Seconds, Snapshot
-from nodegate.core.views.formats import span
-from nodegate.core.views.nodes import is_on_standby
+from nodegate.base.text.formats import span
+from nodegate.model import Instant, Seconds, Snapshot
 from nodegate.monitoring.alerting.facts import serving
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.signals import NODE_STATES
+from nodegate.views.nodes import is_on_standby
 
 BUCKET_SECONDS = Seconds(10.0)
 MAX_BUCKETS = 360

@@ -13,9 +13,9 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from nodegate.common.errors import Malformed, NotFound, Unavailable
-from nodegate.core.access_line import AccessLine, parse_line, trace_id_of
-from nodegate.core.views.attempts import superseded
+from nodegate.errors import Malformed, NotFound, Unavailable
+from nodegate.model.access_line import AccessLine, parse_line, trace_id_of
+from nodegate.views.attempts import superseded
 
 NAME = "access.log"
 MAX_ROTATED_FILES = 9

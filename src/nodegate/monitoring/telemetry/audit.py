@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 
-from nodegate.common.model import Instant
-from nodegate.common.model.actor import AUTOMATIC, Actor
+from nodegate.model import Instant
+from nodegate.model.actor import AUTOMATIC, Actor
 from nodegate.monitoring.telemetry.events import Event, Kind, event
 
 _CAUSE: ContextVar[tuple[Actor, str | None]] = ContextVar("cause", default=(AUTOMATIC, None))

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 from prometheus_client.registry import Collector
 
-from nodegate.common.model import Snapshot
-from nodegate.common.model.call_stats import RetryReason
+from nodegate.model import Snapshot
+from nodegate.model.call_stats import RetryReason
 from nodegate.monitoring.telemetry.catalog import Family, family
 
 MAX_NODES_BY_METHOD = 100

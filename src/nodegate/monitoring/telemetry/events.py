@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from nodegate.common.model import Instant
-from nodegate.common.model.actor import Actor
+from nodegate.model import Instant
+from nodegate.model.actor import Actor
 
 
 class Severity(StrEnum):

@@ -12,12 +12,12 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, TextIO
 
-from nodegate.common.model import Change, ChangeKind, NodeHealth, Plan, Snapshot, Status, Withheld
-from nodegate.common.model.lanes import pool_and_lane
-from nodegate.core.views.formats import readable
-from nodegate.core.views.models import PoolRow
-from nodegate.core.views.nodes import describe_change
-from nodegate.core.views.status import pool_rows
+from nodegate.base.text.formats import readable
+from nodegate.model import Change, ChangeKind, NodeHealth, Plan, Snapshot, Status, Withheld
+from nodegate.model.lanes import pool_and_lane
+from nodegate.views.models import PoolRow
+from nodegate.views.nodes import describe_change
+from nodegate.views.status import pool_rows
 
 ROOT = "nodegate"
 _PLAIN = re.compile(r"[A-Za-z0-9._:/@+%-]+")

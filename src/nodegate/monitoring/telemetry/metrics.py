@@ -3,28 +3,37 @@
 from __future__ import annotations
 
 import platform
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.gc_collector import GCCollector
 from prometheus_client.process_collector import ProcessCollector
+from prometheus_client.registry import Collector
 
-from nodegate.common.model import Observation, Reading, Snapshot
-from nodegate.common.ports import Clock
+from nodegate.model import Observation, Reading, Snapshot
 from nodegate.monitoring.telemetry.calls import CallCollector
-from nodegate.monitoring.telemetry.catalog import METRICS
+from nodegate.monitoring.telemetry.catalog import METRICS, Family
 from nodegate.monitoring.telemetry.events import Event
-from nodegate.monitoring.telemetry.key_metrics import KeyCollector
 from nodegate.monitoring.telemetry.logs import status_changes
 from nodegate.monitoring.telemetry.state import StateCollector
+from nodegate.ports import Clock
 
 PROBE_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 LATENESS_BUCKETS = (0.001, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 RECONCILE_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10)
 
 M = TypeVar("M", Counter, Gauge, Histogram)
+
+
+class Supplied(Collector):
+    """Exports the metrics that the caller has put into `families` before the scrape."""
+
+    families: Sequence[Family] = ()
+
+    def collect(self) -> Sequence[Family]:
+        return self.families
 
 
 class Telemetry:
@@ -41,7 +50,7 @@ class Telemetry:
         self.state = StateCollector(clock)
         own.register(self.state)
         own.register(CallCollector(lambda: self.state.snapshot))
-        self.api_keys = KeyCollector()
+        self.api_keys = Supplied()
         own.register(self.api_keys)
         ProcessCollector(registry=own)
         GCCollector(registry=own)

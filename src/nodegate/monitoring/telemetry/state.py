@@ -12,17 +12,17 @@ from dataclasses import dataclass, field
 
 from prometheus_client.registry import Collector
 
-from nodegate.common.model import Instant, Snapshot, Standing, Status
-from nodegate.common.ports import Clock
-from nodegate.common.settings.labels import FIELD_PREFIX
-from nodegate.core.views.cache import CacheSummary
-from nodegate.core.views.cluster import GatewaysDocument
-from nodegate.core.views.costs import costs_document
-from nodegate.core.views.models import SubscriptionsView
-from nodegate.core.views.nodes import deprioritised_reason, status_of
 from nodegate.haproxy.runtime.tables import Tables
+from nodegate.model import Instant, Snapshot, Standing, Status
 from nodegate.monitoring.telemetry.catalog import Family, family
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.ports import Clock
+from nodegate.settings.labels import FIELD_PREFIX
+from nodegate.views.cache import CacheSummary
+from nodegate.views.cluster import GatewaysDocument
+from nodegate.views.costs import costs_document
+from nodegate.views.models import SubscriptionsView
+from nodegate.views.nodes import deprioritised_reason, status_of
 
 OTHER = "other"
 """Label for anything that no policy names: clients can call arbitrary methods, and must not be able to create labels."""

@@ -1,1 +1,1 @@
-"""A client for the parts of Consul's HTTP API that nodegate uses."""
+"""Consul's catalogue of services, kept current and protected against sudden losses."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.model import Instant, Seconds
 
 CPU_SHARE = 0.25
 """The share of wall time that a loop watching Consul may spend working, in the long run. This also protects Consul,

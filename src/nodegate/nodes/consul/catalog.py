@@ -12,8 +12,8 @@ from dataclasses import replace
 from operator import itemgetter
 from typing import Any, TypeVar
 
-from nodegate.common.errors import Malformed
-from nodegate.common.memo import Memo
+from nodegate.base.memo import Memo
+from nodegate.errors import Malformed
 from nodegate.nodes.catalog import CatalogKey, Check, Instance
 
 T = TypeVar("T")

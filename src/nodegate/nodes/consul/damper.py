@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable, Mapping, Set
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from nodegate.common.errors import Refused
-from nodegate.common.model import Instant, Seconds
+from nodegate.errors import Refused
+from nodegate.model import Instant, Seconds
 from nodegate.nodes.catalog import CRITICAL, CatalogKey, Check, Instance
-from nodegate.nodes.consul.client import ConsulClient
+from nodegate.store.consul.client import ConsulClient
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")

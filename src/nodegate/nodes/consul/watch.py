@@ -17,9 +17,8 @@ from dataclasses import replace
 from operator import is_
 from typing import Any
 
-from nodegate.common.memo import Memo
-from nodegate.common.model import Instant, Seconds
-from nodegate.common.ports import Clock
+from nodegate.base.memo import Memo
+from nodegate.model import Instant, Seconds
 from nodegate.nodes.catalog import CRITICAL, SERF_CHECK, Catalog, CatalogKey, Check, Instance
 from nodegate.nodes.consul.budget import CpuBudget
 from nodegate.nodes.consul.catalog import (
@@ -31,8 +30,9 @@ from nodegate.nodes.consul.catalog import (
     parse_service_instances,
     parse_service_names,
 )
-from nodegate.nodes.consul.client import WAIT, ConsulClient, Reply, gather_or_cancel, quote_segment
 from nodegate.nodes.consul.damper import Damper, refuse_if_filtered
+from nodegate.ports import Clock
+from nodegate.store.consul.client import WAIT, ConsulClient, Reply, gather_or_cancel, quote_segment
 
 MAX_SINGLE_FETCHES = 32
 """Up to this many changed services are fetched individually. For more, it is cheaper to fetch the whole catalogue."""

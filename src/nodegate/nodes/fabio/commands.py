@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from nodegate.common.routes import Route, Target, shares
+from nodegate.model.routes import Route, Target, shares
 
 
 class RouteRow(BaseModel):

@@ -15,18 +15,18 @@ from typing import Literal
 
 from pydantic import ValidationError
 
-from nodegate.common.addresses import bracketed, is_address
-from nodegate.common.model import OWNER_LABEL, Intent, Node, Ownership, Provider, Scalar, Source, provider_of
-from nodegate.common.settings import NAME, ProviderSettings, checked_url, provider_value
-from nodegate.common.settings.checks import checked_node_url
-from nodegate.common.settings.fabio import FabioSettings
-from nodegate.common.settings.labels import checked_labels, pop_labels
-from nodegate.common.settings.nodes import check_key_usage, checked_headers, checked_key
-from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party, parse_ownership, states_ownership
+from nodegate.base.net.addresses import bracketed, is_address
+from nodegate.model import OWNER_LABEL, Intent, Node, Ownership, Provider, Scalar, Source, provider_of
 from nodegate.nodes.catalog import CRITICAL, SERF_CHECK, Instance
 from nodegate.nodes.fabio import tags
 from nodegate.nodes.fabio.options import UPSTREAM
 from nodegate.nodes.fabio.tags import Tag, target_of
+from nodegate.settings import NAME, ProviderSettings, checked_url, provider_value
+from nodegate.settings.checks import checked_node_url
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.labels import checked_labels, pop_labels
+from nodegate.settings.nodes import check_key_usage, checked_headers, checked_key
+from nodegate.settings.ownership import IN_DOUBT, marks_third_party, parse_ownership, states_ownership
 
 LEGACY_PREFIX = "haproxy."
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.memo import Memo
-from nodegate.common.model import Node
-from nodegate.common.routes import Route, Target, weights
-from nodegate.common.settings.fabio import FabioSettings
+from nodegate.base.memo import Memo
+from nodegate.model import Node
+from nodegate.model.routes import Route, Target, weights
 from nodegate.nodes.catalog import CatalogKey, Instance
 from nodegate.nodes.fabio.instance import Draft, as_name, is_relevant, read_instance
+from nodegate.settings.fabio import FabioSettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

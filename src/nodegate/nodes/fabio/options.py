@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.routes import Redirect, RouteActions
+from nodegate.model.routes import Redirect, RouteActions
 
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9])?(:[0-9]{1,5})?")
 _PATH = re.compile(r"/[!-~]*")

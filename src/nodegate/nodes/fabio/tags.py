@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from nodegate.common.addresses import host_port
-from nodegate.common.routes import Target, is_glob, to_regex
+from nodegate.base.net.addresses import host_port
+from nodegate.model.routes import Target, is_glob, to_regex
 from nodegate.nodes.catalog import Instance
 from nodegate.nodes.fabio import options
 from nodegate.nodes.fabio.options import TagOptions

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
-from nodegate.common.http_client import CannotConnect, RequestFailed, Response, fetch
+from nodegate.base.net.http_client import CannotConnect, RequestFailed, Response, fetch
+from nodegate.errors import Malformed, NotFound, Refused, Unavailable
 
 TIMEOUT = 10.0
 MAX_RESPONSE_BYTES = 8 * 1024 * 1024

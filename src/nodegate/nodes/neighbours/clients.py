@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from nodegate.common.addresses import bracketed, host_port
-from nodegate.common.dialing import resolve
-from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused
+from nodegate.base.net.addresses import bracketed, host_port
+from nodegate.base.net.dialing import resolve
+from nodegate.errors import Malformed, NodegateError, NotFound, Refused
 from nodegate.nodes.neighbours.api import DIRECT, TIMEOUT, Access, Api
 from nodegate.nodes.neighbours.values import (
     UNRESOLVED,

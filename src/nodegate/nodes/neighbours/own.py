@@ -9,18 +9,18 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import host_port, with_query
-from nodegate.common.errors import BadDocument, Refused, Unavailable
-from nodegate.common.http_client import Response, fetch
-from nodegate.common.model import Node, Ownership, Source
-from nodegate.common.settings import Settings
-from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.nodes.kinds.rebased import METRICS_PORT
+from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.base.net.addresses import host_port, with_query
+from nodegate.base.net.http_client import Response, fetch
+from nodegate.chains.rebased import METRICS_PORT
+from nodegate.errors import BadDocument, Refused, Unavailable
+from nodegate.model import Node, Ownership, Source
 from nodegate.nodes.neighbours import clients
 from nodegate.nodes.neighbours.api import TIMEOUT, Access
 from nodegate.nodes.neighbours.rebased import Peers, RebasedMetrics
 from nodegate.nodes.neighbours.values import NodeKind, validate_token
 from nodegate.nodes.probe.target import Target, upstreams_of
+from nodegate.settings import Settings
 
 _IF_REFUSED = {
     NodeKind.IRI: "add this gateway's address to the node's REMOTE_TRUSTED_API_HOSTS, or run `nodegate neighbours` on its host",

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.nodes.neighbours.api import Api
 
 _COUNT = "iota_network_peers"

@@ -20,7 +20,7 @@ from enum import StrEnum
 from itertools import pairwise
 from typing import Any
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.model import Instant, Seconds
 from nodegate.nodes.neighbours.values import Counters, Neighbour
 
 RATE_WINDOW = Seconds(60.0)

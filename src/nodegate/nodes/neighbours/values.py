@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from urllib.parse import urlsplit
 
-from nodegate.common.errors import BadDocument, Fault
+from nodegate.errors import BadDocument, Fault
 
 
 class NodeKind(StrEnum):

@@ -12,9 +12,9 @@ import asyncio
 import socket
 from dataclasses import dataclass, field
 
-from nodegate.common.addresses import is_ipv6
-from nodegate.common.dialing import resolve
-from nodegate.common.model import Failure, FailureKind
+from nodegate.base.net.addresses import is_ipv6
+from nodegate.base.net.dialing import resolve
+from nodegate.model import Failure, FailureKind
 
 # Seconds for which a DNS lookup is cached. DNS records that are meant to change usually have a TTL of 30 to 60 seconds.
 LOOKUP_TTL = 30.0

@@ -20,12 +20,12 @@ from types import TracebackType
 from typing import Any
 
 from nodegate import __version__
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Question
-from nodegate.common.settings import ProbeSettings
+from nodegate.errors import Unavailable
+from nodegate.model import Question
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.messages import Channel, Order, Reply
 from nodegate.nodes.probe.target import Target
+from nodegate.settings import ProbeSettings
 
 log = logging.getLogger("nodegate.probe")
 

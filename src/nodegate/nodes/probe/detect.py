@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Answer, Failure, FailureKind, Node, Observation, Question, Seconds
-from nodegate.common.ports import Clock
-from nodegate.common.settings import ProbeSettings
-from nodegate.nodes.kinds import adapter_of
-from nodegate.nodes.kinds.detect import as_failure, candidates, detection_failure, is_node, is_page
-from nodegate.nodes.kinds.url_hints import likely_mistake
+from nodegate.errors import Unavailable
+from nodegate.kinds import adapter_of
+from nodegate.kinds.detect import as_failure, candidates, detection_failure, is_node, is_page
+from nodegate.kinds.url_hints import likely_mistake
+from nodegate.model import Answer, Failure, FailureKind, Node, Observation, Question, Seconds
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.target import Target
+from nodegate.ports import Clock
+from nodegate.settings import ProbeSettings
 
 MAX_SAMPLED_NODES = 3
 """Maximum number of nodes that are probed to detect their common kind."""

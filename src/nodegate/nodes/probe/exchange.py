@@ -21,18 +21,18 @@ from typing import Any, Self, TypeVar, cast
 import aiohttp
 from yarl import URL
 
-from nodegate.common.addresses import host_port, with_query
-from nodegate.common.dialing import first_reachable
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.model import Answer, Failure, FailureKind, Question, Seconds
-from nodegate.common.settings.nodes import KEY
-from nodegate.common.systemfile.pem import system_context
-from nodegate.nodes.kinds.fields import quote
-from nodegate.nodes.kinds.url_hints import PLAIN_HTTP_HINT
+from nodegate.base.files.pem import system_context
+from nodegate.base.net.addresses import host_port, with_query
+from nodegate.base.net.dialing import first_reachable
+from nodegate.errors import Malformed, Unavailable
+from nodegate.kinds.fields import quote
+from nodegate.kinds.url_hints import PLAIN_HTTP_HINT
+from nodegate.model import Answer, Failure, FailureKind, Question, Seconds
 from nodegate.nodes.probe.addresses import Addresses
 from nodegate.nodes.probe.connections import MAX_AGE, Connection, Connections, new_session
 from nodegate.nodes.probe.round_trip import MeasuredResponse
 from nodegate.nodes.probe.target import Target
+from nodegate.settings.nodes import KEY
 
 Result = TypeVar("Result")
 

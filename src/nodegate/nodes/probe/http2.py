@@ -13,9 +13,9 @@ import h2.events
 import h2.exceptions
 
 from nodegate import __version__
-from nodegate.common.errors import Malformed
-from nodegate.common.model import Question, Seconds
-from nodegate.common.systemfile.pem import client_context, system_context
+from nodegate.base.files.pem import client_context, system_context
+from nodegate.errors import Malformed
+from nodegate.model import Question, Seconds
 from nodegate.nodes.probe.connections import Connection, Http2Client
 from nodegate.nodes.probe.round_trip import round_trip_of
 from nodegate.nodes.probe.target import Target

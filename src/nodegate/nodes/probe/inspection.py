@@ -6,14 +6,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 
-from nodegate.common.errors import BadDocument, Fault
-from nodegate.common.model import Node
-from nodegate.common.settings import ProbeSettings
-from nodegate.nodes.kinds.files.adapter import FileKind, InspectedValue
+from nodegate.errors import BadDocument, Fault
+from nodegate.kinds.files.adapter import FileKind, InspectedValue
+from nodegate.model import Node
 from nodegate.nodes.probe.detect import MAX_SAMPLED_NODES
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import converse
 from nodegate.nodes.probe.target import Subject, Target
+from nodegate.settings import ProbeSettings
 
 
 async def inspect_node(

@@ -10,7 +10,7 @@ import asyncio
 import pickle
 from typing import Any, NamedTuple
 
-from nodegate.common.model import Question
+from nodegate.model import Question
 from nodegate.nodes.probe.exchange import ExchangeResult
 from nodegate.nodes.probe.target import Target
 

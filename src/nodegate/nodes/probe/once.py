@@ -9,9 +9,13 @@ from functools import partial
 from time import perf_counter
 from typing import cast
 
-from nodegate.common.addresses import has_final_slash, without_final_slash
-from nodegate.common.errors import Malformed
-from nodegate.common.model import (
+from nodegate.base.net.addresses import has_final_slash, without_final_slash
+from nodegate.errors import Malformed
+from nodegate.kinds import adapter_of
+from nodegate.kinds.adapter import NO_RESPONSE, TIMED_OUT, Conversation, Result
+from nodegate.kinds.fields import quote
+from nodegate.kinds.probe_errors import is_throttled
+from nodegate.model import (
     Answer,
     Failure,
     FailureKind,
@@ -23,17 +27,13 @@ from nodegate.common.model import (
     Scalar,
     Seconds,
 )
-from nodegate.common.ports import Adapter, Clock, Learner
-from nodegate.common.settings import ProbeSettings
-from nodegate.common.settings.nodes import KEY
-from nodegate.core.planner.upstream import without_key
-from nodegate.nodes.kinds import adapter_of
-from nodegate.nodes.kinds.adapter import NO_RESPONSE, TIMED_OUT, Conversation, Result
-from nodegate.nodes.kinds.fields import quote
-from nodegate.nodes.kinds.probe_errors import is_throttled
 from nodegate.nodes.probe.exchange import REDIRECTS, Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.reuse import ReusableResponses
 from nodegate.nodes.probe.target import Target
+from nodegate.planner.upstream import without_key
+from nodegate.ports import Adapter, Clock, Learner
+from nodegate.settings import ProbeSettings
+from nodegate.settings.nodes import KEY
 
 # The most requests in one probe. Without a limit, a kind's adapter that keeps asking for more would occupy the probe
 # until its timeout.

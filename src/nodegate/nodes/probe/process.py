@@ -12,9 +12,9 @@ import socket
 import sys
 
 from nodegate import __version__
-from nodegate.common.error_output import queue_stderr
-from nodegate.common.errors import Unavailable
-from nodegate.common.event_loop import EventLoop
+from nodegate.base.process.error_output import queue_stderr
+from nodegate.base.process.event_loop import EventLoop
+from nodegate.errors import Unavailable
 from nodegate.nodes.probe.connections import raise_file_limit
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.messages import Channel, Order, Reply

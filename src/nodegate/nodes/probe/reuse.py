@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nodegate.common.model import Answer, Instant, Question, Seconds
+from nodegate.model import Answer, Instant, Question, Seconds
 
 MAX_AGE = Seconds(60.0)
 MAX_RESPONSES = 4

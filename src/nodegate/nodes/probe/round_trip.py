@@ -9,7 +9,7 @@ import struct
 import aiohttp
 from aiohttp.connector import Connection
 
-from nodegate.common.model import Seconds
+from nodegate.model import Seconds
 
 _MIN_RTT = struct.Struct("148xI")
 """The layout of Linux's `tcp_info` up to `tcpi_min_rtt`, which is in microseconds. The smoothed round trip is not used,

@@ -12,9 +12,9 @@ import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from nodegate.common.doubling import doubled
-from nodegate.common.model import Instant, Seconds
-from nodegate.common.settings import ProbeSettings
+from nodegate.base.doubling import doubled
+from nodegate.model import Instant, Seconds
+from nodegate.settings import ProbeSettings
 
 # The first probes of nodes that are added together are spread over FIRST_PROBE_STEP seconds per node, up to
 # FIRST_PROBE_WINDOW seconds in all, so that a few nodes hardly wait. A very large batch is probed at FIRST_PROBE_RATE

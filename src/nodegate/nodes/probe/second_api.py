@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
-from nodegate.common.addresses import url_host_port
-from nodegate.common.model import Node, Reading
-from nodegate.common.model.companions import COMPANION_KIND, PRIMARY_KIND, url_at_port
-from nodegate.common.ports import Clock
-from nodegate.common.settings import ProbeSettings
-from nodegate.nodes.kinds import adapter_of, conventions_of
+from nodegate.base.net.addresses import url_host_port
+from nodegate.kinds import adapter_of, conventions_of
+from nodegate.model import Node, Reading
+from nodegate.model.companions import COMPANION_KIND, PRIMARY_KIND, url_at_port
 from nodegate.nodes.probe.once import probe_once
+from nodegate.ports import Clock
+from nodegate.settings import ProbeSettings
 
 TIMEOUT = 2.0
 """Seconds to wait for a port that a firewall may block."""

@@ -10,21 +10,21 @@ from functools import lru_cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import has_final_slash, is_address, url_port
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.kind_names import unknown_kind_message
-from nodegate.common.model import Instant, Node, Observation, Scalar, Seconds, probe_interval
-from nodegate.common.model.standby import with_standby_quota
-from nodegate.common.model.usage import PROBES_PER_FULL_PROBE
-from nodegate.common.ports import Adapter
-from nodegate.common.settings import Settings
-from nodegate.common.settings.nodes import KEY
-from nodegate.common.systemfile.pem import client_context
-from nodegate.common.systemfile.text import UnusableFile
-from nodegate.core.planner.upstream import at_verified_url, host_header, upstream_of, with_key
-from nodegate.nodes.kinds import adapters, option_faults
-from nodegate.nodes.kinds.sampling import POSTPONED
+from nodegate.base.files.pem import client_context
+from nodegate.base.files.text import UnusableFile
+from nodegate.base.net.addresses import has_final_slash, is_address, url_port
+from nodegate.base.plugins import unknown_kind_message
+from nodegate.errors import Malformed, Unavailable
+from nodegate.kinds import adapters, option_faults
+from nodegate.kinds.sampling import POSTPONED
+from nodegate.model import Instant, Node, Observation, Scalar, Seconds, probe_interval
+from nodegate.model.standby import with_standby_quota
+from nodegate.model.usage import PROBES_PER_FULL_PROBE
 from nodegate.nodes.probe.reuse import ReusableResponses
+from nodegate.planner.upstream import at_verified_url, host_header, upstream_of, with_key
+from nodegate.ports import Adapter
+from nodegate.settings import Settings
+from nodegate.settings.nodes import KEY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,9 +9,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.kind_names import package_of
-from nodegate.common.model import (
+from nodegate.base.plugins import package_of
+from nodegate.errors import Unavailable
+from nodegate.kinds import PACKAGE, conventions_of
+from nodegate.kinds.adapter import KindAdapter
+from nodegate.kinds.sampling import POSTPONED
+from nodegate.model import (
     Failure,
     FailureKind,
     Instant,
@@ -22,17 +25,14 @@ from nodegate.common.model import (
     Seconds,
     probe_interval,
 )
-from nodegate.common.ports import Adapter, Clock
-from nodegate.common.settings import ProbeSettings
-from nodegate.nodes.kinds import PACKAGE, conventions_of
-from nodegate.nodes.kinds.adapter import KindAdapter
-from nodegate.nodes.kinds.sampling import POSTPONED
 from nodegate.nodes.probe.connections import raise_file_limit
 from nodegate.nodes.probe.delegation import DelegatingExchanger
 from nodegate.nodes.probe.exchange import Exchanger
 from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.schedule import Schedule, Start
 from nodegate.nodes.probe.target import Subject, Upstream, probe_config_changed, subject_of
+from nodegate.ports import Adapter, Clock
+from nodegate.settings import ProbeSettings
 
 __all__ = ["ProbeStats", "Prober", "probe_once"]
 

@@ -1,1 +1,1 @@
-"""Node registries, and the document formats in which nodes are declared."""
+"""The registry, in which nodes are declared."""

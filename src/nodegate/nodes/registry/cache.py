@@ -14,11 +14,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.model import Instant
-from nodegate.common.ports import Clock
-from nodegate.common.systemfile.private import write_private
-from nodegate.nodes.registry.saver import Saver
+from nodegate.base.files.private import write_private
+from nodegate.errors import Malformed, Unavailable
+from nodegate.model import Instant
+from nodegate.ports import Clock
+from nodegate.store.saver import Saver
 
 log = logging.getLogger("nodegate.registry")
 

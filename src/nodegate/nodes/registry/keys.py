@@ -9,13 +9,13 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Inventory, Node, Secret, Source
-from nodegate.common.redaction import ENV_KEY_PREFIX, subprocess_environ
-from nodegate.common.settings.nodes import FILE_KEY_PREFIX, is_reference
-from nodegate.common.systemfile.private import write_private
-from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.nodes.registry.embedded.losses import Recoverable
+from nodegate.base.files.private import write_private
+from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.base.text.redaction import ENV_KEY_PREFIX, subprocess_environ
+from nodegate.errors import Unavailable
+from nodegate.model import Inventory, Node, Secret, Source
+from nodegate.settings.nodes import FILE_KEY_PREFIX, is_reference
+from nodegate.store.losses import Recoverable
 
 log = logging.getLogger("nodegate.registry")
 

@@ -8,19 +8,19 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Seconds
-from nodegate.common.ports import Clock
-from nodegate.common.redaction import CONSUL_TOKEN
-from nodegate.common.settings import RegistrySettings, Settings
-from nodegate.common.systemfile.pem import client_context
-from nodegate.common.systemfile.text import UnusableFile, read_text
+from nodegate.base.files.pem import client_context
+from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.base.text.redaction import CONSUL_TOKEN
+from nodegate.errors import Unavailable
+from nodegate.model import Seconds
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
+from nodegate.ports import Clock
+from nodegate.settings import RegistrySettings, Settings
 
 if TYPE_CHECKING:
-    from nodegate.nodes.consul.client import ConsulClient
     from nodegate.nodes.registry.consul.registry import ConsulRegistry
-    from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
+    from nodegate.nodes.registry.kubernetes import KubernetesRegistry
+    from nodegate.store.consul.client import ConsulClient
 
 SQLITE_FILE = "registry.db"
 REPLICATED_FILE = "gateways.db"
@@ -44,9 +44,9 @@ def make_registry(
 
 
 def _make_kubernetes(settings: RegistrySettings, directory: Path, clock: Clock) -> KubernetesRegistry:
-    from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
-    from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
-    from nodegate.nodes.registry.recovery import copy
+    from nodegate.nodes.registry.kubernetes import KubernetesRegistry
+    from nodegate.store.kubernetes.keys import KubernetesKeys
+    from nodegate.store.recovery import copy
 
     return KubernetesRegistry(
         KubernetesKeys(settings, clock),
@@ -60,7 +60,7 @@ def _make_consul(
     settings: Settings, directory: Path, clock: Clock, environ: Mapping[str, str]
 ) -> ConsulRegistry:
     from nodegate.nodes.registry.consul.registry import ConsulRegistry
-    from nodegate.nodes.registry.recovery import copy
+    from nodegate.store.recovery import copy
 
     return ConsulRegistry(
         make_client(settings.registry, environ),
@@ -74,7 +74,7 @@ def _make_consul(
 
 def make_client(settings: RegistrySettings, environ: Mapping[str, str]) -> ConsulClient:
     """Create the Consul client. Raises Unavailable for unusable certificates."""
-    from nodegate.nodes.consul.client import ConsulClient
+    from nodegate.store.consul.client import ConsulClient
 
     return ConsulClient(
         settings.base_urls,

@@ -6,14 +6,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from nodegate.common.memo import Memo
-from nodegate.common.model import Node
-from nodegate.common.ports import Clock, Listing, Registry
+from nodegate.base.memo import Memo
+from nodegate.model import Node
+from nodegate.nodes.records.node import Records, StoredNode, read_records, write_record
 from nodegate.nodes.registry.cache import CacheFile
-from nodegate.nodes.registry.records.node import Records, StoredNode, read_records, write_record
-from nodegate.nodes.registry.recovery.keys import RecoveringKeys
-from nodegate.nodes.registry.recovery.losses import drop_lost_nodes, keep_lost_nodes
-from nodegate.nodes.registry.recovery.store import MARKER_KEY, NODES_PREFIX, Store
+from nodegate.ports import Clock, Listing, Registry
+from nodegate.store.recovery.keys import RecoveringKeys
+from nodegate.store.recovery.losses import drop_lost_nodes, keep_lost_nodes
+from nodegate.store.recovery.store import MARKER_KEY, NODES_PREFIX, Store
 
 
 class SharedRegistry(Registry):

@@ -7,13 +7,13 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from nodegate.common.addresses import host_port, is_address, split_host_port
-from nodegate.common.dialing import resolve
-from nodegate.common.errors import Unavailable
-from nodegate.common.redaction import without_login
-from nodegate.common.settings import SourceSettings
-from nodegate.common.settings.checks import split_url
+from nodegate.base.net.addresses import host_port, is_address, split_host_port
+from nodegate.base.net.dialing import resolve
+from nodegate.base.text.redaction import without_login
+from nodegate.errors import Unavailable
 from nodegate.nodes.sources.workload import make_node_id
+from nodegate.settings import SourceSettings
+from nodegate.settings.checks import split_url
 
 LOOKUP_INTERVAL = 5.0
 """Seconds between lookups; the system resolver may have its own cache."""

@@ -12,11 +12,8 @@ from typing import Any
 
 import aiohttp
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.redaction import without_login
-from nodegate.common.settings import SourceSettings
-from nodegate.common.settings.checks import split_url
-from nodegate.nodes.consul.client import describe_error
+from nodegate.base.text.redaction import without_login
+from nodegate.errors import Malformed, Unavailable
 from nodegate.nodes.sources.workload import (
     LABEL_PREFIX,
     Port,
@@ -24,6 +21,9 @@ from nodegate.nodes.sources.workload import (
     node_at,
     node_labels_of,
 )
+from nodegate.settings import SourceSettings
+from nodegate.settings.checks import split_url
+from nodegate.store.consul.client import describe_error
 
 RELIST_INTERVAL = 30.0
 """Seconds until containers are listed again without an event; network changes emit no container events."""

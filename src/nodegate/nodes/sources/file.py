@@ -8,13 +8,13 @@ from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import unquote
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.redaction import without_login
-from nodegate.common.settings import SourceSettings
-from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.nodes.registry.records.lists.fields import NOT_HTTP
-from nodegate.nodes.registry.records.lists.read import NodeList, read_list
-from nodegate.nodes.registry.records.node import document_of
+from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.base.text.redaction import without_login
+from nodegate.errors import Unavailable
+from nodegate.nodes.records.lists.fields import NOT_HTTP
+from nodegate.nodes.records.lists.read import NodeList, read_list
+from nodegate.nodes.records.node import document_of
+from nodegate.settings import SourceSettings
 
 log = logging.getLogger("nodegate.sources")
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from nodegate.common.documents import Document, KeyPath
-from nodegate.common.errors import BadDocument, Fault, Malformed
-from nodegate.common.kind_names import SOURCES, installed_plugins, load
-from nodegate.common.ports import NodeSource
-from nodegate.common.settings import Settings, SourceSettings
-from nodegate.common.suggestions import did_you_mean
+from nodegate.base.documents import Document, KeyPath
+from nodegate.base.plugins import SOURCES, installed_plugins, load
+from nodegate.base.text.suggestions import did_you_mean
+from nodegate.errors import BadDocument, Fault, Malformed
+from nodegate.ports import NodeSource
+from nodegate.settings import Settings, SourceSettings
 
 
 def make_sources(settings: Settings, document: Document | None = None) -> tuple[NodeSource, ...]:

@@ -7,12 +7,12 @@ import asyncio
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import fields, replace
 
-from nodegate.common.errors import Conflict, Refused
-from nodegate.common.model import Intent, Inventory, Loss, Node, Source
-from nodegate.common.ports import Registry
-from nodegate.nodes.registry.embedded.losses import Recoverable, format_ids, joined
-from nodegate.nodes.registry.records.pools import endpoint_key, ids_by_endpoint
+from nodegate.errors import Conflict, Refused
+from nodegate.model import Intent, Inventory, Loss, Node, Source
+from nodegate.nodes.records.pools import endpoint_key, ids_by_endpoint
 from nodegate.nodes.sources.watch import SourceList, SourceWatch, truncate_errors
+from nodegate.ports import Registry
+from nodegate.store.losses import Recoverable, format_ids, joined
 
 _OVERLAYS = frozenset({Source.FILE, Source.DISCOVERED})
 """A registry record with one of these values in `source` defines no node. It only stores an operator's overrides for a

@@ -12,18 +12,18 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
-from nodegate.common.doubling import doubled
-from nodegate.common.errors import BadDocument, NodegateError
-from nodegate.common.model import Instant, Intent, Node, Source, SourceState, Status
-from nodegate.common.ports import Clock, NodeSource
-from nodegate.common.redaction import shown_url, without_secrets
-from nodegate.common.settings import SourceSettings
-from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.base.doubling import doubled
+from nodegate.base.files.private import read_private, write_private
+from nodegate.base.text.redaction import shown_url, without_secrets
+from nodegate.errors import BadDocument, NodegateError
+from nodegate.model import Instant, Intent, Node, Source, SourceState, Status
 from nodegate.nodes.probe.detect import kind_of
-from nodegate.nodes.registry.embedded.losses import format_ids
-from nodegate.nodes.registry.records.node import TextNodeDocument, new_node, read_record, write_record
-from nodegate.nodes.registry.records.pools import LAST_NODE_GRACE_SECONDS, StatusOf, still_needed
-from nodegate.nodes.registry.saver import Saver
+from nodegate.nodes.records.node import TextNodeDocument, new_node, read_record, write_record
+from nodegate.nodes.records.pools import LAST_NODE_GRACE_SECONDS, StatusOf, still_needed
+from nodegate.ports import Clock, NodeSource
+from nodegate.settings import SourceSettings
+from nodegate.store.losses import format_ids
+from nodegate.store.saver import Saver
 
 log = logging.getLogger("nodegate.sources")
 

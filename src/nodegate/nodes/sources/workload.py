@@ -6,11 +6,11 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 
-from nodegate.common.addresses import host_port
-from nodegate.common.settings import SourceSettings
-from nodegate.common.settings.labels import FIELD_PREFIX, pop_labels
-from nodegate.common.settings.ownership import IN_DOUBT, marks_third_party, states_ownership
-from nodegate.nodes.kinds import adapters, conventions_of
+from nodegate.base.net.addresses import host_port
+from nodegate.kinds import adapters, conventions_of
+from nodegate.settings import SourceSettings
+from nodegate.settings.labels import FIELD_PREFIX, pop_labels
+from nodegate.settings.ownership import IN_DOUBT, marks_third_party, states_ownership
 
 LABEL_PREFIX = "nodegate."
 """Prefix of nodegate's labels: `nodegate.pool`, `nodegate.weight`…"""

@@ -1,7 +1,7 @@
 """The persistent cache of finalized data: keys, validation of results, and storage. See docs/concepts/caching.md.
 
 `nodegate.relay.requests.caching.handler` serves requests from it. The daemon's part is
-`nodegate.gateway.relay.cache_service`. Start reading at `store` for hits, and at `admission` for new entries.
+`nodegate.daemon.relay_control.cache_service`. Start reading at `store` for hits, and at `admission` for new entries.
 
 A *source* is a node whose results may be cached, and a *witness* is a second source that confirms one. Entries name
 their nodes by *label* (`ID@DIGEST`). A *backfill* is a sustained run of misses, as when a client indexes old blocks.

@@ -12,10 +12,10 @@ from collections.abc import Collection
 import msgspec
 from cachetools import FIFOCache
 
-from nodegate.common.model import BlockRef
-from nodegate.common.placeholders import dig, fill
-from nodegate.nodes.kinds.beacon.history import HEADERS
-from nodegate.nodes.kinds.fields import optional_hash
+from nodegate.base.text.placeholders import dig, fill
+from nodegate.chains.beacon.history import HEADERS
+from nodegate.kinds.fields import optional_hash
+from nodegate.model import BlockRef
 from nodegate.relay.cache.evidence import Query, unpack_document
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.kinds.fields import optional_quantity
 from nodegate.relay.block_ids import TAGS, parse_block, parse_decimal_block
 from nodegate.relay.jsonrpc import NULL, Buffer, Call
 

@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from nodegate.nodes.kinds.differences import ESSENTIAL, Comparison, Differences, Level
-from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.kinds.differences import ESSENTIAL, Comparison, Differences, Level
+from nodegate.kinds.fields import optional_quantity
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import Item
 from nodegate.relay.cache.logs import Span

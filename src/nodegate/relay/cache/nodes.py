@@ -12,9 +12,9 @@ from pathlib import Path
 from msgspec import Raw
 
 from nodegate import __version__
+from nodegate.chains.beacon.blobs import is_empty_list
 from nodegate.haproxy.contract.headers import POOL, SERVER, SOURCE
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
-from nodegate.nodes.kinds.beacon.blobs import is_empty_list
 from nodegate.relay.cache.evidence import Query, pack_document
 from nodegate.relay.cache.state import PoolState
 from nodegate.relay.http.client import Client

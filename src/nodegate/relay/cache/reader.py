@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TypeVar
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.relay.cache.backend import Backend, Stored
 from nodegate.relay.tasks import BackgroundTasks
 

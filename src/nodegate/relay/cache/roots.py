@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from nodegate.common.offload import offload
-from nodegate.nodes.kinds.evm import proofs as evm_proofs
+from nodegate.base.process.offload import offload
+from nodegate.chains.evm import proofs as evm_proofs
 from nodegate.relay.cache.evidence import Query
 
 BLOCKS = frozenset({"eth_getBlockByNumber", "eth_getBlockByHash"})

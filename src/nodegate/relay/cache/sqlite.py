@@ -22,9 +22,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.systemfile.sqlite import code_of
-from nodegate.common.systemfile.sqlite_journal import pragma
+from nodegate.base.files.sqlite import code_of
+from nodegate.base.files.sqlite_journal import pragma
+from nodegate.errors import Unavailable
 from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored, Usage
 from nodegate.relay.cache.state import prepare_directory
 

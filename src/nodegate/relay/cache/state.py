@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from nodegate.common.model import BlockRef
-from nodegate.nodes.kinds.differences import Differences, differences_of
+from nodegate.kinds.differences import Differences, differences_of
+from nodegate.model import BlockRef
 from nodegate.relay.cache.calls import MethodRules
 from nodegate.relay.cache.logs import METHOD as LOGS
 from nodegate.relay.cache.logs import Span

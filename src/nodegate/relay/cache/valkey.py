@@ -12,7 +12,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import NoPermissionError, OutOfMemoryError
 from redis.retry import Retry
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored, Usage
 
 PREFIX = "nodegate:1:"

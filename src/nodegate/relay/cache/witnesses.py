@@ -12,8 +12,8 @@ from enum import Enum, auto
 
 import msgspec
 
-from nodegate.common.offload import offload
-from nodegate.nodes.kinds.differences import Differences
+from nodegate.base.process.offload import offload
+from nodegate.kinds.differences import Differences
 from nodegate.relay.cache import evidence, logs
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES
 from nodegate.relay.cache.evidence import Query

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.relay.cache.backend import Backend, Counts, Origin
 from nodegate.relay.cache.compression import compress
 

@@ -7,19 +7,19 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.inventory import ALL_BLOCKS
-from nodegate.haproxy.contract.attempts import Advice, Attempt
-from nodegate.haproxy.contract.headers import HISTORY_RETRY, PICK
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, framed
-from nodegate.nodes.kinds.rebased_grpc.requests import (
+from nodegate.chains.rebased_grpc.requests import (
     EXECUTE,
     Wanted,
     may_read_before,
     subjects_of,
     wanted_by,
 )
-from nodegate.nodes.kinds.rebased_grpc.results import MISSING, Gap, lacks, merged
+from nodegate.chains.rebased_grpc.results import MISSING, Gap, lacks, merged
+from nodegate.haproxy.contract.attempts import Advice, Attempt
+from nodegate.haproxy.contract.headers import HISTORY_RETRY, PICK
+from nodegate.kinds.protobuf import GRPC_PREFIX_BYTES, framed
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.inventory import ALL_BLOCKS
 from nodegate.relay.grpc.resumption import height_of
 from nodegate.relay.grpc.upstream import Pairs, Upstream
 from nodegate.relay.grpc.whereabouts import Whereabouts

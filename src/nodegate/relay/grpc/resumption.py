@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from typing import Self
 
-from nodegate.common.errors import Malformed
-from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER, Cursor, Place, parse_height
+from nodegate.chains.rebased_grpc.cursor import HEIGHT_HEADER, Cursor, Place, parse_height
+from nodegate.errors import Malformed
 from nodegate.relay.grpc.upstream import NODE_LOST, Pairs, Upstream
 from nodegate.relay.memory.budget import Reservation
 

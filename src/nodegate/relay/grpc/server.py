@@ -13,7 +13,10 @@ from functools import partial
 
 from aiohttp import web
 
-from nodegate.common.errors import Malformed
+from nodegate.chains.rebased_grpc.cursor import PATH as RESUMABLE_PATH
+from nodegate.chains.rebased_grpc.cursor import Cursor, begins_checkpoint
+from nodegate.chains.rebased_grpc.requests import SERVICE_INFO
+from nodegate.errors import Malformed
 from nodegate.haproxy.contract.headers import (
     CALL,
     CLIENT_NETWORK,
@@ -24,10 +27,7 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.receipts import count_notification
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, framed
-from nodegate.nodes.kinds.rebased_grpc.cursor import PATH as RESUMABLE_PATH
-from nodegate.nodes.kinds.rebased_grpc.cursor import Cursor, begins_checkpoint
-from nodegate.nodes.kinds.rebased_grpc.requests import SERVICE_INFO
+from nodegate.kinds.protobuf import GRPC_PREFIX_BYTES, framed
 from nodegate.relay.billing import Bill
 from nodegate.relay.grpc.lookups import Lookup
 from nodegate.relay.grpc.preference import send_preferred

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Self
 
-from nodegate.common.model.responses import NO_SNIFFING
 from nodegate.haproxy.contract.errors import GRPC_CODES
 from nodegate.haproxy.contract.grpc import GRPC_RESPONSE_HEADERS
 from nodegate.haproxy.contract.headers import (
@@ -17,7 +16,8 @@ from nodegate.haproxy.contract.headers import (
     SOURCE,
     SUBSCRIPTION_LIMIT,
 )
-from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
+from nodegate.kinds.protobuf import GRPC_PREFIX_BYTES
+from nodegate.model.responses import NO_SNIFFING
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Reply, StreamClient
 from nodegate.relay.http.messages import decode, encode

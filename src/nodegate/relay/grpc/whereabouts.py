@@ -13,10 +13,10 @@ from functools import partial
 from random import sample
 from typing import NamedTuple, TypeVar
 
-from nodegate.common.model.holdings import HISTORY, nodes_with_more
-from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, framed
-from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER, parse_height
-from nodegate.nodes.kinds.rebased_grpc.requests import SERVICE_INFO
+from nodegate.chains.rebased_grpc.cursor import HEIGHT_HEADER, parse_height
+from nodegate.chains.rebased_grpc.requests import SERVICE_INFO
+from nodegate.kinds.protobuf import GRPC_HEADERS, framed
+from nodegate.model.holdings import HISTORY, nodes_with_more
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
 from nodegate.relay.http.messages import encode
 from nodegate.relay.members import Members

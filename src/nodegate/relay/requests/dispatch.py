@@ -10,12 +10,12 @@ from http import HTTPStatus
 
 from msgspec.structs import replace
 
-from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.haproxy.contract.decision import Decision, Refusal, Route
 from nodegate.haproxy.contract.errors import LARGE_BODY_ERRORS
 from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT_NETWORK, FILL, SIZED
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES, MAX_PART_CALLS
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import Request

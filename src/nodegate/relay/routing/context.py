@@ -17,14 +17,14 @@ from typing import NamedTuple
 from cachetools import FIFOCache
 from msgspec.structs import replace
 
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.holdings import Holdings
-from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.attempts import Attempt, parse_attempts
 from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import BALANCED, CLIENT, SERVER
 from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.holdings import Holdings
+from nodegate.model.node_errors import ErrorClass
 from nodegate.relay.jsonrpc import json_field
 from nodegate.relay.requests.messages.bodies import inflated
 from nodegate.relay.requests.results.gaps import Query

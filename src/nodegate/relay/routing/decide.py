@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Action, Cause, Flag, Instruction
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.node_errors import ErrorClass
 from nodegate.relay.jsonrpc import encode_call, is_error, json_field, to_bytes
 from nodegate.relay.routing import (
     blocks,

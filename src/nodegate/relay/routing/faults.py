@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Attempt
 from nodegate.haproxy.contract.referrals import Flag
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
 from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.record import Node

@@ -7,14 +7,14 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 
-from nodegate.common.model.call_stats import CallOutcome
-from nodegate.common.model.node_errors import Classification
 from nodegate.haproxy.contract.attempts import Advice, parse_responder
 from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, LOG_INDEX, PICK, POOL, SERVER, URGENT
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.model.call_stats import CallOutcome
+from nodegate.model.node_errors import Classification
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields

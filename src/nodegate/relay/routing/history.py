@@ -5,7 +5,7 @@ responds with "not found". The call then goes to node B, which keeps everything.
 found". If B is down, it gets an error. A is asked first because a hash does not show its age, and A knows best what its
 client has just sent.
 
-`common/model/holdings.py` determines which nodes keep more, and `requests/results/gaps.py` finds what a response may
+`model/holdings.py` determines which nodes keep more, and `requests/results/gaps.py` finds what a response may
 lack."""
 
 from __future__ import annotations
@@ -15,8 +15,11 @@ from functools import partial
 from http import HTTPStatus
 from itertools import islice
 
-from nodegate.common.model.call_stats import CallOutcome, RetryReason
-from nodegate.common.model.holdings import (
+from nodegate.haproxy.contract.attempts import Advice, parse_advice
+from nodegate.haproxy.contract.headers import SERVER
+from nodegate.haproxy.contract.referrals import Flag, Instruction
+from nodegate.model.call_stats import CallOutcome, RetryReason
+from nodegate.model.holdings import (
     HISTORY,
     NO_STATE_INDEX,
     STATE_INDEX,
@@ -25,12 +28,9 @@ from nodegate.common.model.holdings import (
     Need,
     nodes_with_more,
 )
-from nodegate.common.model.lanes import HISTORY_LANE
-from nodegate.common.model.node_errors import Classification
-from nodegate.common.model.probing import INDEXES_FEATURE
-from nodegate.haproxy.contract.attempts import Advice, parse_advice
-from nodegate.haproxy.contract.headers import SERVER
-from nodegate.haproxy.contract.referrals import Flag, Instruction
+from nodegate.model.lanes import HISTORY_LANE
+from nodegate.model.node_errors import Classification
+from nodegate.model.probing import INDEXES_FEATURE
 from nodegate.relay.jsonrpc import is_error
 from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items

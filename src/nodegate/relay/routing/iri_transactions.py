@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.headers import SOURCE
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
+from nodegate.model.lanes import HISTORY_LANE
 from nodegate.relay.jsonrpc import json_object, to_bytes
 from nodegate.relay.requests.fan_out.iri_transactions import Fetched, completed
 from nodegate.relay.requests.sending.chosen_nodes import named_pick

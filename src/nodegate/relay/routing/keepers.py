@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from urllib.parse import parse_qs
 
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.holdings import Data, Need, nodes_with_more
+from nodegate.chains.beacon.blobs import BLOCK_PATHS, commitments_in, count_blobs, is_empty_list
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Instruction
-from nodegate.nodes.kinds.beacon.blobs import BLOCK_PATHS, commitments_in, count_blobs, is_empty_list
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.holdings import Data, Need, nodes_with_more
 from nodegate.relay.requests.results.gaps import NO_HISTORY
 from nodegate.relay.routing import faults, history, steps
 from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext, Unavailable

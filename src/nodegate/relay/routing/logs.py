@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.haproxy.contract.limits import MAX_INDEXING_BLOCKS
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing import faults, floors

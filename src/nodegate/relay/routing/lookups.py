@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import re
 
-from nodegate.common.model import BlockRef
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE
 from nodegate.haproxy.contract.attempts import Advice, Attempt
 from nodegate.haproxy.contract.headers import GRADES
 from nodegate.haproxy.contract.referrals import Flag, Instruction
+from nodegate.model import BlockRef
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE
 from nodegate.relay.routing import faults, floors, steps
 from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext
 from nodegate.relay.routing.ports import Response

@@ -16,11 +16,11 @@ from collections import defaultdict, deque
 
 from msgspec import Raw
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import PENDING_BLOCK
 from nodegate.haproxy.contract.referrals import Instruction
-from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.kinds.fields import optional_quantity
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.jsonrpc import batch_ids, call_texts, id_key, join_batch, json_field
 from nodegate.relay.routing import floors, steps
 from nodegate.relay.routing.context import RoutingContext

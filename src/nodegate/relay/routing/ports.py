@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from nodegate.common.model.node_errors import Classification
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.model.node_errors import Classification
 from nodegate.relay.members import Members
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.sending.job import Job

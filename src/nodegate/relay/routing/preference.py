@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, Preference, parse_advice
 from nodegate.haproxy.contract.referrals import Action, Cause, Flag, Instruction
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.requests.sending.acceptance import declined_as
 from nodegate.relay.routing import faults, floors, steps
 from nodegate.relay.routing.context import HURRIED_WAIT, PROBE_INTERVAL, SHORT_WAIT, OwnNode, RoutingContext

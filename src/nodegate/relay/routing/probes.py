@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nodegate.haproxy.contract.referrals import Referral
-from nodegate.nodes.kinds.protobuf import GRPC_HEADERS, framed
+from nodegate.kinds.protobuf import GRPC_HEADERS, framed
 from nodegate.relay.jsonrpc import encode_call, to_bytes
 from nodegate.relay.routing.ports import NodeRequest, Response
 

@@ -6,8 +6,8 @@ block 100 (`blocks.py`), has everything else that the client has seen (`floors.p
 
 from __future__ import annotations
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import parse_advice
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.routing import blocks, faults, floors, history, logs
 from nodegate.relay.routing.context import RoutingContext, Unavailable
 

@@ -10,10 +10,10 @@ import asyncio
 import copy
 from itertools import compress
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Instruction
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.jsonrpc import encode_call
 from nodegate.relay.requests.results.gaps import Query, ResponseKind, argument
 from nodegate.relay.routing import faults, steps

@@ -16,7 +16,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 from multidict import CIMultiDict
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, format_advice, format_attempts, parse_responder
 from nodegate.haproxy.contract.decision import ALREADY_COUNTED, AccountLimits
 from nodegate.haproxy.contract.headers import (
@@ -37,6 +36,7 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
 from nodegate.haproxy.guard import receipts
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
 from nodegate.relay.requests.sending.job import Job, tried_header

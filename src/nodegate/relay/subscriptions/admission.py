@@ -15,10 +15,10 @@ from typing import NamedTuple, Protocol
 
 import aiohttp
 
-from nodegate.common.model.clients import is_key_client
-from nodegate.common.pace import until_tick
+from nodegate.base.pace import until_tick
 from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model.clients import is_key_client
 
 CHECK_INTERVAL = 1.0
 """Seconds between checks for new bans, policy changes and reloads of HAProxy."""

@@ -11,9 +11,9 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.model.call_stats import CallOutcome
+from nodegate.errors import Malformed, Unavailable
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model.call_stats import CallOutcome
 from nodegate.relay.jsonrpc import json_field, json_object
 from nodegate.relay.reads import MAX_ATTEMPTS, first_result
 from nodegate.relay.subscriptions.chain import Block, parse_block

@@ -15,15 +15,15 @@ from typing import Any
 import msgspec
 from aiohttp import WSCloseCode
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.model.refusals import (
+from nodegate.errors import Malformed, Unavailable
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.model.refusals import (
     INTERNAL_ERROR,
     INVALID_PARAMS,
     LIMIT_EXCEEDED,
     NO_SUCH_METHOD,
     SERVER_ERROR,
 )
-from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.guards import Declaration
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import (

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from itertools import islice
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model.blooms import parse_bloom
-from nodegate.nodes.kinds.fields import optional_quantity, quantity
+from nodegate.errors import Malformed
+from nodegate.kinds.fields import optional_quantity, quantity
+from nodegate.model.blooms import parse_bloom
 from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 
 MAX_BLOCKS = 256

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from cachetools import FIFOCache
 
-from nodegate.common.model.trust import Trust
-from nodegate.nodes.kinds.differences import Comparison, Level, compact, differences_of
-from nodegate.nodes.kinds.evm.proofs import HEADER_FIELDS
+from nodegate.chains.evm.proofs import HEADER_FIELDS
+from nodegate.kinds.differences import Comparison, Level, compact, differences_of
+from nodegate.model.trust import Trust
 
 MAX_REMEMBERED = 4096
 """The most notifications that are remembered per node, to be matched with those of other nodes."""

@@ -11,7 +11,7 @@ from functools import partial
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from nodegate.common.addresses import table_key_of
+from nodegate.base.net.addresses import table_key_of
 from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.guard.receipts import count_notification

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from nodegate.common.model.blooms import bloom_of, entries_of, lacks_logs
+from nodegate.model.blooms import bloom_of, entries_of, lacks_logs
 from nodegate.relay.subscriptions.chain import Block
 from nodegate.relay.subscriptions.topics import is_log
 

@@ -13,8 +13,8 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model.refusals import SERVER_ERROR
+from nodegate.errors import Malformed
+from nodegate.model.refusals import SERVER_ERROR
 from nodegate.relay.jsonrpc import CallFailed, error_object
 from nodegate.relay.subscriptions.feed import Charge, Filter, Position
 from nodegate.relay.subscriptions.filter_journal import Created, FilterJournal, Polled, Removed

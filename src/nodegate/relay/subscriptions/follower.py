@@ -20,7 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.errors import Malformed, Unavailable
+from nodegate.errors import Malformed, Unavailable
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.guards import Guards
 from nodegate.relay.jsonrpc import hash_prefix, to_bytes

@@ -21,8 +21,8 @@ import msgspec
 from aiohttp import WSCloseCode
 from msgspec import Raw
 
+from nodegate.chains.rebased_graphql.operations import is_subscription
 from nodegate.haproxy.contract.headers import CHARGED, CLIENT, ROUTE, RULE
-from nodegate.nodes.kinds.rebased_graphql.operations import is_subscription
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import OVER_BUDGET, CallFailed, text_frame

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from cachetools import FIFOCache
 
-from nodegate.common.errors import Unavailable
-from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.errors import Unavailable
+from nodegate.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.subscriptions.block_logs import HASH_LENGTH, BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import Block
 from nodegate.relay.subscriptions.sources import Sources

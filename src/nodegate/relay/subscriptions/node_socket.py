@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 
 import aiohttp
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.nodes.kinds.differences import compact
+from nodegate.errors import Malformed, Unavailable
+from nodegate.kinds.differences import compact
 from nodegate.relay.jsonrpc import encode_call, json_field, json_object, to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.chain import Block, parse_block

@@ -12,8 +12,8 @@ from typing import Any, Self
 import aiohttp
 from aiohttp import ClientWebSocketResponse, WSMessage, WSMsgType
 
-from nodegate.common.model.trust import Trust
-from nodegate.nodes.kinds.differences import compact
+from nodegate.kinds.differences import compact
+from nodegate.model.trust import Trust
 from nodegate.relay.subscriptions.confirmation import Tally
 from nodegate.relay.tasks import BackgroundTasks
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice, takewhile
 
-from nodegate.common.errors import Malformed, Unavailable
+from nodegate.errors import Malformed, Unavailable
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.subscriptions.block_logs import BlockLogs

@@ -14,8 +14,8 @@ from typing import Any
 
 from aiohttp import WSCloseCode
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model.refusals import INTERNAL_ERROR
+from nodegate.errors import Malformed
+from nodegate.model.refusals import INTERNAL_ERROR
 from nodegate.relay.jsonrpc import (
     OVER_BUDGET,
     Call,

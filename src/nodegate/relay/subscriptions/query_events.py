@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.relay.jsonrpc import json_field
 
 BLOCK_TYPES = ("NewBlock", "NewBlockHeader", "NewBlockEvents")

@@ -16,8 +16,8 @@ import aiohttp
 import msgspec
 from msgspec import Raw
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.offload import offload
+from nodegate.base.process.offload import offload
+from nodegate.errors import Malformed, Unavailable
 from nodegate.relay.jsonrpc import encode_call, json_object
 from nodegate.relay.memory.budget import MemoryBudget, Reservation
 from nodegate.relay.reads import MAX_ATTEMPTS

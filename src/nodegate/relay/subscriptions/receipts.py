@@ -13,7 +13,7 @@ from functools import partial
 import msgspec
 from msgspec import Raw
 
-from nodegate.common.offload import offload
+from nodegate.base.process.offload import offload
 from nodegate.relay.reads import MAX_ATTEMPTS, first_result
 from nodegate.relay.subscriptions.block_logs import HEDGE_DELAY
 from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Change

@@ -16,7 +16,7 @@ from functools import partial
 import aiohttp
 from aiohttp import WSCloseCode
 
-from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED, SERVER_ERROR
+from nodegate.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED, SERVER_ERROR
 from nodegate.relay.jsonrpc import CallFailed, error_object
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.reads import MAX_ATTEMPTS

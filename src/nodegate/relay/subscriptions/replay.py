@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from cachetools import FIFOCache
 
-from nodegate.common.errors import Malformed, Unavailable
+from nodegate.errors import Malformed, Unavailable
 from nodegate.relay.subscriptions.chain import Block, Change, parse_block
 from nodegate.relay.subscriptions.evidence import Log
 from nodegate.relay.subscriptions.feed import Feed, Filter

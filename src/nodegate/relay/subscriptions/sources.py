@@ -13,10 +13,10 @@ from typing import Any
 
 from aiohttp import ClientWebSocketResponse
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model.trust import Trust
-from nodegate.common.offload import offload
-from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.base.process.offload import offload
+from nodegate.errors import Unavailable
+from nodegate.kinds.fields import optional_quantity
+from nodegate.model.trust import Trust
 from nodegate.relay.jsonrpc import encode_call, json_field, json_object, result_response
 from nodegate.relay.reads import MAX_MESSAGE_BYTES, NodeClient, Response
 from nodegate.relay.subscriptions.confirmation import Ballot, ballot_of, elect

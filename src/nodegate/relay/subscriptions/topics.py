@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.relay.block_ids import range_bound
 
 _ADDRESS = re.compile(r"0x[0-9a-f]{40}")

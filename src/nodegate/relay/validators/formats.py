@@ -9,8 +9,8 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from nodegate.common.errors import Malformed
-from nodegate.nodes.kinds.beacon import SLOTS_PER_EPOCH
+from nodegate.chains.beacon import SLOTS_PER_EPOCH
+from nodegate.errors import Malformed
 
 SSZ = "application/octet-stream"
 

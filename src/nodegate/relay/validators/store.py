@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
+from nodegate.base.files.sqlite import DatabaseSpec, SqliteFile, SqliteStore
 from nodegate.relay.validators.formats import Registration, Topic
 
 FILE_NAME = "validators.db"

@@ -13,7 +13,7 @@ from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp
 
 from nodegate import __version__
-from nodegate.context import GatewayContext
+from nodegate.components import GatewayContext
 from nodegate.web.api import (
     cache,
     clients,

@@ -14,11 +14,11 @@ from pydantic import BaseModel, ConfigDict, ValidationInfo, field_validator
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
-from nodegate.common.errors import Malformed
-from nodegate.common.settings import Kind
-from nodegate.common.settings.checks import NodeUrl
-from nodegate.nodes.registry.records.node import NodeDocument
-from nodegate.nodes.registry.records.strictjson import strict_json
+from nodegate.errors import Malformed
+from nodegate.nodes.records.node import NodeDocument
+from nodegate.nodes.records.strictjson import strict_json
+from nodegate.settings import Kind
+from nodegate.settings.checks import NodeUrl
 
 
 class Body(BaseModel):

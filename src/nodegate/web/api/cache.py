@@ -7,9 +7,10 @@ from typing import Annotated
 
 from fastapi import APIRouter, Query
 
-from nodegate.common.errors import Refused, Unavailable
-from nodegate.context import GatewayContext
-from nodegate.core.views.cache import (
+from nodegate.components import GatewayContext
+from nodegate.errors import Refused, Unavailable
+from nodegate.monitoring.telemetry.events import Kind
+from nodegate.views.cache import (
     CacheDocument,
     CachePurged,
     CacheSummary,
@@ -17,7 +18,6 @@ from nodegate.core.views.cache import (
     method_rows,
     summary,
 )
-from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.intents import log_intent

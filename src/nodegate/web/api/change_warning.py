@@ -9,8 +9,8 @@ from starlette.datastructures import MutableHeaders
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from nodegate.context import GatewayContext
-from nodegate.core.views.cluster import WARNING_HEADER
+from nodegate.components import GatewayContext
+from nodegate.views.cluster import WARNING_HEADER
 
 SHARED_PATHS = tuple(f"/api/v1/{name}" for name in ("nodes", "policies", "bans", "keys", "plans"))
 

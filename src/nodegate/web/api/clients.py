@@ -13,17 +13,17 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query, Response
 from pydantic import Field
 
-from nodegate.common.errors import BadDocument, Malformed, NotFound, Unavailable
-from nodegate.common.model.clients import ALL_POLICIES, KEY_CLIENT_PREFIX, is_key_client, without_address
-from nodegate.common.ports import system_clock
-from nodegate.context import GatewayContext
-from nodegate.core.views.formats import iso
-from nodegate.core.views.models import OpenCounts
-from nodegate.core.views.policy import BanRow, BansDocument, BansLifted, ClientRow, ClientsDocument, refused
-from nodegate.core.views.requests import Account, RecentUse, recent_use
+from nodegate.base.text.formats import iso
+from nodegate.components import GatewayContext
+from nodegate.errors import BadDocument, Malformed, NotFound, Unavailable
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_id, client_network
+from nodegate.model.clients import ALL_POLICIES, KEY_CLIENT_PREFIX, is_key_client, without_address
 from nodegate.monitoring.telemetry.access_log import newest
 from nodegate.monitoring.telemetry.audit import acting, current_actor
+from nodegate.ports import system_clock
+from nodegate.views.models import OpenCounts
+from nodegate.views.policy import BanRow, BansDocument, BansLifted, ClientRow, ClientsDocument, refused
+from nodegate.views.requests import Account, RecentUse, recent_use
 from nodegate.web.api.bodies import Body, StrictRoute
 from nodegate.web.api.change_warning import warn_of_unconfirmed
 from nodegate.web.api.context import Context

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from fastapi import Depends, Request
 
-from nodegate.context import GatewayContext
+from nodegate.components import GatewayContext
 
 
 async def _context_of(request: Request) -> GatewayContext:

@@ -13,8 +13,8 @@ from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Match
 
-from nodegate.common.documents import dotted
-from nodegate.common.errors import BadDocument, NodegateError
+from nodegate.base.documents import dotted
+from nodegate.errors import BadDocument, NodegateError
 
 log = logging.getLogger("nodegate.api")
 

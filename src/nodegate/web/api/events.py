@@ -7,11 +7,11 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from pydantic import Field
 
-from nodegate.common.model import Instant, Seconds
-from nodegate.core.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument
-from nodegate.core.views.formats import span
+from nodegate.base.text.formats import span
+from nodegate.model import Instant, Seconds
 from nodegate.monitoring.alerting import store
 from nodegate.monitoring.telemetry.events import Kind, event
+from nodegate.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument
 from nodegate.web.api.bodies import Body, StrictRoute
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented

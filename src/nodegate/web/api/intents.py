@@ -8,17 +8,17 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused
-from nodegate.common.model import Intent, Inventory, Node
-from nodegate.common.model.companions import LABEL, companion_name
-from nodegate.common.model.trust import owner_of
-from nodegate.common.ports import Registry
-from nodegate.common.settings.ownership import label_faults
-from nodegate.context import GatewayContext
+from nodegate.components import GatewayContext
+from nodegate.errors import BadDocument, Conflict, NotFound, Refused
+from nodegate.model import Intent, Inventory, Node
+from nodegate.model.companions import LABEL, companion_name
+from nodegate.model.trust import owner_of
 from nodegate.monitoring.telemetry.logs import LogEvent, record
-from nodegate.nodes.registry.records.node import document_of, new_node, revise
-from nodegate.nodes.registry.records.pools import conflicts
+from nodegate.nodes.records.node import document_of, new_node, revise
+from nodegate.nodes.records.pools import conflicts
 from nodegate.nodes.sources.registry import NOT_REMOVABLE
+from nodegate.ports import Registry
+from nodegate.settings.ownership import label_faults
 
 log = logging.getLogger("nodegate.api")
 T = TypeVar("T")

@@ -6,9 +6,9 @@ from typing import Annotated
 
 from fastapi import APIRouter, Query
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.ports import system_clock
-from nodegate.core.views.key_activity import KeyActivityDocument, Period
+from nodegate.errors import Unavailable
+from nodegate.keys.views.activity import KeyActivityDocument, Period
+from nodegate.ports import system_clock
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 from nodegate.web.api.keys import keys_of
@@ -31,6 +31,6 @@ async def key_activity(
     await (await keys_of(context)).row(name)
     if not context.settings.gateway.access_log:
         raise Unavailable("requests are not recorded, because gateway.access_log is false")
-    return context.history.keys.document(
+    return context.key_activity.document(
         name, pool=pool, period=period, now=system_clock(context.clock).now()
     )

@@ -6,9 +6,9 @@ from fastapi import APIRouter
 from pydantic import ConfigDict, field_validator
 from starlette.responses import Response
 
-from nodegate.core.api_keys import KeyName, PlanSettings
-from nodegate.core.key_limits import usable_origins
-from nodegate.core.views.key_plans import KeyPlanRow, KeyPlansDocument
+from nodegate.keys.definitions import KeyName, PlanSettings
+from nodegate.keys.limits import usable_origins
+from nodegate.keys.views.plans import KeyPlanRow, KeyPlansDocument
 from nodegate.web.api.bodies import StrictRoute
 from nodegate.web.api.change_warning import warn_of_unconfirmed
 from nodegate.web.api.context import Context

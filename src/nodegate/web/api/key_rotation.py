@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import asyncio
 
-from nodegate.common.errors import Conflict
-from nodegate.context import ApiKeys
-from nodegate.core.views.api_keys import IssuedKey
+from nodegate.components import ApiKeys
+from nodegate.errors import Conflict
+from nodegate.keys.views.keys import IssuedKey
 
 
 async def rotate(keys: ApiKeys, name: str, grace: float) -> tuple[IssuedKey, str]:
@@ -23,7 +23,7 @@ async def rotate(keys: ApiKeys, name: str, grace: float) -> tuple[IssuedKey, str
     membership = next((each for each in keys.memberships() if each.key == name), None)
     if membership is None:
         return await keys.rotate(name, grace), ""
-    from nodegate.nodes import key_handover  # imported lazily: it loads an HTTP client
+    from nodegate.nodes.joining import key_handover  # imported lazily: it loads an HTTP client
 
     readiness = await asyncio.to_thread(key_handover.ask_pool, membership)
     if readiness.obstacle:

@@ -8,11 +8,9 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 from starlette.responses import Response
 
-from nodegate.common.errors import BadDocument
-from nodegate.common.ports import system_clock
-from nodegate.core.api_keys import day_of
-from nodegate.core.views.cluster import WARNING_HEADER
-from nodegate.core.views.key_usage import (
+from nodegate.errors import BadDocument
+from nodegate.keys.definitions import day_of
+from nodegate.keys.views.usage import (
     ALL_DIMENSIONS,
     BILL_DIMENSIONS,
     DIMENSIONS,
@@ -21,6 +19,8 @@ from nodegate.core.views.key_usage import (
     month_period,
     usage_csv,
 )
+from nodegate.ports import system_clock
+from nodegate.views.cluster import WARNING_HEADER
 from nodegate.web.api.bodies import StrictRoute
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented

@@ -8,16 +8,16 @@ from fastapi import APIRouter, Depends
 from pydantic import ConfigDict, Field, field_validator
 from starlette.responses import Response
 
-from nodegate.common.errors import Unavailable
-from nodegate.context import ApiKeys
-from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings
-from nodegate.core.joining import PoolKeys
-from nodegate.core.key_limits import LimitName, usable_origins
-from nodegate.core.views.api_keys import (
+from nodegate.components import ApiKeys
+from nodegate.errors import Unavailable
+from nodegate.keys.definitions import MAX_GRACE_SECONDS, KeyName, KeySettings
+from nodegate.keys.limits import LimitName, usable_origins
+from nodegate.keys.views.keys import (
     IssuedKey,
     KeyRow,
     KeysDocument,
 )
+from nodegate.nodes.joining.messages import PoolKeys
 from nodegate.web.api.bodies import Body, StrictRoute
 from nodegate.web.api.change_warning import add_warning, warn_of_unconfirmed
 from nodegate.web.api.context import Context

@@ -12,7 +12,7 @@ import uvicorn
 from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 
-from nodegate.common.pace import until_tick
+from nodegate.base.pace import until_tick
 
 
 async def serve(app: ASGIApp, listener: socket.socket, **options: Any) -> None:

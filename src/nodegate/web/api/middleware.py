@@ -11,11 +11,11 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from nodegate.common.addresses import is_address, is_loopback, split_host_port, within
-from nodegate.common.errors import Unsafe
-from nodegate.common.model.actor import USER_HEADER, Actor, ActorType
-from nodegate.context import RoleOf
-from nodegate.core.access import Role, api_right
+from nodegate.base.net.addresses import is_address, is_loopback, split_host_port, within
+from nodegate.components import RoleOf
+from nodegate.errors import Unsafe
+from nodegate.model.access import Role, api_right
+from nodegate.model.actor import USER_HEADER, Actor, ActorType
 from nodegate.monitoring.telemetry.audit import acting
 from nodegate.web.api.errors import SECURITY_HEADERS, error_response
 

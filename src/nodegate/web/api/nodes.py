@@ -14,18 +14,18 @@ from fastapi import APIRouter, Header, Query
 from pydantic import Field
 from starlette.responses import Response
 
-from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Unavailable
-from nodegate.common.model import Intent, Inventory, Node, Status
-from nodegate.common.settings.labels import parse_labels
-from nodegate.context import GatewayContext
-from nodegate.core.views.calls import UnmatchedErrorsDocument, unmatched_errors_document
-from nodegate.core.views.costs import CostsDocument, costs_document
-from nodegate.core.views.models import LossSettled, NodeDetail, NodesDocument
-from nodegate.core.views.nodes import ImportDocument, ImportRow, detail_of, node_detail, node_rows
-from nodegate.core.views.recovery import RolledBack
+from nodegate.components import GatewayContext
+from nodegate.errors import BadDocument, Conflict, NotFound, Refused, Unavailable
+from nodegate.model import Intent, Inventory, Node, Status
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.nodes.registry.records.importing import ImportStep, import_steps
-from nodegate.nodes.registry.records.node import NodeDocument, document_of
+from nodegate.nodes.records.importing import ImportStep, import_steps
+from nodegate.nodes.records.node import NodeDocument, document_of
+from nodegate.settings.labels import parse_labels
+from nodegate.views.calls import UnmatchedErrorsDocument, unmatched_errors_document
+from nodegate.views.costs import CostsDocument, costs_document
+from nodegate.views.models import LossSettled, NodeDetail, NodesDocument
+from nodegate.views.nodes import ImportDocument, ImportRow, detail_of, node_detail, node_rows
+from nodegate.views.recovery import RolledBack
 from nodegate.web.api import intents
 from nodegate.web.api.bodies import Body, NodeChanges, StrictRoute
 from nodegate.web.api.context import Context

@@ -10,29 +10,29 @@ from typing import Any
 from fastapi import APIRouter, Response
 from pydantic import Field
 
-from nodegate.common.documents import Document, parse
-from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.model import Heights
-from nodegate.context import GatewayContext
-from nodegate.core.policy.active import ActivePolicy, PolicyApplied, of_kind
-from nodegate.core.policy.check import require_valid
-from nodegate.core.policy.controls import new_exposures
-from nodegate.core.policy.difference import differences, is_open
-from nodegate.core.policy.document import LoadedPolicy, kind_of
-from nodegate.core.policy.values import Policy
-from nodegate.core.views.policy import (
+from nodegate.base.documents import Document, parse
+from nodegate.components import GatewayContext
+from nodegate.errors import BadDocument, Unavailable
+from nodegate.kinds import conventions_of, typical_request
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Heights
+from nodegate.monitoring.telemetry.access_log import CHUNK_BYTES, newest
+from nodegate.monitoring.telemetry.audit import acting, current_actor
+from nodegate.policy.active import ActivePolicy, PolicyApplied, of_kind
+from nodegate.policy.check import require_valid
+from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
+from nodegate.policy.compiler.replay import Replay
+from nodegate.policy.controls import new_exposures
+from nodegate.policy.difference import differences, is_open
+from nodegate.policy.document import LoadedPolicy, kind_of
+from nodegate.policy.values import Policy
+from nodegate.views.policy import (
     PoliciesDocument,
     PolicyDetail,
     PolicyHistory,
     PolicyPreview,
     PolicyRow,
 )
-from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from nodegate.enforcement.replay import Replay
-from nodegate.monitoring.telemetry.access_log import CHUNK_BYTES, newest
-from nodegate.monitoring.telemetry.audit import acting, current_actor
-from nodegate.nodes.kinds import conventions_of, typical_request
-from nodegate.nodes.kinds.policies import load_policy
 from nodegate.web.api.bodies import Body, StrictRoute
 from nodegate.web.api.change_warning import warn_of_unconfirmed
 from nodegate.web.api.context import Context

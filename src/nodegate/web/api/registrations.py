@@ -7,9 +7,9 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Query
 from pydantic import Field
 
-from nodegate.common.errors import Refused
-from nodegate.context import Registrations
-from nodegate.core.views.registrations import (
+from nodegate.components import Registrations
+from nodegate.errors import Refused
+from nodegate.views.registrations import (
     RegistrationBanRow,
     RegistrationBansDocument,
     RegistrationRow,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from nodegate.core.views.reload import ReloadDocument
+from nodegate.views.reload import ReloadDocument
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
 

@@ -11,18 +11,22 @@ from typing import Annotated
 
 from fastapi import APIRouter, Query
 
-from nodegate.common.errors import Malformed, NotFound, Unavailable
-from nodegate.common.model import Instant, Seconds
-from nodegate.context import Firewall, GatewayContext
-from nodegate.core.access_line import AccessLine, parse_instant, trace_id_of
-from nodegate.core.policy.active import ActivePolicy
-from nodegate.core.policy.limits import limit_of
-from nodegate.core.views.api_keys import KeyRow
-from nodegate.core.views.key_remedies import key_remedy
-from nodegate.core.views.nodes import alias_of
-from nodegate.core.views.policy import BanRow
-from nodegate.core.views.requests import RequestsDocument, account_of, request_filter, request_row
-from nodegate.core.views.why import (
+from nodegate.components import Firewall, GatewayContext
+from nodegate.errors import Malformed, NotFound, Unavailable
+from nodegate.haproxy.runtime.tables import client_network
+from nodegate.keys.remedies import key_remedy
+from nodegate.keys.views.keys import KeyRow
+from nodegate.model import Instant, Seconds
+from nodegate.model.access_line import AccessLine, parse_instant, trace_id_of
+from nodegate.monitoring.alerting import store
+from nodegate.monitoring.telemetry.access_log import MAX_SEARCH_BYTES, find_lines, newest
+from nodegate.monitoring.telemetry.events import Kind
+from nodegate.policy.active import ActivePolicy
+from nodegate.policy.limits import limit_of
+from nodegate.views.nodes import alias_of
+from nodegate.views.policy import BanRow
+from nodegate.views.requests import RequestsDocument, account_of, request_filter, request_row
+from nodegate.views.why import (
     Explanation,
     Outage,
     explain,
@@ -30,10 +34,6 @@ from nodegate.core.views.why import (
     main_line,
     outage_notes,
 )
-from nodegate.haproxy.runtime.tables import client_network
-from nodegate.monitoring.alerting import store
-from nodegate.monitoring.telemetry.access_log import MAX_SEARCH_BYTES, find_lines, newest
-from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.clients import ban_row
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import documented
@@ -126,10 +126,10 @@ async def _find_lines(context: GatewayContext, wanted: str) -> tuple[AccessLine,
         return await asyncio.to_thread(find_lines, context.directory, wanted)
     except NotFound:
         trace = trace_id_of(wanted)
-        by_id = (line for line in context.history.keys.lines_with(wanted) if line.id == wanted)
+        by_id = (line for line in context.key_activity.lines_with(wanted) if line.id == wanted)
         lines = await asyncio.to_thread(list, by_id)
         if not lines and trace is not None:
-            by_trace = (line for line in context.history.keys.lines_with(trace) if line.trace == trace)
+            by_trace = (line for line in context.key_activity.lines_with(trace) if line.trace == trace)
             lines = await asyncio.to_thread(list, by_trace)
         if not lines:
             raise

@@ -13,22 +13,23 @@ from fastapi import APIRouter, Header, Query, Request
 from pydantic import BaseModel
 from starlette.responses import JSONResponse, Response
 
-from nodegate.common.error_output import dropped_lines
-from nodegate.common.errors import Malformed, NotFound, Unavailable
-from nodegate.common.model import Instant, Intent, Status
-from nodegate.context import GatewayContext
-from nodegate.core.policy.limits import GATEWAY_RULES
-from nodegate.core.policy.reasons import RULES
-from nodegate.core.policy.values import UNLISTED
-from nodegate.core.views.cluster import GatewaysDocument
-from nodegate.core.views.formats import iso
-from nodegate.core.views.models import PlanDocument, StatusDocument
-from nodegate.core.views.nodes import plan_document, status_of
-from nodegate.core.views.scaling import ScalingDocument
-from nodegate.core.views.status import HistoryDocument, PointRow, SeriesRow
+from nodegate.base.process.error_output import dropped_lines
+from nodegate.base.text.formats import iso
+from nodegate.components import GatewayContext
+from nodegate.errors import Malformed, NotFound, Unavailable
+from nodegate.keys.metrics import key_metrics
+from nodegate.model import Instant, Intent, Status
 from nodegate.monitoring.history import Point
 from nodegate.monitoring.telemetry.state import Figures, LabelValues
 from nodegate.nodes.fabio.commands import RouteRow, commands, rows
+from nodegate.policy.limits import GATEWAY_RULES
+from nodegate.policy.reasons import RULES
+from nodegate.policy.values import UNLISTED
+from nodegate.views.cluster import GatewaysDocument
+from nodegate.views.models import PlanDocument, StatusDocument
+from nodegate.views.nodes import plan_document, status_of
+from nodegate.views.scaling import ScalingDocument
+from nodegate.views.status import HistoryDocument, PointRow, SeriesRow
 from nodegate.web.api.cache import read_summary
 from nodegate.web.api.context import Context
 from nodegate.web.api.errors import ErrorDocument, documented
@@ -77,7 +78,8 @@ async def metrics(context: Context, accept: Annotated[str, Header()] = "") -> Re
     context.telemetry.state.figures = await figures_of(context)
     # Serve the other metrics if the key store is unreachable. The daemon reports that failure itself.
     with suppress(Unavailable):
-        context.telemetry.api_keys.rows = await context.api_keys.rows() if context.api_keys else ()
+        keys = await context.api_keys.rows() if context.api_keys else ()
+        context.telemetry.api_keys.families = list(key_metrics(keys))
     text, content_type = context.telemetry.exposition(accept)
     return Response(text, media_type=content_type)
 

@@ -7,17 +7,17 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Concatenate, ParamSpec, TypeVar
 
-from nodegate.common.documents import parse
-from nodegate.common.errors import Conflict, NotFound, Refused
-from nodegate.common.model import Intent
-from nodegate.common.model.actor import Actor, ActorType
-from nodegate.common.ports import system_clock
-from nodegate.context import GatewayContext
-from nodegate.core.access import Right
-from nodegate.core.views.formats import plural, span
+from nodegate.base.documents import parse
+from nodegate.base.text.formats import plural, span
+from nodegate.components import GatewayContext
+from nodegate.errors import Conflict, NotFound, Refused
 from nodegate.haproxy.runtime.tables import client_network
+from nodegate.model import Intent
+from nodegate.model.access import Right
+from nodegate.model.actor import Actor, ActorType
 from nodegate.monitoring.telemetry.audit import acting
-from nodegate.nodes.registry.records.node import document_of
+from nodegate.nodes.records.node import document_of
+from nodegate.ports import system_clock
 from nodegate.web.api import events, intents, registrations
 from nodegate.web.api.events import NewSilence
 from nodegate.web.api.nodes import resolve_loss

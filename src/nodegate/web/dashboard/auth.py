@@ -23,9 +23,9 @@ from starlette.requests import HTTPConnection, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.context import RoleOf
-from nodegate.core.access import Role
+from nodegate.components import RoleOf
+from nodegate.errors import Malformed, Unavailable
+from nodegate.model.access import Role
 from nodegate.web.api.bodies import read_form
 from nodegate.web.api.errors import BROWSER_HEADERS
 from nodegate.web.api.middleware import as_forwarded, with_headers

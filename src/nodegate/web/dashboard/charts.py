@@ -12,7 +12,7 @@ import nicegui.elements.echart  # noqa: F401 -- serves the library that `Plot` f
 from nicegui import ui
 from nicegui.element import Element
 
-from nodegate.common.model import Instant
+from nodegate.model import Instant
 from nodegate.monitoring.history import COARSE, Point
 from nodegate.web.dashboard.formats import HEIGHT, Zone, spark, window
 from nodegate.web.dashboard.frame import Frame

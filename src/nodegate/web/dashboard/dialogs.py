@@ -8,12 +8,12 @@ from typing import Any
 
 from nicegui import ui
 
-from nodegate.common.model import Intent, Ownership, Source
-from nodegate.common.model.companions import companion_name
-from nodegate.core.views.events import AlertRow
-from nodegate.core.views.formats import plural
-from nodegate.core.views.nodes import node_rows
-from nodegate.core.views.registrations import RegistrationRow
+from nodegate.base.text.formats import plural
+from nodegate.model import Intent, Ownership, Source
+from nodegate.model.companions import companion_name
+from nodegate.views.events import AlertRow
+from nodegate.views.nodes import node_rows
+from nodegate.views.registrations import RegistrationRow
 from nodegate.web.api.events import NewSilence
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.elements import button, enable, heading, note, tag

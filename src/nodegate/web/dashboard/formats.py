@@ -9,10 +9,10 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from nodegate.common.model import Instant, Intent, Status
-from nodegate.core.access_line import parse_instant
-from nodegate.core.api_keys import QUOTA_WARNING
-from nodegate.core.views.formats import span
+from nodegate.base.text.formats import span
+from nodegate.keys.definitions import QUOTA_WARNING
+from nodegate.model import Instant, Intent, Status
+from nodegate.model.access_line import parse_instant
 from nodegate.monitoring.history import Point
 
 WIDTH, HEIGHT = 80.0, 20.0

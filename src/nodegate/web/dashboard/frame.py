@@ -11,10 +11,10 @@ from fastapi import Request
 from nicegui import Client, events, ui
 from nicegui.element import Element
 
-from nodegate.common.errors import NodegateError
-from nodegate.context import GatewayContext
-from nodegate.core.access import Right
-from nodegate.core.views.formats import plural
+from nodegate.base.text.formats import plural
+from nodegate.components import GatewayContext
+from nodegate.errors import NodegateError
+from nodegate.model.access import Right
 from nodegate.monitoring.telemetry.events import Severity
 from nodegate.web.dashboard.actions import ActionResult, perform
 from nodegate.web.dashboard.auth import PRELOAD, SESSION

@@ -13,9 +13,9 @@ from typing import Any, Literal, NamedTuple
 from nicegui import events, ui
 from nicegui.element import Element
 
-from nodegate.common.memo import fleet_cache
-from nodegate.common.model import Instant
-from nodegate.core.views.formats import plural
+from nodegate.base.memo import fleet_cache
+from nodegate.base.text.formats import plural
+from nodegate.model import Instant
 from nodegate.web.dashboard.elements import button, enable
 from nodegate.web.dashboard.formats import UTC_ZONE, Zone, number
 from nodegate.web.dashboard.frame import Frame

@@ -9,18 +9,18 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Instant, Snapshot
-from nodegate.context import GatewayContext
-from nodegate.core.views.cache import CacheSummary
-from nodegate.core.views.events import AlertRow, AlertsDocument
-from nodegate.core.views.models import PoolRow, StatusDocument
-from nodegate.core.views.nodes import node_rows
-from nodegate.core.views.registrations import RegistrationsDocument
+from nodegate.components import GatewayContext
+from nodegate.errors import NodegateError
 from nodegate.haproxy.runtime.tables import Tables
+from nodegate.model import Instant, Snapshot
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.monitoring.telemetry.events import Event
+from nodegate.views.cache import CacheSummary
+from nodegate.views.events import AlertRow, AlertsDocument
+from nodegate.views.models import PoolRow, StatusDocument
+from nodegate.views.nodes import node_rows
+from nodegate.views.registrations import RegistrationsDocument
 from nodegate.web.api.cache import read_summary
 from nodegate.web.api.clients import Open, Recent, notable_clients, read_open, read_recent
 from nodegate.web.dashboard.sessions import Sessions

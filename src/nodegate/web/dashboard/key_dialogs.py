@@ -10,10 +10,10 @@ from typing import Any
 from nicegui import ui
 from pydantic import ValidationError
 
-from nodegate.common.errors import Unavailable
-from nodegate.context import ApiKeys, GatewayContext
-from nodegate.core.key_limits import AMOUNTS, DEFAULTS, FLAGS, LISTS, WORDINGS
-from nodegate.core.views.api_keys import IssuedKey, KeyRow
+from nodegate.components import ApiKeys, GatewayContext
+from nodegate.errors import Unavailable
+from nodegate.keys.limits import AMOUNTS, DEFAULTS, FLAGS, LISTS, WORDINGS
+from nodegate.keys.views.keys import IssuedKey, KeyRow
 from nodegate.web.api.key_rotation import rotate
 from nodegate.web.api.keys import KeyChanges, NewKey, keys_of
 from nodegate.web.dashboard.actions import ActionResult

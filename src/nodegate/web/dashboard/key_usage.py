@@ -7,10 +7,10 @@ from datetime import date, timedelta
 
 from nicegui import ui
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.ports import system_clock
-from nodegate.core.api_keys import day_of, first_retained_day
-from nodegate.core.views.key_usage import ALL_DIMENSIONS, DIMENSIONS, Dimension, UsageDocument, usage_csv
+from nodegate.errors import NodegateError
+from nodegate.keys.definitions import day_of, first_retained_day
+from nodegate.keys.views.usage import ALL_DIMENSIONS, DIMENSIONS, Dimension, UsageDocument, usage_csv
+from nodegate.ports import system_clock
 from nodegate.web.api.keys import keys_of
 from nodegate.web.dashboard.charts import daily_chart
 from nodegate.web.dashboard.elements import button, card, error_line, pool_options

@@ -14,9 +14,9 @@ from contextlib import AsyncExitStack
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.types import ASGIApp
 
-from nodegate.common.errors import Unavailable
-from nodegate.context import GatewayContext
-from nodegate.core.access import Role
+from nodegate.components import GatewayContext
+from nodegate.errors import Unavailable
+from nodegate.model.access import Role
 from nodegate.web.dashboard.auth import COMMON, HOME, PREFIX, DashboardAuth, plain_page, plain_policy
 from nodegate.web.dashboard.hub import Hub
 from nodegate.web.dashboard.passwords import Passwords

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from nodegate.common.errors import Refused, Unavailable
-from nodegate.common.model import Node, Snapshot
-from nodegate.context import GatewayContext
+from nodegate.components import GatewayContext
+from nodegate.errors import Refused, Unavailable
+from nodegate.model import Node, Snapshot
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.nodes.neighbours import clients, own
 from nodegate.nodes.neighbours.values import (

@@ -8,9 +8,9 @@ from functools import partial
 
 from nicegui import ui
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import Node, Seconds
-from nodegate.core.views.formats import plural, readable, span
+from nodegate.base.text.formats import plural, readable, span
+from nodegate.errors import NodegateError
+from nodegate.model import Node, Seconds
 from nodegate.nodes.neighbours import own, tracks
 from nodegate.nodes.neighbours.tracks import Track
 from nodegate.nodes.neighbours.values import NodeKind

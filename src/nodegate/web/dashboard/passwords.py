@@ -10,10 +10,10 @@ from pathlib import Path
 from argon2 import PasswordHasher
 from argon2.exceptions import Argon2Error, InvalidHashError
 
-from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.systemfile.private import locked, owner_for, write_private
-from nodegate.common.systemfile.reserve import Purpose
-from nodegate.core.access import Role
+from nodegate.base.files.private import locked, owner_for, write_private
+from nodegate.base.files.reserve import Purpose
+from nodegate.errors import BadDocument, Unavailable
+from nodegate.model.access import Role
 
 FILE = "passwords"
 MIN_PASSWORD_LENGTH = 10

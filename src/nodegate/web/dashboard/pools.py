@@ -8,8 +8,8 @@ from heapq import nsmallest
 
 from nicegui import ui
 
-from nodegate.core.views.formats import plural, span
-from nodegate.core.views.models import PoolRow
+from nodegate.base.text.formats import plural, span
+from nodegate.views.models import PoolRow
 from nodegate.web.dashboard.elements import ROOT, link, node_page, subject_page, tag
 from nodegate.web.dashboard.formats import percent
 from nodegate.web.dashboard.frame import Frame

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from nodegate.core.access import Role
+from nodegate.model.access import Role
 from nodegate.web.dashboard.formats import UTC_ZONE, Zone
 
 INTERNAL_PROOF = secrets.token_hex(16)

@@ -14,7 +14,7 @@ from fastapi import FastAPI, Request
 from nicegui import Client, app, ui
 from starlette.types import ASGIApp
 
-from nodegate.core.access import Role
+from nodegate.model.access import Role
 from nodegate.web.dashboard.auth import SESSION
 from nodegate.web.dashboard.files import Files, ScriptNonces, preload
 from nodegate.web.dashboard.frame import PAGES, Build, open_page

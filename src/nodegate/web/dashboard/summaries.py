@@ -7,13 +7,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from nodegate.common.model import Intent, Status
-from nodegate.core.views.cache import PoolCacheRow
-from nodegate.core.views.formats import plural
-from nodegate.core.views.models import PoolRow
+from nodegate.base.text.formats import plural
+from nodegate.model import Intent, Status
 from nodegate.monitoring.alerting.rules import Rule
 from nodegate.monitoring.node_traffic import Traffic
 from nodegate.monitoring.telemetry.events import Event, Kind
+from nodegate.views.cache import PoolCacheRow
+from nodegate.views.models import PoolRow
 
 Row = Mapping[str, Any]
 """A node, with the fields of NodeRow."""

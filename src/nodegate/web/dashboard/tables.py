@@ -13,15 +13,15 @@ from urllib.parse import urlencode
 
 from nicegui import ui
 
-from nodegate.common.errors import NodegateError, Unavailable
-from nodegate.common.model import Instant
-from nodegate.core.access_line import AccessLine
-from nodegate.core.policy.controls import control_of
-from nodegate.core.policy.limits import CLOSED_METHOD_RULES, remedy
-from nodegate.core.views.costs import CostsDocument, costs_document
-from nodegate.core.views.requests import RequestRow
+from nodegate.errors import NodegateError, Unavailable
+from nodegate.model import Instant
+from nodegate.model.access_line import AccessLine
 from nodegate.monitoring.telemetry.access_log import newest
 from nodegate.monitoring.telemetry.events import Event
+from nodegate.policy.controls import control_of
+from nodegate.policy.limits import CLOSED_METHOD_RULES, remedy
+from nodegate.views.costs import CostsDocument, costs_document
+from nodegate.views.requests import RequestRow
 from nodegate.web.api.requests import latest_requests
 from nodegate.web.dashboard.elements import ROOT, button, card, link, node_page, search_page
 from nodegate.web.dashboard.formats import ms, percent, state

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_network
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import ascii_host, url_host_port, within
-from nodegate.common.redaction import looks_secret
-from nodegate.common.settings import checked_url
-from nodegate.nodes.kinds import conventions_of
+from nodegate.base.net.addresses import ascii_host, url_host_port, within
+from nodegate.base.text.redaction import looks_secret
+from nodegate.kinds import conventions_of
+from nodegate.settings import checked_url
 
 Address = IPv4Address | IPv6Address
 

@@ -6,9 +6,9 @@ import tomllib
 from dataclasses import dataclass, replace
 from importlib.resources import files
 
-from nodegate.common.model import Failure, FailureKind, Reading, Status
-from nodegate.core.health import Finding
-from nodegate.core.views.formats import readable
+from nodegate.base.text.formats import readable
+from nodegate.health import Finding
+from nodegate.model import Failure, FailureKind, Reading, Status
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

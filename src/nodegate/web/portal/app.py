@@ -12,11 +12,11 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from nodegate.common.errors import NodegateError, NotFound, Refused
-from nodegate.common.model.actor import Actor, ActorType
-from nodegate.core.views.formats import named_chain, readable
+from nodegate.base.text.formats import named_chain, readable
+from nodegate.errors import NodegateError, NotFound, Refused
+from nodegate.kinds import adapter_of, conventions_of
+from nodegate.model.actor import Actor, ActorType
 from nodegate.monitoring.telemetry.audit import acting
-from nodegate.nodes.kinds import adapter_of, conventions_of
 from nodegate.web.api.bodies import read_form
 from nodegate.web.portal.badges import show_badge
 from nodegate.web.portal.check import CheckResult

@@ -8,8 +8,8 @@ from xml.sax.saxutils import escape
 from starlette.requests import Request
 from starlette.responses import Response
 
-from nodegate.common.model import Intent, Node, Snapshot
-from nodegate.core.views.nodes import status_of
+from nodegate.model import Intent, Node, Snapshot
+from nodegate.views.nodes import status_of
 from nodegate.web.portal import queries
 from nodegate.web.portal.parts import PortalParts
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
 
-from nodegate.common.addresses import (
+from nodegate.base.net.addresses import (
     has_both_families,
     host_port,
     is_address,
@@ -18,18 +18,18 @@ from nodegate.common.addresses import (
     url_host_port,
     within,
 )
-from nodegate.common.dialing import first_reachable, resolve
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Answer, Failure, FailureKind, Node, Observation, PoolView, Reading, Status
-from nodegate.common.ports import Adapter
-from nodegate.context import GatewayContext
-from nodegate.core.health import Finding, assess, criteria_of
-from nodegate.core.health.formats import format_heights
-from nodegate.core.health.rules import SYNCING, down
-from nodegate.nodes.kinds import adapter_of, conventions_of
+from nodegate.base.net.dialing import first_reachable, resolve
+from nodegate.components import GatewayContext
+from nodegate.errors import Unavailable
+from nodegate.health import Finding, assess, criteria_of
+from nodegate.health.formats import format_heights
+from nodegate.health.rules import SYNCING, down
+from nodegate.kinds import adapter_of, conventions_of
+from nodegate.model import Answer, Failure, FailureKind, Node, Observation, PoolView, Reading, Status
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.probe.second_api import find_grpc, likely_ports
 from nodegate.nodes.probe.target import Target, upstreams_of
+from nodegate.ports import Adapter
 from nodegate.web.portal.address_rules import forbidden
 from nodegate.web.portal.advice import Advice, advice_on, for_kind, format_reading, sentence
 from nodegate.web.portal.gateways import limits_pool, read_grant, why_unconfirmed, with_grant

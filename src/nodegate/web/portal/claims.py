@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nodegate.common.addresses import is_address, url_host_port, url_path
+from nodegate.base.net.addresses import is_address, url_host_port, url_path
 from nodegate.web.portal.records import Registration
 
 

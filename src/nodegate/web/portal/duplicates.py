@@ -7,15 +7,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from nodegate.common.model import Answer, Intent, Node, Question
-from nodegate.common.placeholders import dig
-from nodegate.context import GatewayContext
-from nodegate.core.planner.upstream import at_verified_url
-from nodegate.nodes.kinds.audits import Lookup, Marker, audits_of
-from nodegate.nodes.kinds.checks.documents import document_of
-from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
+from nodegate.base.text.placeholders import dig
+from nodegate.components import GatewayContext
+from nodegate.kinds.audits import Lookup, Marker, audits_of
+from nodegate.kinds.checks.documents import document_of
+from nodegate.kinds.jsonrpc import Call, parse_single, single
+from nodegate.model import Answer, Intent, Node, Question
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import subject_of, upstreams_of
+from nodegate.planner.upstream import at_verified_url
 from nodegate.web.portal.check import PROBE_TIMEOUT, node_of
 from nodegate.web.portal.records import Registration
 

@@ -9,12 +9,12 @@ from http import HTTPStatus
 
 from pydantic import BaseModel, Field, ValidationError
 
-from nodegate.common.model import Answer, Failure, Node, Question, Seconds, Secret
-from nodegate.common.settings.nodes import KEY
-from nodegate.core.joining import capacity_of
 from nodegate.haproxy.config.firewall.own_usage import PATH, TRUSTED_PATH
+from nodegate.model import Answer, Failure, Node, Question, Seconds, Secret
+from nodegate.nodes.joining.messages import capacity_of
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import Target
+from nodegate.settings.nodes import KEY
 from nodegate.web.portal.records import Grant
 
 TIMEOUT = Seconds(5.0)

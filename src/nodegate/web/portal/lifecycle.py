@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from nodegate.common.model import Instant, Intent, Node, NodeHealth, Seconds, Status
-from nodegate.common.settings.sections import PortalSettings
-from nodegate.core.views.formats import readable
+from nodegate.base.text.formats import readable
+from nodegate.model import Instant, Intent, Node, NodeHealth, Seconds, Status
 from nodegate.monitoring.telemetry.audit import audit_event
 from nodegate.monitoring.telemetry.events import Event, Kind
+from nodegate.settings.sections import PortalSettings
 from nodegate.web.portal.records import Mail, MailKind, Registration, State, mail_to
 
 MAX_CREDITED_SECONDS = Seconds(30.0)

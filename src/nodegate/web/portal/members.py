@@ -21,14 +21,14 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from nodegate.common.addresses import is_address, limit_key_of, url_host_port
-from nodegate.common.errors import Conflict, Malformed, NodegateError, Refused
-from nodegate.common.model.actor import Actor, ActorType
-from nodegate.common.model.api_keys import KEY_PREFIX
-from nodegate.common.settings.mail import checked_mailbox
-from nodegate.core.joining import DEFAULT_CAPACITY, Member, Offer, key_name_prefix
-from nodegate.core.views.formats import readable
+from nodegate.base.net.addresses import is_address, limit_key_of, url_host_port
+from nodegate.base.text.formats import readable
+from nodegate.errors import Conflict, Malformed, NodegateError, Refused
+from nodegate.model.actor import Actor, ActorType
+from nodegate.model.api_keys import KEY_PREFIX
 from nodegate.monitoring.telemetry.audit import acting
+from nodegate.nodes.joining.messages import DEFAULT_CAPACITY, Member, Offer, key_name_prefix
+from nodegate.settings.mail import checked_mailbox
 from nodegate.web.api.bodies import read_form
 from nodegate.web.portal import queries, succession
 from nodegate.web.portal.address_rules import gateway_url_of

@@ -7,17 +7,17 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
-from nodegate.common.addresses import limit_key_of, url_host_port
-from nodegate.common.errors import BadDocument, Conflict, NotFound
-from nodegate.common.model import OWNER_LABEL, Intent, Inventory, Node, Ownership, Provider
-from nodegate.common.model.companions import LABEL as GRPC_LABEL
-from nodegate.common.ports import Registry
-from nodegate.common.settings import Settings, default_id
-from nodegate.common.settings.companions import companion_pools
-from nodegate.common.settings.labels import MAX_LABELS
-from nodegate.core.access import operator_override, stopped_by_operator
-from nodegate.nodes.registry.records.node import new_node
-from nodegate.nodes.registry.records.pools import conflicts
+from nodegate.base.net.addresses import limit_key_of, url_host_port
+from nodegate.errors import BadDocument, Conflict, NotFound
+from nodegate.model import OWNER_LABEL, Intent, Inventory, Node, Ownership, Provider
+from nodegate.model.access import operator_override, stopped_by_operator
+from nodegate.model.companions import LABEL as GRPC_LABEL
+from nodegate.nodes.records.node import new_node
+from nodegate.nodes.records.pools import conflicts
+from nodegate.ports import Registry
+from nodegate.settings import Settings, default_id
+from nodegate.settings.companions import companion_pools
+from nodegate.settings.labels import MAX_LABELS
 from nodegate.web.api.intents import MAX_ATTEMPTS, write_with_retry
 from nodegate.web.portal.gateways import HEADERS
 from nodegate.web.portal.records import Grant, Registration

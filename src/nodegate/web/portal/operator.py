@@ -9,21 +9,21 @@ from dataclasses import asdict, replace
 from functools import partial
 from ipaddress import ip_network
 
-from nodegate.common.addresses import is_address, url_host_port
-from nodegate.common.errors import BadDocument, Conflict, NotFound, Unavailable
-from nodegate.common.model import Intent, Node
-from nodegate.common.model.trust import owner_of
-from nodegate.common.settings.mail import checked_mailbox
-from nodegate.core.access import stopped_by_operator
-from nodegate.core.views.formats import iso
-from nodegate.core.views.registrations import (
+from nodegate.base.net.addresses import is_address, url_host_port
+from nodegate.base.text.formats import iso
+from nodegate.errors import BadDocument, Conflict, NotFound, Unavailable
+from nodegate.model import Intent, Node
+from nodegate.model.access import stopped_by_operator
+from nodegate.model.trust import owner_of
+from nodegate.monitoring.telemetry.events import Kind
+from nodegate.settings.mail import checked_mailbox
+from nodegate.views.registrations import (
     RegistrationBanRow,
     RegistrationBansDocument,
     RegistrationRow,
     RegistrationsDocument,
     RegistrationsEnded,
 )
-from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.portal import queries
 from nodegate.web.portal.lifecycle import registration_event
 from nodegate.web.portal.parts import PortalParts

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from email.message import EmailMessage
 from functools import partial
 
-from nodegate.common.errors import NotFound
-from nodegate.common.model import Instant, Seconds
+from nodegate.errors import NotFound
+from nodegate.model import Instant, Seconds
 from nodegate.monitoring.alerting.smtp import compose_mail
 from nodegate.monitoring.outbox import Outbox
 from nodegate.web.portal import queries

@@ -8,14 +8,14 @@ import sqlite3
 from collections.abc import Mapping
 from typing import Any
 
-from nodegate.common.errors import NotFound, Refused
-from nodegate.common.model import Intent, Seconds, Snapshot, Status
-from nodegate.common.settings.sections import PortalSettings
-from nodegate.core.access import with_owner_intent
-from nodegate.core.views.formats import readable, span
-from nodegate.core.views.models import NodeDetail
-from nodegate.core.views.nodes import node_detail
-from nodegate.core.views.releases import Release
+from nodegate.base.text.formats import readable, span
+from nodegate.errors import NotFound, Refused
+from nodegate.model import Intent, Seconds, Snapshot, Status
+from nodegate.model.access import with_owner_intent
+from nodegate.settings.sections import PortalSettings
+from nodegate.views.models import NodeDetail
+from nodegate.views.nodes import node_detail
+from nodegate.views.releases import Release
 from nodegate.web.portal import queries
 from nodegate.web.portal.pages import LinkExpired
 from nodegate.web.portal.parts import PortalParts

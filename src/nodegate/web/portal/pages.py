@@ -17,12 +17,12 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from nodegate.common.addresses import decode_idna
-from nodegate.common.errors import Malformed, NotFound, Refused, Unavailable
-from nodegate.common.model import Seconds
-from nodegate.common.ports import Clock
-from nodegate.common.settings.sections import PortalSettings
-from nodegate.core.views.formats import span
+from nodegate.base.net.addresses import decode_idna
+from nodegate.base.text.formats import span
+from nodegate.errors import Malformed, NotFound, Refused, Unavailable
+from nodegate.model import Seconds
+from nodegate.ports import Clock
+from nodegate.settings.sections import PortalSettings
 from nodegate.web.api.bodies import read_form
 from nodegate.web.api.errors import BROWSER_HEADERS
 from nodegate.web.api.middleware import as_forwarded, with_headers

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from email.message import EmailMessage
 from functools import cached_property
 
-from nodegate.common.dialing import resolve
-from nodegate.common.settings.mail import MailSettings
-from nodegate.common.systemfile.private import read_token, renew_token
-from nodegate.context import GatewayContext
+from nodegate.base.files.private import read_token, renew_token
+from nodegate.base.net.dialing import resolve
+from nodegate.components import GatewayContext
 from nodegate.monitoring.alerting.smtp import send
+from nodegate.settings.mail import MailSettings
 from nodegate.web.portal.check import NodeChecker, Resolve
 from nodegate.web.portal.nodes import Nodes
 from nodegate.web.portal.pages import Pages

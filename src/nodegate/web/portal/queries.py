@@ -9,13 +9,13 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from nodegate.common import migrations
-from nodegate.common.errors import NotFound
-from nodegate.common.model import Instant, Seconds
-from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
-from nodegate.core.views.formats import iso
-from nodegate.core.views.registrations import MailsView, RegistrationBanRow
+from nodegate.base.files.sqlite import DatabaseSpec, SqliteFile, SqliteStore
+from nodegate.base.text.formats import iso
+from nodegate.errors import NotFound
+from nodegate.model import Instant, Seconds
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY
+from nodegate.store import migrations
+from nodegate.views.registrations import MailsView, RegistrationBanRow
 from nodegate.web.portal.records import (
     NOT_ENDED,
     OPEN,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.model import Instant, Seconds
 
 ZERO_SECONDS = Seconds(0.0)
 EPOCH = Instant(0.0)

@@ -8,13 +8,13 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from nodegate.common.addresses import limit_key_of
-from nodegate.common.errors import NodegateError, NotFound, Refused
-from nodegate.common.model import OWNER_LABEL, Instant, Seconds
-from nodegate.common.settings import Settings
-from nodegate.common.settings.companions import portal_pools
-from nodegate.common.settings.mail import checked_mailbox
+from nodegate.base.net.addresses import limit_key_of
+from nodegate.errors import NodegateError, NotFound, Refused
+from nodegate.model import OWNER_LABEL, Instant, Seconds
 from nodegate.monitoring.telemetry.events import Kind
+from nodegate.settings import Settings
+from nodegate.settings.companions import portal_pools
+from nodegate.settings.mail import checked_mailbox
 from nodegate.web.portal import queries, succession
 from nodegate.web.portal.address_rules import url_of
 from nodegate.web.portal.advice import sentence

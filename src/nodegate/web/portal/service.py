@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
-from nodegate.common.listener import bind_listener
-from nodegate.context import GatewayContext
+from nodegate.base.net.listener import bind_listener
+from nodegate.components import GatewayContext
 from nodegate.web.api.listen import PUBLIC_SERVER, serve
 from nodegate.web.portal.app import Portal
 from nodegate.web.portal.members import Members

@@ -7,10 +7,10 @@ import sqlite3
 from collections.abc import Sequence
 from functools import partial
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model import OWNER_LABEL, PROBATION_LABEL, PROBATION_PASSED, Intent, Node, Snapshot
-from nodegate.common.model.suspensions import Suspension
-from nodegate.core.views.nodes import suspension_of
+from nodegate.errors import NodegateError
+from nodegate.model import OWNER_LABEL, PROBATION_LABEL, PROBATION_PASSED, Intent, Node, Snapshot
+from nodegate.model.suspensions import Suspension
+from nodegate.views.nodes import suspension_of
 from nodegate.web.portal import queries
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.records import MailKind, Registration, mail_to

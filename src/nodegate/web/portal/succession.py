@@ -6,10 +6,10 @@ from __future__ import annotations
 import hmac
 from collections.abc import Callable, Collection, Iterable, Mapping
 
-from nodegate.common.model import Node
-from nodegate.core.access import stopped_by_operator
-from nodegate.core.joining import MAX_EARLIER_KEYS, membership_proof
-from nodegate.core.policy.values import key_hash
+from nodegate.model import Node
+from nodegate.model.access import stopped_by_operator
+from nodegate.nodes.joining.messages import MAX_EARLIER_KEYS, membership_proof
+from nodegate.policy.values import key_hash
 from nodegate.web.portal.records import OPEN, Predecessor, Registration
 
 

@@ -13,8 +13,8 @@ from enum import StrEnum
 
 from itsdangerous import BadData, URLSafeSerializer
 
-from nodegate.common.errors import Refused
-from nodegate.common.model import Instant, Seconds
+from nodegate.errors import Refused
+from nodegate.model import Instant, Seconds
 
 MAX_TOKEN_CHARS = 500
 MIN_KEY_CHARS = 32

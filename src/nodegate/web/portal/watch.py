@@ -11,12 +11,12 @@ from dataclasses import replace
 from functools import partial
 from itertools import islice
 
-from nodegate.common.addresses import is_address, url_host_port
-from nodegate.common.errors import NodegateError, NotFound
-from nodegate.common.migrations import move_pauses
-from nodegate.common.model import Instant, Intent, Node, Seconds, Snapshot, Source, Status
-from nodegate.common.ports import retention_time
-from nodegate.core.access import operator_override
+from nodegate.base.net.addresses import is_address, url_host_port
+from nodegate.errors import NodegateError, NotFound
+from nodegate.model import Instant, Intent, Node, Seconds, Snapshot, Source, Status
+from nodegate.model.access import operator_override
+from nodegate.ports import retention_time
+from nodegate.store.migrations import move_pauses
 from nodegate.web.portal import queries
 from nodegate.web.portal.lifecycle import NodeState, next_state, probation_weight, registration_event
 from nodegate.web.portal.members import Members

@@ -11,8 +11,8 @@ import pytest
 
 from nodegate.cli.demo.chapters import CHAPTERS, WITH_PROVIDER
 from nodegate.cli.demo.environment import PROVIDER, DemoEvent, Stage
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Intent, Status
+from nodegate.errors import Unavailable
+from nodegate.model import Intent, Status
 
 
 class World:

@@ -13,9 +13,9 @@ import pytest
 
 from nodegate.cli.demo import _curl, _document, _Lines, _Screen
 from nodegate.cli.demo.environment import DemoEvent, Subscribers, until
-from nodegate.common.errors import NotFound, Unavailable
-from nodegate.common.model import Question
-from nodegate.tools.lab.load import LoadReport
+from nodegate.errors import NotFound, Unavailable
+from nodegate.lab.load import LoadReport
+from nodegate.model import Question
 from support.daemon.daemon_double import Command
 
 GOOD = {"ok": 10, "failed": 0}

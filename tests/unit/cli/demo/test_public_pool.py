@@ -7,10 +7,10 @@ import pytest
 
 from nodegate.cli.demo.mailbox import MAX_MAIL_BYTES, open_mailbox
 from nodegate.cli.demo.public_pool import attack_of_2018
-from nodegate.common.errors import Unavailable
-from nodegate.common.settings.mail import MailSettings
+from nodegate.errors import Unavailable
+from nodegate.lab.process import LabProcess
 from nodegate.monitoring.alerting.smtp import compose_mail, send
-from nodegate.tools.lab.remote import LabProcess
+from nodegate.settings.mail import MailSettings
 
 
 async def test_the_mailbox_restores_long_lines_and_leading_dots_and_drops_a_huge_mail() -> None:

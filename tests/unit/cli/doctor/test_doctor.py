@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.tools.host.doctor.facts import Result, State
-from nodegate.tools.host.doctor.run import Audit
-from nodegate.tools.host.rules import RULES, Severity
+from nodegate.errors import Unavailable
+from nodegate.host.doctor.facts import Result, State
+from nodegate.host.doctor.run import Audit
+from nodegate.host.rules import RULES, Severity
 from support.daemon.daemon_double import Command
 
 CRITICAL, KNOWN, *_ = (rule for rule in RULES if rule.severity is Severity.CRITICAL)

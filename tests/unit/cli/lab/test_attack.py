@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from nodegate.cli.lab.attack import format_outcome
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.attacks.catalogue import ATTACKS
-from nodegate.tools.lab.attacks.report import AttackCounters, AttackReport, Campaign
-from nodegate.tools.lab.load import LoadReport
+from nodegate.lab.attacks.catalogue import ATTACKS
+from nodegate.lab.attacks.report import AttackCounters, AttackReport, Campaign
+from nodegate.lab.load import LoadReport
+from nodegate.model import Seconds
 from support.daemon.daemon_double import Command
 
 QUIET = LoadReport(ok=400, latencies=Counter({0.004: 400}))

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Seconds
-from nodegate.tools.lab.hornet.peers_api import HornetNode, address_of
-from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.lab.hornet.peers_api import HornetNode, address_of
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import Seconds
 from support import free_port
 from support.daemon.daemon_double import Command, Done
 

@@ -6,16 +6,16 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.cli.common.client import AdminClient
-from nodegate.cli.common.connection import Target
-from nodegate.cli.common.output import Screen
 from nodegate.cli.neighbours.table import watch_view
 from nodegate.cli.neighbours.watch import GatewayReporter, _json_line, _lines
-from nodegate.common.errors import NotFound
-from nodegate.common.model import Instant, Seconds
+from nodegate.cli.shared.client import AdminClient
+from nodegate.cli.shared.connection import Target
+from nodegate.cli.shared.output import Screen
+from nodegate.errors import NotFound
+from nodegate.host.neighbours.watch import PollResult
+from nodegate.model import Instant, Seconds
 from nodegate.nodes.neighbours.tracks import GRACE, State, Track
 from nodegate.nodes.neighbours.values import Neighbour
-from nodegate.tools.host.neighbours.watch import PollResult
 from support.daemon.daemon_double import TOKEN, DaemonDouble, an_iri, served
 
 

@@ -3,8 +3,8 @@ from __future__ import annotations
 import pytest
 
 from nodegate.cli.nodes.naming import emptied_pools, no_such_nodes
-from nodegate.core.views.models import NodeRow, NodesDocument
-from nodegate.core.views.nodes import node_rows
+from nodegate.views.models import NodeRow, NodesDocument
+from nodegate.views.nodes import node_rows
 from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
 

@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
-from nodegate.cli.common.client import AdminClient
+from nodegate.base.text.formats import RETRY_CAUSES
 from nodegate.cli.nodes import parse_options
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import (
+from nodegate.cli.shared.client import AdminClient
+from nodegate.errors import BadDocument
+from nodegate.model import (
     DeprioritisedReason,
     Intent,
     Provider,
@@ -26,10 +27,9 @@ from nodegate.common.model import (
     Status,
     Usage,
 )
-from nodegate.common.model.call_stats import Rescues, RetryReason
-from nodegate.core.views.calls import failed_attempts
-from nodegate.core.views.formats import RETRY_CAUSES
-from nodegate.core.views.models import NodeDetail
+from nodegate.model.call_stats import Rescues, RetryReason
+from nodegate.views.calls import failed_attempts
+from nodegate.views.models import NodeDetail
 from support import until_sync
 from support.daemon.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
 

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from nodegate.cli.common import waiting
-from nodegate.common.model import Intent, Observation, Reading, Seconds, ServerState, Status
+from nodegate.cli.shared import waiting
+from nodegate.model import Intent, Observation, Reading, Seconds, ServerState, Status
 from support import until_sync
 from support.daemon.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
 

@@ -3,10 +3,10 @@ from __future__ import annotations
 import pytest
 
 from nodegate.cli.nodes.roll_rules import drain_objection, failed_ids, has_recovered, healthy_ids, select
-from nodegate.common.errors import NotFound
-from nodegate.common.model import Failure, FailureKind, Instant, Intent, Observation, Reading, Seconds, Status
-from nodegate.core.views.models import NodeRow, NodesDocument
-from nodegate.core.views.nodes import node_detail, node_rows
+from nodegate.errors import NotFound
+from nodegate.model import Failure, FailureKind, Instant, Intent, Observation, Reading, Seconds, Status
+from nodegate.views.models import NodeRow, NodesDocument
+from nodegate.views.nodes import node_detail, node_rows
 from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nodegate.cli.nodes.values import format_value, parse_headers, parse_options
-from nodegate.common.errors import BadDocument
+from nodegate.errors import BadDocument
 
 
 def test_options_are_parsed_as_integers_booleans_or_strings() -> None:

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.tools.openstack.hostsfile import CloudServer
+from nodegate.errors import Unavailable
+from nodegate.openstack.hostsfile import CloudServer
 from support.daemon.daemon_double import Command, Done
 
 OWN = "192.0.2.1 own\n"

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from nodegate.cli.openstack.provider import _encode_user_data
-from nodegate.tools.openstack.domains import Machine
-from nodegate.tools.openstack.instance import Template
+from nodegate.openstack.domains import Machine
+from nodegate.openstack.instance import Template
 from support.daemon.daemon_double import Command
 
 SCRIPT = "#!/bin/sh\necho ü\n"

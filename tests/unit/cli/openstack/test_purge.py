@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.tools.openstack.purgeplan import Kind, PurgePlan, Resource
-from nodegate.tools.openstack.purging import Deletion, Result
+from nodegate.openstack.purgeplan import Kind, PurgePlan, Resource
+from nodegate.openstack.purging import Deletion, Result
 from support.daemon.daemon_double import Command
 
 OWN = SimpleNamespace(id="p", name="demo")

@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
+from nodegate.base.documents import parse
 from nodegate.cli import load
-from nodegate.common.documents import parse
-from nodegate.common.model import FleetHealth, PoolView
-from nodegate.core.policy.limits import GATEWAY_RULES
-from nodegate.core.policy.values import Policy
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.model import FleetHealth, PoolView
+from nodegate.policy.limits import GATEWAY_RULES
+from nodegate.policy.values import Policy
 from support import free_port
 from support.daemon.daemon_double import Command, DaemonDouble
 from support.dataplane.access_lines import raw, refused
@@ -414,7 +414,7 @@ def test_an_operator_at_a_terminal_is_prompted_once_about_an_admin_method(
     typed: str,
     code: int,
 ):
-    monkeypatch.setattr("nodegate.cli.common.output.is_interactive", lambda: True)
+    monkeypatch.setattr("nodegate.cli.shared.output.is_interactive", lambda: True)
     monkeypatch.setattr("sys.stdin", TextIOWrapper(BytesIO(typed.encode())))
     done = command("policy", "apply", str(rewinding), *flags)
     assert (done.code, "go on?" in done.err) == (code, not flags)

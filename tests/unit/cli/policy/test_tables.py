@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from nodegate.base.documents import parse
 from nodegate.cli.policy.tables import methods_listing, policy_facts, tallies_listing
-from nodegate.common.documents import parse
-from nodegate.core.policy.values import Policy
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.values import Policy
 
 
 def policy(text: str = "") -> Policy:

@@ -12,16 +12,16 @@ import pytest
 from textual.pilot import Pilot
 from textual.widgets import DataTable, Input, Static, TabbedContent
 
-from nodegate.cli.common.client import AdminClient
-from nodegate.cli.common.connection import Target
+from nodegate.cli.shared.client import AdminClient
+from nodegate.cli.shared.connection import Target
 from nodegate.cli.top.app import Top
 from nodegate.cli.top.dialogs import Action, Confirm, Help, action_for
 from nodegate.cli.top.feed import Feed, TopData
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Intent, Status
-from nodegate.core.views.models import NodesDocument, StatusDocument
-from nodegate.core.views.nodes import node_rows
+from nodegate.errors import Unavailable
 from nodegate.haproxy.runtime.tables import ClientCount, Tables
+from nodegate.model import Intent, Status
+from nodegate.views.models import NodesDocument, StatusDocument
+from nodegate.views.nodes import node_rows
 from support import until
 from support.daemon.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
 

@@ -5,12 +5,12 @@ from typing import cast
 
 import pytest
 
-from nodegate.cli.common.client import AdminClient
-from nodegate.cli.common.connection import Target
+from nodegate.cli.shared.client import AdminClient
+from nodegate.cli.shared.connection import Target
 from nodegate.cli.top.feed import Feed, _rates, parsed_methods
-from nodegate.common.errors import Malformed, Refused
-from nodegate.common.model import ServerTraffic
-from nodegate.core.views.events import EventRow, EventsDocument
+from nodegate.errors import Malformed, Refused
+from nodegate.model import ServerTraffic
+from nodegate.views.events import EventRow, EventsDocument
 from support.daemon.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
 
 TEXT = """\

@@ -21,11 +21,11 @@ from nodegate.cli.top.rows import (
     sortable,
     visible_rows,
 )
-from nodegate.common.model import Intent, Source, Status
-from nodegate.core.views.events import EventRow
-from nodegate.core.views.models import HaproxyView, NodeRow, PoolRow, RegistryView, StatusDocument
-from nodegate.core.views.policy import ClientRow
-from nodegate.core.views.requests import RecentUse
+from nodegate.model import Intent, Source, Status
+from nodegate.views.events import EventRow
+from nodegate.views.models import HaproxyView, NodeRow, PoolRow, RegistryView, StatusDocument
+from nodegate.views.policy import ClientRow
+from nodegate.views.requests import RecentUse
 
 STATUS = StatusDocument(
     version="1",

@@ -7,9 +7,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Unsafe
-from nodegate.common.model import Server, ServerState, Traffic
-from nodegate.common.settings import GatewaySettings, Settings
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config import rendering
 from nodegate.haproxy.config.backend.backends import pool_ca_bundle
 from nodegate.haproxy.config.backend.servers import CaBundle, Transport
@@ -18,7 +16,9 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import hash_config, split_servers, to_text
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds import adapters
+from nodegate.kinds import adapters
+from nodegate.model import Server, ServerState, Traffic
+from nodegate.settings import GatewaySettings, Settings
 from support.dataplane.guarded import guarded, policy
 
 PATHS = Paths(directory=Path("/state/haproxy"), ca_bundle=Path("/etc/ca.pem"))

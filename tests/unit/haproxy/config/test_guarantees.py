@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.guarantees import missing_guarantees
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.settings import Settings
 
 CLUSTER = Sharing(forwards=True, others=(PeerGateway(name="b", address="192.0.2.2:14268"),))
 

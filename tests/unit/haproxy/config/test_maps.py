@@ -7,12 +7,12 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Traffic
-from nodegate.common.settings import Settings, routes_of
 from nodegate.haproxy.config import maps
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol.wire import map_lines
+from nodegate.model import Traffic
+from nodegate.settings import Settings, routes_of
 
 
 def parsed(**pools: Any) -> Settings:

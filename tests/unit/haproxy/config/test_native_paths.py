@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from nodegate.haproxy.config.frontend.pool_lookup import lookup_lines
-from nodegate.nodes.kinds import adapter_of
+from nodegate.kinds import adapter_of
 from support.dataplane.guarded import gateway, guarded, policy
 
 EVM = adapter_of("evm").traffic

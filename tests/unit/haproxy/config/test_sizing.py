@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.model.resources import Resources
-from nodegate.common.settings import Settings
+from nodegate.base.process.resources import Resources
 from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.static_config import build_static_config
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.settings import Settings
 
 GIB = 2**30
 

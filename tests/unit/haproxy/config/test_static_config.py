@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Server, ServerState, Traffic
-from nodegate.common.routes import PlacedRoute, Variant
-from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.language.syntax import MAX_WORDS
 from nodegate.haproxy.config.rendering import parse_config_hash
 from nodegate.haproxy.config.static_config import StaticConfig, StaticConfigBuilder, build_static_config
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds import adapter_of
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapter_of
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Server, ServerState, Traffic
+from nodegate.model.routes import PlacedRoute, Variant
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.settings import Settings
 
 IRI = Traffic(method_key="command")
 PATHS = Paths(directory=Path("/state/haproxy"))

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import (
     Advice,
     Attempt,
@@ -16,6 +15,7 @@ from nodegate.haproxy.contract.attempts import (
     parse_attempts,
 )
 from nodegate.haproxy.contract.referrals import Action, Instruction, decode, encode
+from nodegate.model.call_stats import RetryReason
 
 NAMES = st.from_regex(r"[A-Za-z0-9_.:-]{1,12}", fullmatch=True)
 ATTEMPTS = st.builds(Attempt, NAMES, st.sampled_from(RetryReason), st.integers(0, 300))

@@ -8,12 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from nodegate import haproxy
-from nodegate.common.documents import parse
-from nodegate.common.model import Traffic
-from nodegate.common.model.resources import Resources
-from nodegate.common.routes import PlacedRoute, Redirect, RouteActions, Variant
-from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import compile_policy
+from nodegate.base.documents import parse
+from nodegate.base.process.resources import Resources
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
@@ -22,8 +18,12 @@ from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.service_routes.maps import services_of
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Traffic
+from nodegate.model.routes import PlacedRoute, Redirect, RouteActions, Variant
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.settings import Settings
 
 PATHS = Paths(directory=Path("/state/haproxy"))
 NAME = re.compile(r"\b(?:txn|sess)\.(?!conn_retries\b)[a-z_0-9]+")  # that one is HAProxy's own

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed, Refused
-from nodegate.common.model import Server, ServerState, ServerTraffic
+from nodegate.errors import Malformed, Refused
 from nodegate.haproxy.config.frontend import health
 from nodegate.haproxy.protocol import reports
+from nodegate.model import Server, ServerState, ServerTraffic
 
 INFO = "Name: HAProxy\nVersion: 2.8.25-5cf\nPid: 42\nUptime_sec: 7\nStopping: 0\ndescription: nodegate:abc: d\n\n"
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.haproxy.config.firewall.crowding import FEW
 from nodegate.haproxy.protocol.uploads import Exclusion, Upload, excess, giving_way, parse_entry
 

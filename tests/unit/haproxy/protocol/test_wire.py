@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed, Refused, Unsafe
-from nodegate.common.model import Server, ServerState
+from nodegate.errors import Malformed, Refused, Unsafe
 from nodegate.haproxy.config.backend.servers import Transport
 from nodegate.haproxy.protocol import wire
+from nodegate.model import Server, ServerState
 
 
 def a_server(**more: Any) -> Server:

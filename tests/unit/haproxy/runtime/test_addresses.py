@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from nodegate.common.errors import Conflict
+from nodegate.errors import Conflict
 from nodegate.haproxy.runtime import listeners
 from nodegate.haproxy.runtime.listeners import wait_for_addresses
 from support import TEST_TIMEOUT, free_port

@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from nodegate import __version__
-from nodegate.common.errors import Unsafe
-from nodegate.common.settings import Settings
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config import releases
 from nodegate.haproxy.config.static_config import build_static_config
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.adoption import require_adoptable
 from nodegate.haproxy.runtime.store import Store
-from nodegate.tools.host import services
+from nodegate.host import services
+from nodegate.settings import Settings
 from released.records import releases_with, unpack
 
 RELEASES = releases_with("alone.tar.xz")

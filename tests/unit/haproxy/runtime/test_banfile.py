@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.model import Instant
 from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.haproxy.runtime.tables import Ban
+from nodegate.model import Instant
 
 NOW = Instant(1000.0)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli.version import version as print_version
-from nodegate.common.errors import Unsafe
+from nodegate.errors import Unsafe
 from nodegate.haproxy.runtime import binary as binaries
 from nodegate.haproxy.runtime.binary import find_haproxy
 

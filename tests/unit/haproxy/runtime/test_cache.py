@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.errors import Refused
-from nodegate.common.model import PoolView, Server, ServerState
+from nodegate.errors import Refused
 from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.runtime.cache import Cache, CacheEntry, CacheStats
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import PoolView, Server, ServerState
 from support.dataplane.haproxy_double import HaproxyDouble
 
 

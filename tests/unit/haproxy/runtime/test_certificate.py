@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import BadDocument
+from nodegate.errors import BadDocument
 from nodegate.haproxy.runtime.certificate import read_certificate, system_ca_bundle
 from support.certificates import Authority
 

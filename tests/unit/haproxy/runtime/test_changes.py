@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.model import Change, ChangeKind, Plan, Routing, Server, ServerState
 from nodegate.haproxy.runtime.changes import (
     commands_for,
     defer_deletions,
@@ -13,6 +12,7 @@ from nodegate.haproxy.runtime.changes import (
     format_error,
     latest_failures,
 )
+from nodegate.model import Change, ChangeKind, Plan, Routing, Server, ServerState
 
 SERVER = Server(backend="pool_main", name="n", address="192.0.2.1", port=1, weight=1, state=ServerState.READY)
 IDS = {"n": 7}

@@ -8,8 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Refused, Unavailable
-from nodegate.common.model import (
+from nodegate.errors import Refused, Unavailable
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.runtime.binary import Binary
+from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.model import (
     Change,
     ChangeKind,
     Heights,
@@ -20,13 +25,8 @@ from nodegate.common.model import (
     ServerState,
     Traffic,
 )
-from nodegate.common.model.node_heights import NodeHeight, PoolHeights
-from nodegate.common.settings import Settings
-from nodegate.haproxy.config.caching.generations import PoolSnapshot
-from nodegate.haproxy.config.firewall.policies import GuardedPools
-from nodegate.haproxy.config.static_config import StaticConfig
-from nodegate.haproxy.runtime.binary import Binary
-from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.model.node_heights import NodeHeight, PoolHeights
+from nodegate.settings import Settings
 from support.dataplane.guarded import guarded, policy
 from support.dataplane.haproxy_double import HaproxyDouble
 

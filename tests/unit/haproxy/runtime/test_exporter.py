@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Server, ServerState
-from nodegate.common.model.lanes import TRUSTED_SUFFIX
+from nodegate.errors import Unavailable
 from nodegate.haproxy.runtime import exporter
 from nodegate.haproxy.runtime.exporter import Exporter, with_node_ids
+from nodegate.model import Server, ServerState
+from nodegate.model.lanes import TRUSTED_SUFFIX
 from support.dataplane.haproxy_double import HaproxyDouble
 
 

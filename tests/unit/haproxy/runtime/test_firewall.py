@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.errors import Refused
+from nodegate.errors import Refused
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall

@@ -9,9 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import BadDocument, Conflict, Refused, Unavailable, Unsafe
-from nodegate.common.model import Routing, Server, ServerState
-from nodegate.common.settings import Settings
+from nodegate.errors import BadDocument, Conflict, Refused, Unavailable, Unsafe
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.haproxy.protocol.reports import Info, Processes
@@ -23,6 +21,8 @@ from nodegate.haproxy.runtime.lifecycle import Lifecycle
 from nodegate.haproxy.runtime.listeners import Listeners
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.store import Store, read_text
+from nodegate.model import Routing, Server, ServerState
+from nodegate.settings import Settings
 from support import free_port
 from support.certificates import Authority
 from support.dataplane.haproxy_double import HaproxyDouble

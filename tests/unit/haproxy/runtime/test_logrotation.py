@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive

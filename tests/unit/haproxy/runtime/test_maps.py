@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model import Change, ChangeKind, Heights, Retention
+from nodegate.errors import Malformed
 from nodegate.haproxy.runtime.changes import MapChanges
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Change, ChangeKind, Heights, Retention
 from support.dataplane.haproxy_double import HaproxyDouble
 
 A_CHANGE = Change(kind=ChangeKind.SET_MAP, why="test", map_name="guard", entries={"iri": "1"})

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Conflict, Refused, Unavailable, Unsafe
+from nodegate.errors import Conflict, Refused, Unavailable, Unsafe
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import process
 from nodegate.haproxy.runtime.alive import alive

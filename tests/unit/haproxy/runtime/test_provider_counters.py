@@ -6,11 +6,11 @@ import time
 
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import CallCounts
+from nodegate.errors import Unavailable
 from nodegate.haproxy.config.providers.quotas import CALLS, COOLDOWNS, METHODS
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import CallCounts
 from support.dataplane.haproxy_double import HaproxyDouble
 
 

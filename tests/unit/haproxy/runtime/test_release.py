@@ -6,7 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.model import (
+from nodegate.haproxy.runtime.release import HANDOVER_TIMEOUT, StreamReleaser
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import (
     FailureKind,
     FleetHealth,
     Instant,
@@ -17,10 +19,8 @@ from nodegate.common.model import (
     Status,
     Traffic,
 )
-from nodegate.common.model.lanes import LaneConfig, Topology
-from nodegate.common.settings import Settings
-from nodegate.haproxy.runtime.release import HANDOVER_TIMEOUT, StreamReleaser
-from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model.lanes import LaneConfig, Topology
+from nodegate.settings import Settings
 from support.dataplane.haproxy_double import HaproxyDouble
 
 T0 = Instant(1000.0)

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.settings import Settings
 from nodegate.haproxy.runtime.retention import (
     MAX_OLD_WORKERS,
     MAX_RETIRED_BYTES,
@@ -12,6 +11,7 @@ from nodegate.haproxy.runtime.retention import (
     WorkerLoad,
     workers_to_stop,
 )
+from nodegate.settings import Settings
 
 LARGE = 64 * 2**30
 

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.model import Change, ChangeKind, Server, ServerState
 from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.runtime.changes import Key, ServerChanges
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.model import Change, ChangeKind, Server, ServerState
 from support.dataplane.haproxy_double import STAT, HaproxyDouble
 
 A = Server(backend="pool_main", name="a", address="192.0.2.1", port=1, weight=1, state=ServerState.READY)

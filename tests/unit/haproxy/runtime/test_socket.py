@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.haproxy.runtime import socket
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until

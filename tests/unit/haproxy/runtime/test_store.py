@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model.runtime_maps import SECRETS
+from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, make_private, read_text, write_text
+from nodegate.model.runtime_maps import SECRETS
 
 SKELETON = "global\n\nbackend pool_a\n    balance first\n"
 

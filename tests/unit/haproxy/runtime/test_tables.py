@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed, Refused
-from nodegate.common.model import Instant
+from nodegate.errors import Malformed, Refused
 from nodegate.haproxy.config.firewall import counters
 from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
 from nodegate.haproxy.runtime.tables import client_network, read_tables
+from nodegate.model import Instant
 
 HEAD = "# table: st_x, type: string, size:1048576, used:1\n"
 METHODS = "0x1: key=iri/getNodeInfo use=0 exp=5 shard=0 http_req_cnt=9 http_req_rate(10000)=3 http_err_cnt=1 bytes_out_cnt=216 http_fail_cnt=2 gpc0=0\n"

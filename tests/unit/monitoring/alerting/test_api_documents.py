@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nodegate.common.model import Instant
+from nodegate.model import Instant
 from nodegate.monitoring.alerting.api_documents import alert_rows, silence_row
 from nodegate.monitoring.alerting.rules import Alert, Rule, Silence
 from nodegate.monitoring.telemetry.events import Severity

@@ -4,9 +4,9 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from nodegate.common.model import Instant, Node, Seconds
-from nodegate.common.model.actor import AUTOMATIC, Actor, ActorType
-from nodegate.common.systemfile.sqlite import open_database
+from nodegate.base.files.sqlite import open_database
+from nodegate.model import Instant, Node, Seconds
+from nodegate.model.actor import AUTOMATIC, Actor, ActorType
 from nodegate.monitoring.alerting.changes import node_events
 from nodegate.monitoring.alerting.store import _FORM, EventStore, Query
 from nodegate.monitoring.telemetry.events import Kind, event

@@ -14,11 +14,9 @@ import pytest
 from aiohttp import web
 from pydantic import SecretStr, ValidationError
 
-from nodegate.common.backoff import MAX_RETRY_AFTER, retry_after
-from nodegate.common.errors import BadDocument, Refused, Unavailable
-from nodegate.common.model import Instant
-from nodegate.common.settings import ChannelSettings, Settings, load_settings
-from nodegate.common.settings.mail import MailSettings
+from nodegate.base.net.backoff import MAX_RETRY_AFTER, retry_after
+from nodegate.errors import BadDocument, Refused, Unavailable
+from nodegate.model import Instant
 from nodegate.monitoring.alerting.channels import Channel, channels_of
 from nodegate.monitoring.alerting.channels.command import CommandChannel
 from nodegate.monitoring.alerting.channels.email import EmailChannel
@@ -30,6 +28,8 @@ from nodegate.monitoring.alerting.notices import as_text, documents, for_slack, 
 from nodegate.monitoring.alerting.rules import Alert, Notice, Rule
 from nodegate.monitoring.outbox import TryLater
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.settings import ChannelSettings, Settings, load_settings
+from nodegate.settings.mail import MailSettings
 from support import free_port, is_running, until
 from support.daemon.daemon_double import T0
 from support.daemon.portal_rig import MailServer

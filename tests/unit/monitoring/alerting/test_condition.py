@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import (
+from nodegate.model import (
     Change,
     ChangeKind,
     Consensus,
@@ -34,10 +34,9 @@ from nodegate.common.model import (
     Usage,
     Withheld,
 )
-from nodegate.common.model.holdings import Shortfall
-from nodegate.common.model.preferences import LostPreference
-from nodegate.common.model.trust import Trust
-from nodegate.common.settings import AlertsSettings
+from nodegate.model.holdings import Shortfall
+from nodegate.model.preferences import LostPreference
+from nodegate.model.trust import Trust
 from nodegate.monitoring.alerting.condition import (
     CACHE_THRESHOLD_SECONDS,
     Condition,
@@ -51,6 +50,7 @@ from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.rules import Alert, Key, Rule, update_alerts
 from nodegate.monitoring.alerting.signals import signals
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.settings import AlertsSettings
 from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 RULES = fault_rules(AlertsSettings())

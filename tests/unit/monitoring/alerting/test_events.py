@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import (
+from nodegate.haproxy.runtime.tables import Ban
+from nodegate.model import (
     Change,
     ChangeKind,
     Criteria,
@@ -24,14 +25,13 @@ from nodegate.common.model import (
     Status,
     Withheld,
 )
-from nodegate.common.settings.alerts import ALERT_EVENTS, SIGNALS
-from nodegate.haproxy.runtime.tables import Ban
 from nodegate.monitoring.alerting.evaluation import alert_changes
 from nodegate.monitoring.alerting.events import apply_changes, detect_changes
 from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
-from nodegate.nodes.registry.embedded.losses import loss_of
+from nodegate.settings.alerts import ALERT_EVENTS, SIGNALS
+from nodegate.store.losses import loss_of
 from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 

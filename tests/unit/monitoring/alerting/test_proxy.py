@@ -14,12 +14,12 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.settings import ChannelSettings
+from nodegate.errors import Unavailable
 from nodegate.monitoring.alerting.channels import webhook
 from nodegate.monitoring.alerting.channels.proxy import proxy_for
 from nodegate.monitoring.alerting.channels.webhook import WebhookChannel
 from nodegate.monitoring.outbox import TryLater
+from nodegate.settings import ChannelSettings
 from support import free_port
 
 NAMES = {"localhost": "127.0.0.1", "chat.test": "10.0.0.5", "public.test": "192.0.2.1"}

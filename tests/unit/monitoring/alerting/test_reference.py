@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
-from nodegate.common.model import Instant
-from nodegate.common.settings.alerts import ALERT_EVENTS, SIGNALS
+from nodegate.model import Instant
 from nodegate.monitoring.alerting import notices
 from nodegate.monitoring.alerting.defaults import DEFAULT_RULES
+from nodegate.settings.alerts import ALERT_EVENTS, SIGNALS
 from support.manual import Page
 
 PAGE = Page.read("reference/alerts.md")

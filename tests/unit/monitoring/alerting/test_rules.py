@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.model import Instant, Seconds
 from nodegate.monitoring.alerting.rules import (
     MAX_FAULT_TEXT_CHARS,
     REPEAT_INTERVAL,

@@ -11,9 +11,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import NotFound, Unavailable
-from nodegate.common.model import Instant, Seconds, Status
-from nodegate.common.settings import Settings
+from nodegate.errors import NotFound, Unavailable
+from nodegate.model import Instant, Seconds, Status
 from nodegate.monitoring.alerting.channels import Channel, channels_of
 from nodegate.monitoring.alerting.evaluation import EvaluationState
 from nodegate.monitoring.alerting.notices import Document
@@ -22,6 +21,7 @@ from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.sharing import PeerAlerts
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
+from nodegate.settings import Settings
 from support import until
 from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
 

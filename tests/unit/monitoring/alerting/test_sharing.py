@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.model import Instant, Seconds
 from nodegate.monitoring.alerting import sharing
 from nodegate.monitoring.alerting.evaluation import EvaluationState, evaluate
 from nodegate.monitoring.alerting.rules import (

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import (
+from nodegate.errors import BadDocument
+from nodegate.model import (
     FleetHealth,
     Instant,
     Intent,
@@ -21,12 +21,12 @@ from nodegate.common.model import (
     Status,
     Usage,
 )
-from nodegate.common.settings import AlertsSettings
-from nodegate.common.settings.alerts import SIGNALS
 from nodegate.monitoring.alerting.defaults import DEFAULT_RULES, rules_of
 from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.signals import signal_of, signals, unknown, unmeasured
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
+from nodegate.settings import AlertsSettings
+from nodegate.settings.alerts import SIGNALS
 from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 NOW = Instant(T0 + 100)

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from aiosmtpd.smtp import AuthResult, LoginPassword
 
-from nodegate.common.errors import Refused, Unavailable
-from nodegate.common.settings import MailSettings
+from nodegate.errors import Refused, Unavailable
 from nodegate.monitoring.alerting.smtp import compose_mail, is_permanent, send
+from nodegate.settings import MailSettings
 from support import free_port
 from support.certificates import Authority
 from support.daemon.portal_rig import MailServer

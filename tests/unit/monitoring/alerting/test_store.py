@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Instant, Seconds, Status
+from nodegate.errors import Unavailable
+from nodegate.model import Instant, Seconds, Status
 from nodegate.monitoring.alerting.events import GONE, StateChange
 from nodegate.monitoring.alerting.rules import Alert, Silence
 from nodegate.monitoring.alerting.store import Delivery, EventStore, Query

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from nodegate.cli import load
-from nodegate.common.model import FleetHealth, Instant, Inventory, Snapshot, Status
-from nodegate.common.settings.alerts import ALERT_EVENTS, SIGNALS
+from nodegate.model import FleetHealth, Instant, Inventory, Snapshot, Status
 from nodegate.monitoring.alerting.defaults import DEFAULT_RULES
 from nodegate.monitoring.alerting.remedies import REMEDIES, remedy_of, silence_command
 from nodegate.monitoring.alerting.rules import Alert
@@ -22,6 +21,7 @@ from nodegate.monitoring.alerting.summaries import (
     summary,
 )
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.settings.alerts import ALERT_EVENTS, SIGNALS
 from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 MAIN = {"main": PoolState(nodes=5, serving=4, outcome=RequestCount(900, 0))}

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import NotFound, Unavailable
+from nodegate.errors import NotFound, Unavailable
 from nodegate.monitoring.telemetry import access_log
 from nodegate.monitoring.telemetry.access_log import find_lines, log_files, oldest_line, raw_lines
 from support.dataplane.access_lines import raw

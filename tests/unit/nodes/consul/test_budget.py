@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.model import Instant, Seconds
 from nodegate.nodes.consul.budget import BURST_SECONDS, CPU_SHARE, MAX_DELAY, MIN_COST_SECONDS, CpuBudget
 
 

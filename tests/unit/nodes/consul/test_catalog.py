@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed
-from nodegate.common.memo import Memo
+from nodegate.base.memo import Memo
+from nodegate.errors import Malformed
 from nodegate.nodes.catalog import CatalogKey, Check, Instance
 from nodegate.nodes.consul.catalog import (
     attach_checks,

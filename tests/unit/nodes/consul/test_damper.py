@@ -10,11 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Refused
-from nodegate.common.model import Instant, Seconds
-from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.daemon.clock import SteadyClock
+from nodegate.errors import Refused
+from nodegate.model import Instant, Seconds
 from nodegate.nodes.catalog import Check
-from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.damper import (
     GROUP_WINDOW,
     MAX_GROUP_WAIT,
@@ -26,6 +25,7 @@ from nodegate.nodes.consul.damper import (
     verify_read_access,
 )
 from nodegate.nodes.consul.watch import CatalogWatch
+from nodegate.store.consul.client import ConsulClient
 from support.cluster.consul import ConsulAgent, consul_binary
 
 HOLD = Seconds(30.0)

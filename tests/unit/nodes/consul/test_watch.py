@@ -13,15 +13,15 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from aiohttp import web
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Seconds
-from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.daemon.clock import SteadyClock
+from nodegate.errors import Unavailable
+from nodegate.model import Seconds
 from nodegate.nodes.catalog import Catalog, Instance
 from nodegate.nodes.consul import damper
 from nodegate.nodes.consul.budget import BURST_SECONDS, CPU_SHARE, MIN_COST_SECONDS
-from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.damper import Damper
 from nodegate.nodes.consul.watch import CatalogWatch
+from nodegate.store.consul.client import ConsulClient
 from support import TEST_TIMEOUT, until
 from support.cluster.consul import ConsulAgent, consul_binary
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nodegate.common.settings import FabioSettings
 from nodegate.nodes.fabio.commands import commands, rows
 from nodegate.nodes.fabio.nodes import convert_instances
+from nodegate.settings import FabioSettings
 from support.dataplane.fabio_rig import instance
 
 FOUND = convert_instances(

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.instance import instance_health, parse_scalar, read_instance
+from nodegate.settings import FabioSettings
 from support.dataplane.fabio_rig import instance
 
 

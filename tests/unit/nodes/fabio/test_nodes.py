@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Intent, Node
-from nodegate.common.settings import FabioSettings
+from nodegate.kinds import adapters
+from nodegate.model import Intent, Node
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.instance import is_relevant
 from nodegate.nodes.fabio.nodes import ConversionCache, convert_instances
-from nodegate.nodes.kinds import adapters
+from nodegate.settings import FabioSettings
 from support.dataplane.fabio_rig import instance
 
 

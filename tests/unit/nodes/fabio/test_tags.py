@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.routes import Redirect, RouteActions
+from nodegate.model.routes import Redirect, RouteActions
 from nodegate.nodes.fabio import options
 from nodegate.nodes.fabio.tags import Tag, is_routing, other_tags, parse, split_options
 

@@ -11,12 +11,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
-from nodegate.common.model import Seconds
+from nodegate.errors import Malformed, NodegateError, NotFound, Refused, Unavailable
+from nodegate.lab.hornet.peers_api import HornetNode, address_of
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import Seconds
 from nodegate.nodes.neighbours.clients import Hornet, Iri, node
 from nodegate.nodes.neighbours.values import NodeKind
-from nodegate.tools.lab.hornet.peers_api import HornetNode, address_of
-from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port, until
 
 NEW = "tcp://new.example.net:15600"

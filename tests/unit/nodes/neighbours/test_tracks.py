@@ -5,7 +5,7 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.model import Instant, Seconds
 from nodegate.nodes.neighbours.tracks import (
     BARS,
     MAX_SAMPLES,

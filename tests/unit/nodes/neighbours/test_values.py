@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import BadDocument
+from nodegate.errors import BadDocument
 from nodegate.nodes.neighbours.values import NodeKind, normalise_address, validate_uris
 
 IDENTITY = "12D3KooWEYHtkdMVrrj7yGKXcn1yMdMpZu3qEzKA7qkPmKGWQBSV"

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.addresses import is_address
-from nodegate.common.model import Answer, Failure, FailureKind, Node, Question
+from nodegate.base.net.addresses import is_address
+from nodegate.model import Answer, Failure, FailureKind, Node, Question
 from nodegate.nodes.probe import addresses as module
 from nodegate.nodes.probe.addresses import MAX_FAILURES, Addresses
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult

@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import pytest
 
-from nodegate.common.model import Answer, Failure, Node, Question
-from nodegate.nodes.kinds import adapter_of
+from nodegate.kinds import adapter_of
+from nodegate.model import Answer, Failure, Node, Question
 from nodegate.nodes.probe import connections
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import Target

@@ -12,14 +12,14 @@ from typing import Any
 import psutil
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Answer, Failure, FailureKind, Inventory, Node, Question, Reading, Seconds
-from nodegate.common.settings import ProbeSettings
-from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.daemon.clock import SteadyClock
+from nodegate.errors import Unavailable
+from nodegate.model import Answer, Failure, FailureKind, Inventory, Node, Question, Reading, Seconds
 from nodegate.nodes.probe import delegation, worker
 from nodegate.nodes.probe.delegation import DelegatingExchanger
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import Target, tls_context
+from nodegate.settings import ProbeSettings
 from support import TEST_TIMEOUT, free_port, running, until
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"

@@ -12,12 +12,12 @@ from aiohttp.test_utils import TestServer
 
 from contract.nodes import installed
 from contract.registry_contract import FixedClock
-from nodegate.common.model import Failure, Reading
-from nodegate.common.settings import ProbeSettings
-from nodegate.nodes.kinds.detect import candidates
-from nodegate.nodes.kinds.http import Http
+from nodegate.chains.http import Http
+from nodegate.kinds.detect import candidates
+from nodegate.lab.lab import Lab
+from nodegate.model import Failure, Reading
 from nodegate.nodes.probe.detect import detect, kind_of
-from nodegate.tools.lab.lab import Lab
+from nodegate.settings import ProbeSettings
 from support import TEST_TIMEOUT, free_port
 
 

@@ -18,8 +18,8 @@ import aiohttp
 import pytest
 import uvloop
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import Answer, Failure, FailureKind, Node, Question
+from nodegate.errors import Unavailable
+from nodegate.model import Answer, Failure, FailureKind, Node, Question
 from nodegate.nodes.probe import exchange
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import Target, Upstream, tls_context

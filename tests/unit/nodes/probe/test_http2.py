@@ -11,7 +11,7 @@ import h2.connection
 import h2.events
 import pytest
 
-from nodegate.common.model import Answer, Failure, FailureKind, Node, Question
+from nodegate.model import Answer, Failure, FailureKind, Node, Question
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import Target
 from support import TEST_TIMEOUT

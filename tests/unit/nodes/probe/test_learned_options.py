@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.model import Instant, Node, Provider, Seconds, probe_interval
+from nodegate.model import Instant, Node, Provider, Seconds, probe_interval
 from nodegate.nodes.probe.target import LEARNED_OPTIONS_TTL, Subject, subject_of
 
 NODE = Node(id="n", url="http://192.0.2.1:8545", kind="evm", options={"peers": False})

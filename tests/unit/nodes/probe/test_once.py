@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from contract.registry_contract import FixedClock
-from nodegate.common.model import Answer, Failure, Node, Reading, Seconds, Secret
-from nodegate.common.settings import ProbeSettings
-from nodegate.nodes.kinds.iri import Iri
-from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
+from nodegate.chains.iri import Iri
+from nodegate.chains.rebased_grpc import RebasedGrpc
+from nodegate.model import Answer, Failure, Node, Reading, Seconds, Secret
 from nodegate.nodes.probe.once import _without_key, probe_once
 from nodegate.nodes.probe.target import probe_config_changed, subject_of
+from nodegate.settings import ProbeSettings
 
 INFO = {
     "appName": "IRI", "appVersion": "1.8.6", "latestMilestoneIndex": 100, "latestSolidSubtangleMilestoneIndex": 99,

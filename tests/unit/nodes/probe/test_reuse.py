@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.model import Answer, Instant, Node, Ownership, Question, Reading, Seconds
-from nodegate.common.settings import ProbeSettings
-from nodegate.gateway.daemon.clock import SystemClock
+from nodegate.daemon.clock import SystemClock
+from nodegate.model import Answer, Instant, Node, Ownership, Question, Reading, Seconds
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.probe.reuse import MAX_AGE, MAX_BODY_BYTES, ReusableResponses
 from nodegate.nodes.probe.target import subject_of
+from nodegate.settings import ProbeSettings
 from support import TEST_TIMEOUT
 from support.nodes.rebased_pool import still_lab
 

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Instant, Seconds
-from nodegate.common.settings import ProbeSettings
+from nodegate.model import Instant, Seconds
 from nodegate.nodes.probe.schedule import Schedule
+from nodegate.settings import ProbeSettings
 
 T0 = Instant(1_000.0)
 

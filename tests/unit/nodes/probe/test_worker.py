@@ -13,8 +13,13 @@ from typing import Any
 import pytest
 
 from contract.nodes import installed
-from nodegate.common.errors import Unavailable
-from nodegate.common.model import (
+from nodegate.chains.evm.transaction_index import SEARCH
+from nodegate.chains.http import Http
+from nodegate.errors import Unavailable
+from nodegate.kinds import adapters
+from nodegate.kinds.adapter import Conversation, KindAdapter, ProbeResult
+from nodegate.kinds.sampling import Finding
+from nodegate.model import (
     Answer,
     Criteria,
     Failure,
@@ -30,17 +35,12 @@ from nodegate.common.model import (
     Secret,
     Traffic,
 )
-from nodegate.common.settings import ProbeSettings
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
-from nodegate.nodes.kinds.evm.transaction_index import SEARCH
-from nodegate.nodes.kinds.http import Http
-from nodegate.nodes.kinds.sampling import Finding
 from nodegate.nodes.probe import worker
 from nodegate.nodes.probe.exchange import Exchanger, ExchangeResult
 from nodegate.nodes.probe.once import MAX_REQUESTS
 from nodegate.nodes.probe.schedule import MIN_SUCCESSES
 from nodegate.nodes.probe.worker import Prober, probe_once
+from nodegate.settings import ProbeSettings
 from support import TEST_TIMEOUT, free_port, running, until
 
 INFO = {

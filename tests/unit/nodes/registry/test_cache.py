@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant
+from nodegate.model import Instant
 from nodegate.nodes.registry.cache import CacheFile
 from support import until
 

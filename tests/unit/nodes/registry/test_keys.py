@@ -10,10 +10,10 @@ import pytest
 
 from contract.memory_registry import Memory, MemoryRegistry
 from contract.registry_contract import FixedClock, a_node
-from nodegate.common.model import Intent, Node, Source
-from nodegate.common.systemfile.text import UnusableFile
+from nodegate.base.files.text import UnusableFile
+from nodegate.model import Intent, Node, Source
+from nodegate.nodes.records.node import document_of, revise
 from nodegate.nodes.registry.keys import KeyedRegistry, read_key
-from nodegate.nodes.registry.records.node import document_of, revise
 from nodegate.nodes.sources.registry import SourcedRegistry
 
 TYPED = "0123456789abcdef"

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.settings import SourceSettings
+from nodegate.errors import Unavailable
 from nodegate.nodes.sources import dns
 from nodegate.nodes.sources.dns import DnsSource, SrvSource
+from nodegate.settings import SourceSettings
 from support.cluster.listings import NameServer, name_server
 
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.common.settings import SourceSettings
+from nodegate.errors import BadDocument, Unavailable
 from nodegate.nodes.sources import file
 from nodegate.nodes.sources.file import FileSource
+from nodegate.settings import SourceSettings
 
 
 async def test_a_changed_file_is_reread_once_it_is_stable(

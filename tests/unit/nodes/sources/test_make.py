@@ -6,12 +6,12 @@ from importlib.metadata import entry_points
 
 import pytest
 
-from nodegate.common.documents import parse
-from nodegate.common.errors import BadDocument
-from nodegate.common.settings import Settings
+from nodegate.base.documents import parse
+from nodegate.errors import BadDocument
 from nodegate.nodes.sources.dns import DnsSource
 from nodegate.nodes.sources.file import FileSource
 from nodegate.nodes.sources.make import make_sources
+from nodegate.settings import Settings
 
 
 def make(table: str) -> object:

@@ -10,8 +10,8 @@ import pytest
 
 from contract.memory_registry import Memory, MemoryRegistry
 from contract.registry_contract import FixedClock, a_node, by_id
-from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
-from nodegate.common.model import Intent, Node, Source
+from nodegate.errors import Conflict, NotFound, Refused, Unavailable
+from nodegate.model import Intent, Node, Source
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceList
 

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from contract.registry_contract import FixedClock
-from nodegate.common.errors import BadDocument, Fault, Unavailable
-from nodegate.common.model import Instant, Intent, Source, Status
-from nodegate.common.settings import SourceSettings
+from nodegate.errors import BadDocument, Fault, Unavailable
+from nodegate.host.support import state_files
+from nodegate.model import Instant, Intent, Source, Status
 from nodegate.nodes.sources import watch as module
 from nodegate.nodes.sources.watch import LAST_NODE_GRACE_SECONDS, SourceList, SourceWatch, update_list
-from nodegate.tools.host.support import state_files
+from nodegate.settings import SourceSettings
 from support import running, until
 
 SETTINGS = SourceSettings(url="example://x", pool="p", kind="evm")

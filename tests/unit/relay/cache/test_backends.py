@@ -19,7 +19,7 @@ import psutil
 import pytest
 import redis
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.relay.cache import sqlite, valkey
 from nodegate.relay.cache.backend import Backend, Counts, Origin, Selection, Stored
 from nodegate.relay.cache.compression import Compressed, compress
@@ -200,7 +200,7 @@ def test_a_damaged_file_is_replaced(tmp_path: Path, damage: str) -> None:
 WRITER = """
 import os, resource, sys, itertools, random, signal
 from pathlib import Path
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.relay.cache.backend import Origin
 from nodegate.relay.cache.sqlite import SqliteBackend
 from nodegate.relay.cache.compression import compress

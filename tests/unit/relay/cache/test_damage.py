@@ -11,12 +11,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.migrations import migrate_files
+from nodegate.errors import Unavailable
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.backend import Counts, Origin, Selection
 from nodegate.relay.cache.compression import Compressed, compress
 from nodegate.relay.cache.sqlite import FILE_NAME, SqliteBackend
+from nodegate.store.migrations import migrate_files
 
 MAX_BYTES = 2**20
 HEADER_BYTES = 100

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import BlockRef
+from nodegate.model import BlockRef
 from nodegate.relay.cache import anchors
 from nodegate.relay.cache.calls import Finding, MethodRules, height_in_fields
 from nodegate.relay.cache.envelopes import Envelopes

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.nodes.kinds.differences import differences_of
+from nodegate.kinds.differences import differences_of
 from nodegate.relay.cache.evidence import (
     Query,
     confirms_complete,

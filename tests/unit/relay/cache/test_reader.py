@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.relay.cache import reader, sqlite
 from nodegate.relay.cache.backend import Origin, Stored
 from nodegate.relay.cache.reader import Reader

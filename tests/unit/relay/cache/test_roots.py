@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from eth_utils import keccak
 
-from nodegate.gateway.relay.cache_rulings import Ruling, settle
-from nodegate.nodes.kinds.differences import differences_of
+from nodegate.kinds.differences import differences_of
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.roots import MAX_FAILURES, ChainChecks, block_query
+from nodegate.trust.rulings import Ruling, settle
 from support.nodes.hashed_chain import HashedChain, HashedNode, truncated
 
 CHAIN = HashedChain(3)

@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.relay.cache import sqlite, writer
 from nodegate.relay.cache.backend import Origin, Selection
 from nodegate.relay.cache.compression import Compressed

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from nodegate.nodes.kinds.protobuf import field, fields, framed, number
-from nodegate.nodes.kinds.rebased_grpc.cursor import HEIGHT_HEADER, Cursor
+from nodegate.chains.rebased_grpc.cursor import HEIGHT_HEADER, Cursor
+from nodegate.kinds.protobuf import field, fields, framed, number
 from nodegate.relay.grpc import resumption
 from nodegate.relay.grpc.resumption import ResumedStream
 from nodegate.relay.grpc.upstream import NODE_LOST

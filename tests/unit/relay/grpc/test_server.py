@@ -23,7 +23,7 @@ from nodegate.haproxy.contract.headers import (
     SUBSCRIPTION_LIMIT,
 )
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds.protobuf import field, number
+from nodegate.kinds.protobuf import field, number
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.grpc.server import (
     CALL_BYTES,

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.documents import parse
-from nodegate.enforcement.program import guard_entries
+from nodegate.base.documents import parse
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.paths import GUARD, Paths
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.program import guard_entries
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import HttpServer
 from nodegate.relay.memory import budget, uploads

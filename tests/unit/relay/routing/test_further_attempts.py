@@ -6,12 +6,12 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.holdings import Claim, Holdings
-from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.haproxy.contract.attempts import parse_advice
 from nodegate.haproxy.contract.referrals import Action, Cause
 from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.holdings import Claim, Holdings
+from nodegate.model.lanes import MAIN_LANE
 from nodegate.relay.routing import faults, history
 from nodegate.relay.routing.context import MAX_WAIT
 from support.dataplane.lane_double import HEAD, LaneDouble, SimulatedNode

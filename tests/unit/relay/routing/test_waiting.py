@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.model.holdings import Holdings
 from nodegate.haproxy.contract.referrals import Action, Cause
 from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.model.holdings import Holdings
 from nodegate.relay.members import Members
 from nodegate.relay.routing.context import LOOK_DELAYS, MAX_WAIT, PROBE_TIMEOUT, SHORT_WAIT
 from nodegate.relay.routing.logs import NOT_INDEXED

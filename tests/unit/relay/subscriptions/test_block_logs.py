@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model.blooms import bloom_of, entries_of
+from nodegate.errors import Unavailable
+from nodegate.model.blooms import bloom_of, entries_of
 from nodegate.relay.jsonrpc import to_bytes
 from nodegate.relay.members import Members
 from nodegate.relay.subscriptions import block_logs as module

@@ -13,8 +13,8 @@ from typing import Any, cast
 
 import pytest
 
-from nodegate.common.model.refusals import INVALID_PARAMS, LIMIT_EXCEEDED, NO_SUCH_METHOD, SERVER_ERROR
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model.refusals import INVALID_PARAMS, LIMIT_EXCEEDED, NO_SUCH_METHOD, SERVER_ERROR
 from nodegate.relay.jsonrpc import Call
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import calls as module

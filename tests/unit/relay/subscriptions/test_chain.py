@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.relay.subscriptions.chain import MAX_BLOCKS, MAX_HEADER_BYTES, Block, Chain, Change, parse_block
 
 

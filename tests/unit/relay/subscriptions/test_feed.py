@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.relay.jsonrpc import to_bytes
 from nodegate.relay.subscriptions.feed import MAX_FILTER_ITEMS, Feed, Filter, Subscription
 from nodegate.relay.subscriptions.topics import LogFilter, Topic, parse_topic, subscription_id

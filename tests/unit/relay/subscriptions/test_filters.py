@@ -15,7 +15,7 @@ from typing import Any, cast
 
 import pytest
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.guards import Guards
 from nodegate.relay.jsonrpc import Call, to_bytes

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Malformed, Unavailable
+from nodegate.errors import Malformed, Unavailable
 from nodegate.relay.guards import Guards
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import follower as module

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.headers import ANSWERED, NODE, SERVER
+from nodegate.model.trust import Trust
 from nodegate.relay.members import Members
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import handover, node_socket, query_feed, silence, splice

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.relay.subscriptions.query_events import (
     Event,
     NotDerivable,

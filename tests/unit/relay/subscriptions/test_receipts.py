@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.relay.members import Members
 from nodegate.relay.subscriptions.chain import Block, Change

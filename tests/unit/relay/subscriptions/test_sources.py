@@ -13,11 +13,11 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from nodegate.common.errors import Unavailable
-from nodegate.common.model.trust import Trust
-from nodegate.common.systemfile.private import write_private
+from nodegate.base.files.private import write_private
+from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.headers import ANSWERED, NODE, SERVER
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model.trust import Trust
 from nodegate.relay.jsonrpc import encode_call
 from nodegate.relay.members import Members
 from nodegate.relay.subscriptions import block_logs, log_index, sources

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model.blooms import bloom_of, entries_of
+from nodegate.model.blooms import bloom_of, entries_of
 from nodegate.relay.guards import Guards
 from nodegate.relay.jsonrpc import to_bytes
 from nodegate.relay.members import Members

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.relay.subscriptions.topics import MAX_INDEX_KEYS, LogFilter, index_keys_of, parse_filter
 
 A = "0x" + "aa" * 20

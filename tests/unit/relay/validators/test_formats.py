@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.relay.validators.formats import (
     BUILDER_REGISTRATIONS,
     COMMITTEE_SUBSCRIPTIONS,

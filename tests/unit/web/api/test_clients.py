@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant
-from nodegate.core.views.models import OpenCounts
-from nodegate.core.views.requests import RecentUse
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables
+from nodegate.model import Instant
+from nodegate.views.models import OpenCounts
+from nodegate.views.requests import RecentUse
 from nodegate.web.api.clients import clients_document
 
 

@@ -9,9 +9,9 @@ from typing import Any
 import httpx
 import pytest
 
-from nodegate.common.model import Instant
-from nodegate.core.policy.values import Policy
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, MethodCount, RuleCount, Tables
+from nodegate.model import Instant
+from nodegate.policy.values import Policy
 from nodegate.web.api.app import create_app
 from support.daemon.daemon_double import T0, DaemonDouble
 from support.dataplane.access_lines import raw, refused

@@ -6,8 +6,8 @@ from dataclasses import replace
 import httpx
 import pytest
 
-from nodegate.common.model import Instant
-from nodegate.core.views.formats import iso
+from nodegate.base.text.formats import iso
+from nodegate.model import Instant
 from nodegate.monitoring.history import LATENCY, REQUESTS, History
 from nodegate.web.api.app import create_app
 from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_verdict, an_iri

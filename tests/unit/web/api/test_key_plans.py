@@ -9,8 +9,8 @@ from typing import Any
 import httpx
 import pytest
 
-from nodegate.gateway.api_keys.service import ApiKeyService
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.keys.service import ApiKeyService
 from nodegate.web.api.app import create_app
 from support.daemon.daemon_double import TOKEN, DaemonDouble
 

@@ -9,10 +9,10 @@ from typing import Any
 import httpx
 import pytest
 
-from nodegate.context import GatewayContext
-from nodegate.gateway.api_keys.service import ApiKeyService
+from nodegate.components import GatewayContext
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.monitoring.key_activity import digest
+from nodegate.keys.activity import digest
+from nodegate.keys.service import ApiKeyService
 from nodegate.web.api.app import create_app
 from support.daemon.daemon_double import TOKEN, DaemonDouble
 from support.dataplane.access_lines import raw, refused
@@ -110,7 +110,7 @@ async def test_a_recorded_request_is_listed_and_explained_when_the_log_no_longer
     line = refused(id="old", key="acme", rule="key-method", trace=TRACE).replace(
         b'"key"', b'"pool": "main", "key"'
     )
-    context.history.keys.add(digest([line]), context.clock.now())
+    context.key_activity.add(digest([line]), context.clock.now())
     write_log(tmp_path, raw(id="new"))
     activity = (await api.get("/api/v1/keys/acme/activity")).json()
     assert [row["id"] for row in activity["refused"]] == ["old"]

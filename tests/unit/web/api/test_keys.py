@@ -11,9 +11,9 @@ from typing import Any
 import httpx
 import pytest
 
-from nodegate.core.api_keys import day_of
-from nodegate.gateway.api_keys.service import ApiKeyService
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.keys.definitions import day_of
+from nodegate.keys.service import ApiKeyService
 from nodegate.web.api.app import create_app
 from support.daemon.daemon_double import METRICS_TOKEN, TOKEN, DaemonDouble
 

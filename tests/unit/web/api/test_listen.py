@@ -10,7 +10,7 @@ import pytest
 import uvicorn
 from starlette.responses import PlainTextResponse
 
-from nodegate.common.listener import bind_listener
+from nodegate.base.net.listener import bind_listener
 from nodegate.web.api import listen
 from nodegate.web.api.listen import PUBLIC_SERVER, _Server
 from support import TEST_TIMEOUT, free_port

@@ -10,7 +10,7 @@ from fastapi import FastAPI
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import (
+from nodegate.model import (
     Instant,
     Intent,
     Observation,

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import BadDocument
-from nodegate.nodes.kinds import adapters, conventions_of
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.errors import BadDocument
+from nodegate.kinds import adapters, conventions_of
+from nodegate.kinds.policies import load_policy
 from nodegate.web.api.policy import dry_run_request, ordinary_request
 
 IRI = load_policy("iri", None).policy

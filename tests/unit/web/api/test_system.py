@@ -6,7 +6,7 @@ from html.parser import HTMLParser
 import httpx
 
 from nodegate import __version__
-from nodegate.common.model import Change, ChangeKind, Instant, Plan, Snapshot, Status, Withheld
+from nodegate.model import Change, ChangeKind, Instant, Plan, Snapshot, Status, Withheld
 from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
 
 

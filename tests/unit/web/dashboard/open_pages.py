@@ -14,7 +14,10 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from nicegui import Client
 
-from nodegate.common.model import (
+from nodegate.base.text.formats import iso
+from nodegate.haproxy.runtime.cache import CacheStats
+from nodegate.haproxy.runtime.tables import ClientCount, MethodCount, RuleCount
+from nodegate.model import (
     Change,
     ChangeKind,
     Instant,
@@ -25,17 +28,14 @@ from nodegate.common.model import (
     Status,
     Withheld,
 )
-from nodegate.common.model.call_stats import Rescues, RetryReason
-from nodegate.common.model.suspensions import Lie, Suspension
-from nodegate.core.access import Role
-from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
-from nodegate.core.views.events import AlertRow, AlertsDocument, SilenceRow
-from nodegate.core.views.formats import iso
-from nodegate.core.views.models import OpenCounts
-from nodegate.core.views.registrations import MailsView, RegistrationRow, RegistrationsDocument
-from nodegate.haproxy.runtime.cache import CacheStats
-from nodegate.haproxy.runtime.tables import ClientCount, MethodCount, RuleCount
+from nodegate.model.access import Role
+from nodegate.model.call_stats import Rescues, RetryReason
+from nodegate.model.suspensions import Lie, Suspension
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
+from nodegate.views.cluster import GatewayRow, GatewaysDocument
+from nodegate.views.events import AlertRow, AlertsDocument, SilenceRow
+from nodegate.views.models import OpenCounts
+from nodegate.views.registrations import MailsView, RegistrationRow, RegistrationsDocument
 from nodegate.web.dashboard import files, site
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.dashboard.sessions import INTERNAL_PROOF

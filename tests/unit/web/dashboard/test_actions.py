@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import BadDocument, Conflict, Malformed, NotFound, Refused
-from nodegate.common.model import Intent, ServerState
-from nodegate.common.model import Source as DeclaredBy
-from nodegate.core.access import Role
-from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.errors import BadDocument, Conflict, Malformed, NotFound, Refused
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import Intent, ServerState
+from nodegate.model import Source as DeclaredBy
+from nodegate.model.access import Role
 from nodegate.web.api import intents
 from nodegate.web.api.events import NewSilence
 from nodegate.web.dashboard import actions

@@ -15,7 +15,7 @@ from starlette.datastructures import Headers
 from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from nodegate.core.access import Role, role_of
+from nodegate.model.access import Role, role_of
 from nodegate.web.api.bodies import MAX_FORM_BYTES
 from nodegate.web.dashboard.auth import SESSION, DashboardAuth
 from nodegate.web.dashboard.passwords import MAX_FAILURES_PER_CLIENT, WINDOW, Passwords

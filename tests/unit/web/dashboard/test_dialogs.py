@@ -7,7 +7,7 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.common.model import Intent
+from nodegate.model import Intent
 from nodegate.web.dashboard.dialogs import BAN_MINUTES, TIERS, WEIGHTS, _changes, _effect, _out_of_range
 from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 

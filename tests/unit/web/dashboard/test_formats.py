@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Instant, Intent, Status
-from nodegate.core.views.formats import plural
+from nodegate.base.text.formats import plural
+from nodegate.model import Instant, Intent, Status
 from nodegate.monitoring.history import Point
 from nodegate.web.dashboard import formats
 from nodegate.web.dashboard.formats import UTC_ZONE, device_zone

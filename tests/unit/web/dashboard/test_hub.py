@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.haproxy.runtime.tables import Tables
 from nodegate.web.dashboard import hub as hubs
 from nodegate.web.dashboard.hub import Hub, LiveData

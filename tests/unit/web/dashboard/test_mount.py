@@ -5,8 +5,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from nodegate.common.settings import GatewaySettings, Settings
-from nodegate.core.access import Role
+from nodegate.model.access import Role
+from nodegate.settings import GatewaySettings, Settings
 from nodegate.web.api.app import create_app
 from nodegate.web.dashboard import mount
 from nodegate.web.dashboard.mount import Dashboard

@@ -7,11 +7,11 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.common.errors import BadDocument, Refused, Unavailable
-from nodegate.common.model import Node, Ownership, Secret, Source
+from nodegate.errors import BadDocument, Refused, Unavailable
+from nodegate.lab.hornet.peers_api import HornetNode, address_of
+from nodegate.lab.lab import Lab, LabOptions
+from nodegate.model import Node, Ownership, Secret, Source
 from nodegate.nodes.neighbours.values import NodeKind, survives_restart
-from nodegate.tools.lab.hornet.peers_api import HornetNode, address_of
-from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.web.dashboard import neighbour_actions
 from support import free_port
 from support.daemon.daemon_double import DaemonDouble

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import BadDocument, Unavailable
-from nodegate.core.access import Role
+from nodegate.errors import BadDocument, Unavailable
+from nodegate.model.access import Role
 from nodegate.web.dashboard.passwords import (
     MAX_FAILURES_PER_CLIENT,
     MAX_FAILURES_TOTAL,

@@ -4,7 +4,7 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.core.views.models import PoolRow
+from nodegate.views.models import PoolRow
 from nodegate.web.dashboard.pools import pool_text
 
 

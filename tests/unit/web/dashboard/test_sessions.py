@@ -3,7 +3,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.core.access import Role
+from nodegate.model.access import Role
 from nodegate.web.dashboard.sessions import MAX_SESSIONS, Sessions
 
 IDLE = 60.0

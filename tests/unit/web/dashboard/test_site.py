@@ -19,7 +19,7 @@ from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_i
 from nodegate.web.dashboard.auth import SESSION
 from nodegate.web.dashboard.sessions import INTERNAL_PROOF
 from nodegate.web.dashboard.mount import Dashboard
-from nodegate.core.access import Role
+from nodegate.model.access import Role
 
 async def main():
     daemon = DaemonDouble(directory=Path(sys.argv[2]))

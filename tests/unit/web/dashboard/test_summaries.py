@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant, Intent, Status
-from nodegate.core.views.cache import PoolCacheRow
-from nodegate.core.views.models import PoolRow
+from nodegate.model import Instant, Intent, Status
 from nodegate.monitoring.alerting.defaults import DEFAULT_RULES
 from nodegate.monitoring.node_traffic import Traffic
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
+from nodegate.views.cache import PoolCacheRow
+from nodegate.views.models import PoolRow
 from nodegate.web.dashboard.summaries import (
     drain_effect,
     hit_rate,

@@ -6,8 +6,8 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.core.access_line import parse_line
-from nodegate.core.views.requests import request_row
+from nodegate.model.access_line import parse_line
+from nodegate.views.requests import request_row
 from nodegate.web.dashboard.formats import UTC_ZONE
 from nodegate.web.dashboard.tables import COLUMNS, group_errors, read_methods
 from support.dataplane.access_lines import line, raw, refused

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.addresses import url_host_port
-from nodegate.common.settings import checked_url
+from nodegate.base.net.addresses import url_host_port
+from nodegate.settings import checked_url
 from nodegate.web.portal.address_rules import forbidden, url_of, within
 
 addresses = st.one_of(st.ip_addresses(v=4), st.ip_addresses(v=6))

@@ -13,10 +13,10 @@ from unicodedata import normalize
 
 import pytest
 
-from nodegate.common.addresses import decode_idna
-from nodegate.common.errors import Conflict, NotFound, Refused, Unavailable
-from nodegate.common.model import Failure, FailureKind, Instant, Intent, Node, Reading, Status
-from nodegate.common.settings.mail import checked_mailbox
+from nodegate.base.net.addresses import decode_idna
+from nodegate.errors import Conflict, NotFound, Refused, Unavailable
+from nodegate.model import Failure, FailureKind, Instant, Intent, Node, Reading, Status
+from nodegate.settings.mail import checked_mailbox
 from nodegate.web.portal import check
 from nodegate.web.portal.advice import advice_on, format_reading
 from nodegate.web.portal.check import is_local

@@ -7,8 +7,8 @@ import json
 import pytest
 from aiohttp import web
 
-from nodegate.common.model import FleetHealth, PoolView, Snapshot
-from nodegate.common.settings import Settings
+from nodegate.model import FleetHealth, PoolView, Snapshot
+from nodegate.settings import Settings
 from nodegate.web.portal.check import NodeChecker
 from support import free_port
 from support.daemon.daemon_double import T0, DaemonDouble

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.common.model import Node
+from nodegate.model import Node
 from nodegate.web.portal.duplicates import Duplicates
 from support.daemon.portal_double import WAITING, Rig
 from support.nodes.geth import Geth, needs_geth

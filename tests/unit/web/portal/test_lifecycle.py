@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.model import Instant, Status
+from nodegate.model import Instant, Status
 from nodegate.web.portal.lifecycle import registration_event
 from nodegate.web.portal.queries import listed
 from nodegate.web.portal.records import Registration, State

@@ -12,12 +12,12 @@ import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import RawTestServer
 
-from nodegate.common.errors import BadDocument
-from nodegate.common.model import Intent, Node, Ownership
-from nodegate.common.model.trust import is_on_probation, owner_of
-from nodegate.core.health.consensus.schedule import metered_interval
-from nodegate.core.joining import key_name_prefix, membership_proof, rate_limits
-from nodegate.core.policy.values import key_hash
+from nodegate.errors import BadDocument
+from nodegate.health.consensus.schedule import metered_interval
+from nodegate.model import Intent, Node, Ownership
+from nodegate.model.trust import is_on_probation, owner_of
+from nodegate.nodes.joining.messages import key_name_prefix, membership_proof, rate_limits
+from nodegate.policy.values import key_hash
 from nodegate.web.portal import queries
 from nodegate.web.portal.claims import displaced
 from nodegate.web.portal.records import Grant, Registration, State

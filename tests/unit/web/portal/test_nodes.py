@@ -8,9 +8,9 @@ import pytest
 
 from contract.memory_registry import MemoryRegistry
 from contract.registry_contract import FixedClock
-from nodegate.common.errors import BadDocument, Conflict
-from nodegate.common.model import Instant, Intent, Node
-from nodegate.common.settings import Settings
+from nodegate.errors import BadDocument, Conflict
+from nodegate.model import Instant, Intent, Node
+from nodegate.settings import Settings
 from nodegate.web.portal.nodes import Nodes
 from nodegate.web.portal.records import Registration, State
 

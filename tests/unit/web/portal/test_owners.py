@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import (
+from nodegate.model import (
     FleetHealth,
     Intent,
     Inventory,
@@ -18,8 +18,8 @@ from nodegate.common.model import (
     Snapshot,
     Status,
 )
-from nodegate.common.settings import Settings
-from nodegate.core.views.releases import outdated_nodes
+from nodegate.settings import Settings
+from nodegate.views.releases import outdated_nodes
 from nodegate.web.portal.owners import owned_node
 from nodegate.web.portal.records import Registration, State
 from support.daemon.daemon_double import T0, a_verdict, an_iri

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.model import Instant, Seconds
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY
 from nodegate.web.portal import queries
 from nodegate.web.portal.records import MailKind, Registration, State, mail_to

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.errors import Refused, Unavailable
-from nodegate.common.model import Intent, Node, Status
-from nodegate.nodes.registry.records.node import revise
+from nodegate.errors import Refused, Unavailable
+from nodegate.model import Intent, Node, Status
+from nodegate.nodes.records.node import revise
 from nodegate.web.portal.queries import held, listed, save
 from nodegate.web.portal.records import State
 from support.daemon.daemon_double import T0

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.model import Intent, Node, Seconds
-from nodegate.common.model.suspensions import Lie
-from nodegate.common.model.trust import is_on_probation, owner_of
-from nodegate.gateway.daemon.suspensions import Suspensions
-from nodegate.nodes.registry.embedded.keys import SqliteKeys
+from nodegate.model import Intent, Node, Seconds
+from nodegate.model.suspensions import Lie
+from nodegate.model.trust import is_on_probation, owner_of
+from nodegate.store.sqlite import SqliteKeys
+from nodegate.trust.suspensions import Suspensions
 from nodegate.web.portal import queries
 from nodegate.web.portal.records import Registration, State, owner_address
 from support.daemon.portal_double import Browser, Rig, link_in
@@ -108,7 +108,7 @@ async def test_a_node_of_an_earlier_release_gets_its_labels_and_an_operator_has_
 async def test_only_the_latest_suspensions_are_stored(
     suspensions: Suspensions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nodegate.gateway.daemon.suspensions.MAX_SUSPENSIONS", 2)
+    monkeypatch.setattr("nodegate.trust.suspensions.MAX_SUSPENSIONS", 2)
     for owner in "abc":
         suspensions.report(
             Lie(

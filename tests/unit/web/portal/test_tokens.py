@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Refused
-from nodegate.common.model import Instant, Seconds
+from nodegate.errors import Refused
+from nodegate.model import Instant, Seconds
 from nodegate.web.portal.tokens import Purpose, Signer
 
 NOW = Instant(1_700_000_000.0)

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.model import Instant, Intent, Node, NodeHealth, Seconds, Status
-from nodegate.common.settings import PortalSettings
+from nodegate.model import Instant, Intent, Node, NodeHealth, Seconds, Status
+from nodegate.settings import PortalSettings
 from nodegate.web.portal.lifecycle import MAX_CREDITED_SECONDS, NodeState, next_state, probation_weight
 from nodegate.web.portal.records import Mail, MailKind, Registration, State
 

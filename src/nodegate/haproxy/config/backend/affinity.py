@@ -10,10 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nodegate.common.model import Traffic
-from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, LaneConfig
-from nodegate.common.model.runtime_maps import METHOD_SERVERS, SECRETS, STANDBY
-from nodegate.common.settings import PoolSettings
 from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL, style_of
 from nodegate.haproxy.config.firewall.counters import TRACK_SHORT
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -36,6 +32,10 @@ from nodegate.haproxy.contract.headers import RULE
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.samples import BLOCK_SERVER
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model import Traffic
+from nodegate.model.lanes import BLOCKS_LANE, MAIN_LANE, LaneConfig
+from nodegate.model.runtime_maps import METHOD_SERVERS, SECRETS, STANDBY
+from nodegate.settings import PoolSettings
 
 MAX_IN_FLIGHT, MAX_REQUESTS_10S = 20, 1000
 """Limits for one sticky client: requests in flight, and per 10 s. A client above both is a busy back end or a proxy for

@@ -5,18 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from nodegate.common.errors import Unsafe
-from nodegate.common.model import Traffic
-from nodegate.common.model.lanes import (
-    HISTORY_FEATURES,
-    MAIN_LANE,
-    TRUSTED_SUFFIX,
-    UPGRADE_LANE,
-    LaneConfig,
-    backend_name,
-)
-from nodegate.common.redaction import COOKIE_PREFIX
-from nodegate.common.settings import GatewaySettings, PoolSettings, Settings
+from nodegate.base.text.redaction import COOKIE_PREFIX
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config.backend import credentials, error_responses, screening
 from nodegate.haproxy.config.backend.affinity import (
     affinity_lines,
@@ -57,6 +47,16 @@ from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.paths import METHODS, Paths, map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model import Traffic
+from nodegate.model.lanes import (
+    HISTORY_FEATURES,
+    MAIN_LANE,
+    TRUSTED_SUFFIX,
+    UPGRADE_LANE,
+    LaneConfig,
+    backend_name,
+)
+from nodegate.settings import GatewaySettings, PoolSettings, Settings
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 RETRY_ON = ("conn-failure", "empty-response", "junk-response", "502", "503")

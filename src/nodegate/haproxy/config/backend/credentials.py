@@ -11,14 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import (
-    BACKEND_PREFIX,
-    ISSUER_LANE,
-    MAIN_LANE,
-    SUBSCRIPTIONS_LANE,
-    TRUSTED_SUFFIX,
-)
-from nodegate.common.model.refusals import NO_SUCH_METHOD
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -36,6 +28,14 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.attempts import Preference
 from nodegate.haproxy.contract.decision import Part, TrustNeed
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import (
+    BACKEND_PREFIX,
+    ISSUER_LANE,
+    MAIN_LANE,
+    SUBSCRIPTIONS_LANE,
+    TRUSTED_SUFFIX,
+)
+from nodegate.model.refusals import NO_SUCH_METHOD
 
 _AUTHORIZATION = "authorization"
 

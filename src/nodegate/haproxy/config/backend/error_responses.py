@@ -7,7 +7,7 @@ For example, the path of a 504 from `haproxy.cfg` to `nodegate why`:
 2. HAProxy returns the pool's `http-error status 504`, built by `http_errors`. Under a policy, a header names the rule.
 3. The access log records `"termination": "sH"` and, under a policy, `"rule": "timeout"`.
 4. `nodegate why ID` fetches that line from the gateway (`web.api.requests`), which explains the termination code
-   (`core.views.why`) and adds the policy's limit for the rule (`core.policy.limits`).
+   (`views.why`) and adds the policy's limit for the rule (`policy.limits`).
 
 Large bodies, WebSocket calls and split batches use the same backends. A node's own 504 is forwarded like any response.
 """
@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nodegate.common.model import Traffic
 from nodegate.haproxy.config.language.responses import UNCACHED, header_words
 from nodegate.haproxy.config.language.syntax import Line, Words, words
 from nodegate.haproxy.contract.errors import (
@@ -27,6 +26,7 @@ from nodegate.haproxy.contract.errors import (
     retry_after,
     status_error,
 )
+from nodegate.model import Traffic
 
 _STYLES = {"method": Style.JSON_RPC}
 """The format of error responses, by the name of the JSON field in which an API's requests name their method: `method`

@@ -10,9 +10,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from nodegate.common.model.clients import ADDRESS_HEADERS, ADDRESS_WORDS, CREDENTIAL_WORDS
-from nodegate.common.model.responses import ERROR_STATUSES, ERROR_TYPES
-from nodegate.common.model.runtime_maps import SECRETS, UNSCREENED, VOLUNTEER
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found
 from nodegate.haproxy.config.language.lua import LuaProgram
@@ -22,6 +19,9 @@ from nodegate.haproxy.config.retries.failover import INSPECT_DELAY, RETRIED_STAT
 from nodegate.haproxy.config.retries.referrals import has_referrals
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.clients import ADDRESS_HEADERS, ADDRESS_WORDS, CREDENTIAL_WORDS
+from nodegate.model.responses import ERROR_STATUSES, ERROR_TYPES
+from nodegate.model.runtime_maps import SECRETS, UNSCREENED, VOLUNTEER
 
 PROGRAM = LuaProgram(
     "screening", ("guard/contract.lua", "config/language/booleans.lua", "config/backend/screening.lua")

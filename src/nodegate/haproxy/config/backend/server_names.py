@@ -12,14 +12,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence, Set
 from zlib import crc32
 
-from nodegate.common.model import Server
-from nodegate.common.model.lanes import pool_and_lane
-from nodegate.common.node_alias import alias
-from nodegate.common.settings import GatewaySettings, Settings
 from nodegate.haproxy.config.language.syntax import section_name
 from nodegate.haproxy.config.service_routes.maps import Services
 from nodegate.haproxy.contract.paths import NODES, map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model import Server
+from nodegate.model.lanes import pool_and_lane
+from nodegate.model.node_alias import alias
+from nodegate.settings import GatewaySettings, Settings
 
 
 def named_pools(settings: Settings, pools: Iterable[str], services: Services | None) -> frozenset[str]:

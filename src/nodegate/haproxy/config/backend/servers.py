@@ -7,14 +7,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from nodegate.common.addresses import bracketed, host_port
-from nodegate.common.errors import Malformed, Unsafe
-from nodegate.common.memo import fleet_cache
-from nodegate.common.model import Server, ServerState
+from nodegate.base.memo import fleet_cache
+from nodegate.base.net.addresses import bracketed, host_port
+from nodegate.errors import Malformed, Unsafe
 from nodegate.haproxy.config.backend.connections import Connections
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model import Server, ServerState
 
 CHECK_INTERVAL = "30s"
 """Interval of HAProxy's own TCP check of a healthy server. It is long because the daemon probes the nodes too, and

@@ -7,13 +7,13 @@ nor does the part of a large response that follows the first buffer.
 
 from __future__ import annotations
 
-from nodegate.common.model import Traffic
 from nodegate.haproxy.config.backend.error_responses import node_error_text, style_of
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.errors import Style, body, status_error
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model import Traffic
 
 GATEWAY_TIMEOUT = 504
 

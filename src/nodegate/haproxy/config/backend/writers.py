@@ -6,7 +6,6 @@ know the transaction yet.
 
 from __future__ import annotations
 
-from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -19,6 +18,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import Part, TrustNeed
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
 
 WRITE_LANE = "write"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nodegate.common.model import Observation, Reading
-from nodegate.common.model.trust import Trust
+from nodegate.model import Observation, Reading
+from nodegate.model.trust import Trust
 
 MARGIN_SECONDS = 2.0
 """Caching stops this long before an epoch is due, because some node may be ahead of those that were probed."""

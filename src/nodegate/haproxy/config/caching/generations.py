@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 
-from nodegate.common.model import FleetHealth, Node, PoolView
 from nodegate.haproxy.config.caching.epochs import Epoch
+from nodegate.model import FleetHealth, Node, PoolView
 
 MAX_LEAD_SECONDS = 60.0
 """How far a block in a node's response may be ahead of the pool's height at the last reconciliation, for the head cache

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from http import HTTPStatus
 
-from nodegate.common.model.lanes import MAIN_LANE, SUBSCRIPTIONS_LANE, backend_name
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.servers import NO_SNI
@@ -55,6 +54,7 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.paths import GUARD, POOL_KEY, map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import MAIN_LANE, SUBSCRIPTIONS_LANE, backend_name
 
 FRONTEND = "forwarded"
 

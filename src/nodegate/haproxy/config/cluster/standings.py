@@ -1,5 +1,5 @@
 """The stick table in which daemons exchange heartbeats, so that no client is forwarded to a gateway that is dead or cut
-off. `gateway/cluster/standing.py` makes that decision.
+off. `daemon/cluster/standing.py` makes that decision.
 
 The table is replicated over the peers port, so it works whenever forwarding does, also without the registry. Each entry
 has one writer, which renews it every second. HAProxy's rules test an entry's age, which needs no common clock and also
@@ -15,10 +15,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nodegate.common.model import Seconds
 from nodegate.haproxy.config.firewall.sharing import STANDINGS, gateway_number
 from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Words
+from nodegate.model import Seconds
 
 GRACE = 15.0
 """Seconds for which a gateway remains its clients' home after its daemon was found dead or cut off. The period is

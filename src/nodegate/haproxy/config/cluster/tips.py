@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.firewall.counters import TRACK_TIP
 from nodegate.haproxy.config.firewall.sharing import TIP_COLUMNS, TIPS, key_suffix
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import HISTORY_LANE, UPGRADE_LANE
 
 
 def are_exchanged(gateway: GatewaySpec, pool: str, lane: str) -> bool:

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX
-from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
 from nodegate.haproxy.config.firewall.counters import KEYLESS, STREAMED, TRACK_STREAMED, TRACK_TUNNEL, TUNNELS
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -29,6 +27,8 @@ from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.contract.headers import CHARGED, RULE
 from nodegate.haproxy.contract.samples import SETTLE
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX
+from nodegate.model.lanes import SUBSCRIPTIONS_LANE
 
 HEADER = "X-Api-Key"
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.clients import MIN_VALID_SURPLUS
 from nodegate.haproxy.config.firewall.api_keys import IF_POOL_KEY
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
@@ -35,6 +34,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import Part
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.clients import MIN_VALID_SURPLUS
 
 _APPLIES = "address_ban_applies"
 """The name of the ACL that says whether a ban of the client's address applies to the request. It is a named ACL because

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nodegate.common.model.clients import MAX_CLIENT_ID_BYTES
 from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table
+from nodegate.model.clients import MAX_CLIENT_ID_BYTES
 
 COUNTERS = 13
 """The number of stick counter slots that a request has. They track its connection, its client in two time windows, its

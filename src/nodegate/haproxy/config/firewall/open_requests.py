@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
 from nodegate.haproxy.config import buffers
 from nodegate.haproxy.config.firewall import connections, uploads
 from nodegate.haproxy.config.firewall.counters import (
@@ -39,6 +38,7 @@ from nodegate.haproxy.contract import errors, headers
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.clients import DEFAULT_MAX_CONCURRENT
 
 ALL_ADDRESSES = "requests"
 """The key in the stick table `TOTALS` under which the open requests of all addresses are counted."""

@@ -1,5 +1,5 @@
 """Routes `GET …/nodegate/usage`, by which a client reads its API key's usage, to the daemon
-(`gateway.api_keys.own_usage`).
+(`keys.usage.own`).
 
 The guard checks the key, and then refuses the request, because the path is not part of the nodes' API. So these rules
 intercept it in the backend that sends refusals. There they cost admitted requests nothing, and work even if the key's

@@ -6,15 +6,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 
-from nodegate.common.model.lanes import (
-    ONCE_LANE,
-    LaneConfig,
-    Lanes,
-)
 from nodegate.haproxy.config.firewall.identity import PolicyIdentity
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.paths import GUARD, POOL_KEY, map_reference
+from nodegate.model.lanes import (
+    ONCE_LANE,
+    LaneConfig,
+    Lanes,
+)
 
 POOL_SEPARATOR = ":"
 """Separates the kind from the pool in the name of a pool-specific policy."""

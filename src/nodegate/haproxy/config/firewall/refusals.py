@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nodegate.common.model.refusals import LIMIT_EXCEEDED, SERVER_ERROR
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall import bans, own_usage
 from nodegate.haproxy.config.firewall.counters import RULES, TRACK_LONG, TRACK_RULE, TRACK_SHORT
@@ -27,6 +26,7 @@ from nodegate.haproxy.contract.decision import BATCH_ID, NO_ID, Outcome, Refusal
 from nodegate.haproxy.contract.limits import OVER_LIMIT_RULE
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.refusals import LIMIT_EXCEEDED, SERVER_ERROR
 
 STATUSES = (400, 401, 403, 404, 405, 408, 411, 413, 414, 415, 429, 431)
 """The HTTP statuses of refusals."""

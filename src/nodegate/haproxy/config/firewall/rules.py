@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
-from nodegate.common.redaction import COOKIE_PREFIX
+from nodegate.base.text.redaction import COOKIE_PREFIX
 from nodegate.haproxy.config.backend.timeouts import counting_condition
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.firewall import api_keys, bans, tokens, trailers
@@ -47,6 +46,7 @@ from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.samples import GUARD, LIMIT, QUEUE_DELAY
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import HISTORY_LANE, UPGRADE_LANE
 
 EXPOSED_HEADERS = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After, *"
 """Response headers that cross-origin pages may read: the gateway's, and all that nodes send. The gateway replaces a

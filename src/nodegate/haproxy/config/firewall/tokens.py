@@ -5,8 +5,6 @@ The token names the node. HAProxy only reads it; the node verifies it.
 
 from __future__ import annotations
 
-from nodegate.common.model.lanes import ISSUER_LANE
-from nodegate.common.model.runtime_maps import ISSUERS
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.language.conditions import (
     if_found,
@@ -18,6 +16,8 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import ISSUER_LANE
+from nodegate.model.runtime_maps import ISSUERS
 
 
 def is_enabled(guarded: GuardedPools) -> bool:

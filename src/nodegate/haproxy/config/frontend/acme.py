@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nodegate.common.addresses import ipv4_part
-from nodegate.common.settings import GatewaySettings
+from nodegate.base.net.addresses import ipv4_part
 from nodegate.haproxy.config.frontend.client_address import proxy_protocol_lines
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
+from nodegate.settings import GatewaySettings
 
 BACKEND = "challenges"
 """The name of the backend that leads to the local ACME client, such as certbot. The daemon leaves its servers alone,

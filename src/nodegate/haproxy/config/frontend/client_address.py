@@ -1,18 +1,18 @@
 """The client's address behind proxies: from the PROXY protocol, or from a trusted proxy's header. It also exempts
 suspected proxies from bans: private addresses that send most of the traffic, but are not configured as proxies
-(`nodegate.gateway.daemon.dominant_client`)."""
+(`nodegate.daemon.dominant_client`)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 
-from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.settings import GatewaySettings
 
 TRUSTED_PROXIES = "trusted-proxies"
 PROXY_PROTOCOL = "proxy-protocol"

@@ -6,7 +6,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import HISTORY_LANE, MAIN_LANE, ONCE_LANE, SUBSCRIPTIONS_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.backend.backends import SAFE_METHODS
 from nodegate.haproxy.config.backend.credentials import acl_lines, lane_rules
 from nodegate.haproxy.config.caching import cache
@@ -33,6 +32,7 @@ from nodegate.haproxy.config.retries import history, preference, pruned
 from nodegate.haproxy.contract.decision import DecisionField, Outcome
 from nodegate.haproxy.contract.paths import METHODS, map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import HISTORY_LANE, MAIN_LANE, ONCE_LANE, SUBSCRIPTIONS_LANE, UPGRADE_LANE
 
 DYNAMIC_POOL = f"pool_%[var({Var.POOL})]"
 """The name of the pool's backend as a log-format string, which HAProxy resolves per request. Unlike a literal name, it

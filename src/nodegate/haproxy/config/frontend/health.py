@@ -10,13 +10,13 @@ internal listener.
 
 from __future__ import annotations
 
-from nodegate.common.model.lanes import MAIN_LANE, backend_name
 from nodegate.haproxy.config.frontend.client_address import speaks_proxy_protocol
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
 from nodegate.haproxy.config.language.responses import TEXT, UNCACHED, return_action
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import MAIN_LANE, backend_name
 
 MAX_CONNECTIONS = 20
 """The connection limit of the health listener. Checks are infrequent, and a low limit keeps the listener from using up

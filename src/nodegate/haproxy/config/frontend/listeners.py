@@ -5,8 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from nodegate.common.errors import Unsafe
-from nodegate.common.settings import GatewaySettings
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.cluster import forwarding
 from nodegate.haproxy.config.firewall import open_requests
@@ -22,6 +21,7 @@ from nodegate.haproxy.config.retries import failover, preference, referrals
 from nodegate.haproxy.contract.headers import DECISION, STREAM
 from nodegate.haproxy.contract.paths import certificate_name
 from nodegate.haproxy.contract.variables import Var
+from nodegate.settings import GatewaySettings
 
 CLIENTS = "clients"
 """The frontend of the public listeners."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.settings import routes_of
 from nodegate.haproxy.config.firewall.policies import is_pool_policy
 from nodegate.haproxy.config.frontend import proxy_headers
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -12,6 +11,7 @@ from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.service_routes import rules
 from nodegate.haproxy.contract.variables import Var
+from nodegate.settings import routes_of
 
 STRIP_DEPTH = 4
 """The number of path segments in a route's prefix, such as 2 for `/eth/mainnet`, up to which the rules that strip the

@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from nodegate.common.errors import Unsafe
-from nodegate.common.memo import fleet_cache
+from nodegate.base.memo import fleet_cache
+from nodegate.errors import Unsafe
 
 Words = tuple[str, ...]
 """A directive of haproxy.cfg or a part of one, such as a condition, as unquoted words."""

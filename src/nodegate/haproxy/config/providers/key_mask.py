@@ -7,11 +7,11 @@ responses. Only requests to nodes with a key pass through it.
 
 from __future__ import annotations
 
-from nodegate.common.model.runtime_maps import MASK_KEY
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.runtime_maps import MASK_KEY
 
 MASKED = ":masked"
 """The name suffix of the backends that mask a node's key in its responses."""

@@ -10,10 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 
-from nodegate.common.model.node_errors import CodedError
-from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, SECRETS, TERMS, VOLUNTEER
-from nodegate.common.model.usage import OWN_CALLS
-from nodegate.common.phrases import phrase_regex
+from nodegate.base.text.phrases import phrase_regex
 from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL
 from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -33,6 +30,9 @@ from nodegate.haproxy.contract.headers import DECLINED, OWN_CALL
 from nodegate.haproxy.contract.limits import ERROR_SCAN_BYTES
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.node_errors import CodedError
+from nodegate.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, SECRETS, TERMS, VOLUNTEER
+from nodegate.model.usage import OWN_CALLS
 
 CALLS = "st_provider_calls"
 """The stick table that counts calls by node and HAProxy process, so that processes do not overwrite each other's

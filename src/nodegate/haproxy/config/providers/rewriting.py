@@ -11,16 +11,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from enum import IntEnum
 from itertools import product
 
-from nodegate.common.model.clients import ADDRESS_HEADERS, CREDENTIAL_WORDS
-from nodegate.common.model.runtime_maps import (
-    HOST_ONLY,
-    MAX_PATH_SEGMENTS,
-    NO_NAME,
-    SECRETS,
-    WEBSOCKET_ENTRY,
-    WHOLE_PATH,
-    transport_name,
-)
 from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.backend.connections import Connections, ack_timeout_for
 from nodegate.haproxy.config.frontend.listeners import CLEAR_HTTP2
@@ -31,6 +21,16 @@ from nodegate.haproxy.config.providers import host_header, key_mask, quotas
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.clients import ADDRESS_HEADERS, CREDENTIAL_WORDS
+from nodegate.model.runtime_maps import (
+    HOST_ONLY,
+    MAX_PATH_SEGMENTS,
+    NO_NAME,
+    SECRETS,
+    WEBSOCKET_ENTRY,
+    WHOLE_PATH,
+    transport_name,
+)
 
 FRONTEND = "providers"
 

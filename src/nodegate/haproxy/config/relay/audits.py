@@ -6,11 +6,11 @@ it, and its client does not depend on the relay.
 
 from __future__ import annotations
 
-from nodegate.common.model.lanes import UPGRADE_LANE
 from nodegate.haproxy.config.backend.writers import WRITE_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE, MAX_SAMPLE_BYTES
+from nodegate.model.lanes import UPGRADE_LANE
 
 REQUESTS_PER_WATCHED = 4
 """One in this many requests is a candidate for an audit. HAProxy runs the others without the sampling filter.

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import EVENTS_LANE
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall import api_keys
 from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_SHORT
@@ -34,6 +33,7 @@ from nodegate.haproxy.contract.headers import (
     WORKER,
 )
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import EVENTS_LANE
 
 BACKEND = subscriptions.BACKEND + "events."
 """The name prefix of the backends that hand event streams to the relay, one per policy."""

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import HISTORY_LANE
-from nodegate.common.model.runtime_maps import HAS_HISTORY
 from nodegate.haproxy.config.backend.error_responses import http_errors
 from nodegate.haproxy.config.firewall import api_keys, bans, uploads
 from nodegate.haproxy.config.firewall.counters import TRACK_METHOD
@@ -57,6 +55,8 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.limits import MAX_PREFERRED_IN_RELAY
 from nodegate.haproxy.contract.samples import WITHOUT_LIMITS
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import HISTORY_LANE
+from nodegate.model.runtime_maps import HAS_HISTORY
 
 BACKEND = "grpc:"
 """The name of the backend that hands gRPC calls to the relay. Its server is not a node."""

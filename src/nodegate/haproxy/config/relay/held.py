@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_outcome, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words
@@ -18,6 +17,7 @@ from nodegate.haproxy.config.relay import finalized
 from nodegate.haproxy.contract.decision import Outcome, Part, Route
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.clients import DEFAULT_MAX_CONCURRENT
 
 MAX_IN_RELAY = 64
 """The limit on requests in flight at the relay, per policy, for reads with large results. These reads normally go

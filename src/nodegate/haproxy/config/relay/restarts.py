@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_lane
@@ -18,6 +17,7 @@ from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, wo
 from nodegate.haproxy.config.relay.handover import CALLS
 from nodegate.haproxy.contract.decision import BATCH_ID, Part
 from nodegate.haproxy.contract.headers import RULE
+from nodegate.model.lanes import SUBSCRIPTIONS_LANE
 
 FRONTEND = "restart"
 

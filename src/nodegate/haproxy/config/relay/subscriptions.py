@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE, TRUSTED_SUFFIX, UPGRADE_LANE
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_SHORT
@@ -48,6 +47,7 @@ from nodegate.haproxy.contract.headers import (
     WORKER,
 )
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import SUBSCRIPTIONS_LANE, TRUSTED_SUFFIX, UPGRADE_LANE
 
 BACKEND = "subscriptions:"
 """The name prefix of the backends that hand WebSockets and filter calls to the relay, one per policy."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
 from nodegate.haproxy.config.firewall.counters import TOTALS, TRACK_UNBUFFERED
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -26,6 +25,7 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.relay import grpc
 from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Rules
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.clients import DEFAULT_MAX_CONCURRENT
 
 MAX_DIRECT = 4
 """The most uploads that may stream straight to nodes at the same time. Further ones go through the relay."""

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
-from nodegate.common.phrases import phrase_regex
+from nodegate.base.text.phrases import phrase_regex
 from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
@@ -27,6 +26,7 @@ from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, QUORUM, 
 from nodegate.haproxy.contract.limits import FULL_BUFFER_FREE_BYTES
 from nodegate.haproxy.contract.samples import FOUND_ELSEWHERE, INSPECTED, LOOKUPS
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import HISTORY_LANE, UPGRADE_LANE
 
 INSPECT_DELAY = "1h"
 """HAProxy's `inspect-delay`: how long its `tcp-response` rules may wait for a response. It is in effect unlimited,

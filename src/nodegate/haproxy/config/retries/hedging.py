@@ -13,17 +13,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nodegate.common.model.lanes import HISTORY_LANE, MAIN_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.paths import HUNG_SERVERS, map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import HISTORY_LANE, MAIN_LANE, UPGRADE_LANE
 
 CHECK_DELAY = "2s"
 """How long a request waits for its response before HAProxy checks for the last time whether to move it to another node.
 This leaves the daemon time to detect a hung node and report it to HAProxy, which takes a second, or two with 1,000
-nodes (`nodegate.gateway.daemon.hanging`)."""
+nodes (`nodegate.daemon.hanging`)."""
 
 IS_DUE = (
     *if_found(Var.HEDGE_AT),

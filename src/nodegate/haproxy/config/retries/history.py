@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from nodegate.common.model.lanes import HISTORY_LANE, LaneConfig, backend_name
-from nodegate.common.model.runtime_maps import HAS_HISTORY, HAS_STATE, HOLDINGS, SERVED
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -30,6 +28,8 @@ from nodegate.haproxy.contract.decision import Outcome, Part, Route
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.referrals import NOT_FOUND
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import HISTORY_LANE, LaneConfig, backend_name
+from nodegate.model.runtime_maps import HAS_HISTORY, HAS_STATE, HOLDINGS, SERVED
 
 IS_HISTORIC = if_found(Var.HISTORIC)
 """The condition that the request reads data which some nodes may have pruned. Such a request may be retried at a node

@@ -13,20 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import (
-    ARCHIVE_LANE,
-    BLOCKS_LANE,
-    HEAVY_LANE,
-    MAIN_LANE,
-    RECEIPTS_LANE,
-    backend_name,
-)
-from nodegate.common.model.runtime_maps import (
-    FALLBACK_FIRST,
-    HIDES_PRUNING,
-    LONGER_INDEXES,
-    RECEIPTS_FALLBACK,
-)
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.backend.credentials import lane_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -46,6 +32,20 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.contract.decision import ANY_BLOCK, DecisionField, Outcome, Part
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import (
+    ARCHIVE_LANE,
+    BLOCKS_LANE,
+    HEAVY_LANE,
+    MAIN_LANE,
+    RECEIPTS_LANE,
+    backend_name,
+)
+from nodegate.model.runtime_maps import (
+    FALLBACK_FIRST,
+    HIDES_PRUNING,
+    LONGER_INDEXES,
+    RECEIPTS_FALLBACK,
+)
 
 _LANES = (BLOCKS_LANE, RECEIPTS_LANE)
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
@@ -16,6 +15,7 @@ from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.headers import REFERRAL, WAITED
 from nodegate.haproxy.contract.referrals import RECORD_PATH
 from nodegate.haproxy.contract.variables import Var
+from nodegate.model.lanes import HISTORY_LANE, UPGRADE_LANE
 
 IS_REJECTED = cond(f"var({Var.IN_DOUBT})", "-m", "str", "=")
 """The condition that the response is not accepted yet: a check of it is unfinished, or the relay has made a decision on

@@ -3,10 +3,10 @@ as 404. This finds data that only some nodes have, such as blobs."""
 
 from __future__ import annotations
 
-from nodegate.common.model.lanes import LaneConfig
 from nodegate.haproxy.config.language.conditions import cond, from_guard
 from nodegate.haproxy.config.language.syntax import Words
 from nodegate.haproxy.config.retries.referrals import Referrals
+from nodegate.model.lanes import LaneConfig
 
 MIN_RETRIES = 5
 """Minimum retries in a lane whose methods all search the nodes for rare data, such as blobs (`retry_statuses` in the

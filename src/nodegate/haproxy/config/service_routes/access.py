@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import cache
 
-from nodegate.common.settings import FabioSettings
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
 from nodegate.haproxy.config.language.lua import LuaProgram
 from nodegate.haproxy.config.language.responses import TEXT, return_action
@@ -13,6 +12,7 @@ from nodegate.haproxy.config.service_routes import maps
 from nodegate.haproxy.config.service_routes.maps import Services, Users, treatment_of
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.settings import FabioSettings
 
 MAX_FORWARDED_HOPS = 8
 """The most addresses in X-Forwarded-For that an access rule checks. A request with more is denied."""

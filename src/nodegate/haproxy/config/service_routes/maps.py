@@ -16,7 +16,10 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import chain, repeat
 
-from nodegate.common.routes import (
+from nodegate.haproxy.config.firewall.policies import GuardedPools
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
+from nodegate.model.routes import (
     ANY,
     IN_HOST,
     MatchOptions,
@@ -29,10 +32,7 @@ from nodegate.common.routes import (
     normal_host,
     to_regex,
 )
-from nodegate.common.settings import Settings
-from nodegate.haproxy.config.firewall.policies import GuardedPools
-from nodegate.haproxy.contract.paths import map_reference
-from nodegate.haproxy.contract.variables import Var
+from nodegate.settings import Settings
 
 SERVICES = "services"
 SERVICE_GLOBS = "service_globs"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nodegate.common.settings import Settings
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -17,6 +16,7 @@ from nodegate.haproxy.config.service_routes import access, maps
 from nodegate.haproxy.config.service_routes.maps import Services, treatment_of
 from nodegate.haproxy.contract.paths import ROUTES, Paths, map_reference
 from nodegate.haproxy.contract.variables import Var
+from nodegate.settings import Settings
 
 FULL_HOST = "req.hdr(host),lower"
 _HOST = "req.hdr(host),host_only,lower,rtrim(.)"

@@ -1,4 +1,4 @@
-//! The set of a pool's trusted nodes, which the daemon determines (`common/model/trust.py`). All other nodes are third
+//! The set of a pool's trusted nodes, which the daemon determines (`model/trust.py`). All other nodes are third
 //! parties. The guard cannot verify a third party's blocks, so:
 //!
 //! - A third party's blocks affect only what the guard knows about that node, and about the clients that have received

@@ -158,7 +158,7 @@ fn leadMethodOf(decision: []const u8) []const u8 {
     return if (slash == 0) "" else policy_and_method[slash + 1 ..];
 }
 
-/// A response's classification for the C API, mirroring `nodegate.common.model.node_errors.Classification`. Absent
+/// A response's classification for the C API, mirroring `nodegate.model.node_errors.Classification`. Absent
 /// numbers are -1.
 const Classification = extern struct {
     outcome: [*:0]const u8,

@@ -11,7 +11,7 @@ const Table = error_table.Table;
 const eql = std.mem.eql;
 const startsWith = std.mem.startsWith;
 
-/// How a call has ended, as `nodegate.common.model.call_stats.CallOutcome` describes. The order matters: all members
+/// How a call has ended, as `nodegate.model.call_stats.CallOutcome` describes. The order matters: all members
 /// after `ok` are faults of the node.
 pub const Outcome = enum(u8) {
     client,

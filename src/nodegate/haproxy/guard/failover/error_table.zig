@@ -1,11 +1,11 @@
-//! Matches a node's error against the policy's error table. `core/policy/error_table.py` has the schema. Pure.
+//! Matches a node's error against the policy's error table. `policy/error_table.py` has the schema. Pure.
 
 const std = @import("std");
 const find = @import("../validation/headers.zig").find;
 const phrases = @import("phrases.zig");
 const verify = @import("../assertions.zig").verify;
 
-/// The category of a node's error, as `nodegate.common.model.node_errors.ErrorClass` describes.
+/// The category of a node's error, as `nodegate.model.node_errors.ErrorClass` describes.
 pub const Class = enum {
     client,
     timeout,

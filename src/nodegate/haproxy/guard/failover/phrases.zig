@@ -1,5 +1,5 @@
 //! Compares a policy's phrases with a node's response. In wording, case and punctuation do not count, because they
-//! change between a node's releases. In JSON they do, except for spaces after a colon or comma. `common/phrases.py`
+//! change between a node's releases. In JSON they do, except for spaces after a colon or comma. `base/text/phrases.py`
 //! has the same rules for Python and HAProxy. Pure.
 
 const std = @import("std");

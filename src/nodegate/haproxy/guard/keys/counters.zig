@@ -1,5 +1,5 @@
 //! The API keys' usage counters, in one memory-mapped file per day, so that nothing is lost or counted twice when a
-//! process dies or is reloaded. The daemon reads the files (`nodegate.haproxy.runtime.key_files`).
+//! process dies or is reloaded. The daemon reads the files (`nodegate.keys.guard_files`).
 
 const std = @import("std");
 const mapping = @import("mapping.zig");

@@ -14,7 +14,7 @@ const ascii = std.ascii;
 const verify = @import("../assertions.zig").verify;
 
 /// The prefix of the API keys that `nodegate keys` stores. 32 letters and digits follow it
-/// (`nodegate.gateway.api_keys.service`).
+/// (`nodegate.keys.service`).
 pub const prefix = "ngk_";
 pub const stored_length = prefix.len + 32;
 /// The length of a key from `nodegate policy keygen`.

@@ -1,5 +1,5 @@
 //! The API keys that `nodegate keys` manages, read from a file that the daemon writes.
-//! `nodegate.haproxy.runtime.key_files` documents its format.
+//! `nodegate.keys.guard_files` documents its format.
 //!
 //! Every process that validates requests polls that file. So a change needs no reload of HAProxy, and also reaches old
 //! workers that are still finishing their connections.

@@ -1,4 +1,4 @@
-//! The compiled policy, loaded from the JSON lines that `nodegate.enforcement.program` writes. Most struct fields are
+//! The compiled policy, loaded from the JSON lines that `nodegate.policy.compiler.program` writes. Most struct fields are
 //! filled by reflection, so their names must match the JSON keys. Fields that end in `say` are error messages.
 
 const std = @import("std");

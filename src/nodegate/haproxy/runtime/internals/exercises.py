@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from importlib import resources
 
-from nodegate.common.errors import Malformed, Refused
-from nodegate.common.self_signed import self_signed_pem
+from nodegate.base.net.self_signed import self_signed_pem
+from nodegate.errors import Malformed, Refused
 from nodegate.haproxy.config import internals
 from nodegate.haproxy.config.firewall.program import BEFORE_LUA, library_name
 from nodegate.haproxy.protocol import client_sockets, streams

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nodegate.common.model import Traffic
-from nodegate.common.model.lanes import MAIN_LANE, LaneConfig
-from nodegate.common.settings import Settings
 from nodegate.haproxy.config.firewall.policies import LIMITS, EnforcedPolicy, GuardedPools
 from nodegate.haproxy.config.firewall.program import library_name
 from nodegate.haproxy.config.static_config import build_static_config
@@ -15,6 +12,9 @@ from nodegate.haproxy.contract.paths import GUARD, Paths, map_reference
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.runtime.internals.scratch import FOLDER
 from nodegate.haproxy.runtime.store import MAP_FILES, PROGRAMS
+from nodegate.model import Traffic
+from nodegate.model.lanes import MAIN_LANE, LaneConfig
+from nodegate.settings import Settings
 
 CONFIG = "gateway.cfg"
 

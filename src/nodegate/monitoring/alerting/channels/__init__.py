@@ -11,16 +11,16 @@ from typing import ClassVar
 
 from pydantic import SecretStr
 
-from nodegate.common.errors import Malformed, NodegateError, Unavailable
-from nodegate.common.kind_names import ALERT_CHANNELS, load
-from nodegate.common.model import Instant
-from nodegate.common.redaction import subprocess_environ
-from nodegate.common.settings import ChannelSettings, Settings
-from nodegate.common.settings.alerts import url_fault
-from nodegate.common.settings.mail import MailSettings
-from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.core.views.events import TestRow
+from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.base.plugins import ALERT_CHANNELS, load
+from nodegate.base.text.redaction import subprocess_environ
+from nodegate.errors import Malformed, NodegateError, Unavailable
+from nodegate.model import Instant
 from nodegate.monitoring.alerting.notices import Document, test_document
+from nodegate.settings import ChannelSettings, Settings
+from nodegate.settings.alerts import url_fault
+from nodegate.settings.mail import MailSettings
+from nodegate.views.events import TestRow
 
 Environment = Callable[[], Mapping[str, str]]
 """A function that returns the environment for child processes. It is called each time, because variables with nodes'
@@ -42,7 +42,7 @@ class Channel(ABC):
     """The settings that can name this channel's receiver; the operator must set exactly one of them.
 
     Choose from `url`, `url_file`, `to` and `command`. A `url` may have any scheme that `url_fault` accepts. Any other
-    setting must first be added to `nodegate.common.settings.alerts.ChannelSettings`.
+    setting must first be added to `nodegate.settings.alerts.ChannelSettings`.
     """
     takes: ClassVar[tuple[str, ...]] = ()
     """The optional settings that this kind of channel accepts, besides `timeout`, `severity` and `resolved`, which all

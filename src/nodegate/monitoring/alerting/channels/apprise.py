@@ -8,11 +8,11 @@ import re
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-from nodegate.common.errors import Unavailable, install_command
-from nodegate.common.redaction import Redactor, with_url_parts
-from nodegate.common.settings import Settings
+from nodegate.base.text.redaction import Redactor, with_url_parts
+from nodegate.errors import Unavailable, install_command
 from nodegate.monitoring.alerting.channels import Channel, on_one_line
 from nodegate.monitoring.alerting.notices import Document, as_text
+from nodegate.settings import Settings
 
 if TYPE_CHECKING:
     from apprise import Apprise

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nodegate.common import programs
-from nodegate.common.errors import Unavailable
+from nodegate.base.process import programs
+from nodegate.errors import Unavailable
 from nodegate.monitoring.alerting.channels import Channel, on_one_line
 from nodegate.monitoring.alerting.notices import Document, payload
 

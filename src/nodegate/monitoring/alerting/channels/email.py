@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from nodegate.common.errors import NodegateError, Refused
-from nodegate.common.settings import Settings
+from nodegate.errors import NodegateError, Refused
 from nodegate.monitoring.alerting.channels import Channel
 from nodegate.monitoring.alerting.notices import Document, as_text
 from nodegate.monitoring.alerting.smtp import compose_mail, send
 from nodegate.monitoring.outbox import TryLater
+from nodegate.settings import Settings
 
 log = logging.getLogger("nodegate.alerts")
 

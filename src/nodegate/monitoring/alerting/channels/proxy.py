@@ -10,9 +10,8 @@ from contextlib import suppress
 from urllib.parse import urlsplit
 from urllib.request import getproxies
 
-from nodegate.common.addresses import WILDCARDS, is_address, is_loopback, url_port, within
-from nodegate.common.http_client import environment_proxy
-from nodegate.core.dominance import PRIVATE_NETWORKS
+from nodegate.base.net.addresses import PRIVATE_NETWORKS, WILDCARDS, is_address, is_loopback, url_port, within
+from nodegate.base.net.http_client import environment_proxy
 
 LOOKUP_TIMEOUT = 2.0
 """Seconds allowed for resolving the receiver's name. Behind a proxy, DNS may not respond for public names."""

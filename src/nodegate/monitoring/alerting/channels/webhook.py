@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from nodegate.common.backoff import retry_after
-from nodegate.common.errors import Unavailable
-from nodegate.common.systemfile.pem import system_context
+from nodegate.base.files.pem import system_context
+from nodegate.base.net.backoff import retry_after
+from nodegate.errors import Unavailable
 from nodegate.monitoring.alerting.channels import Channel, on_one_line, read_secret
 from nodegate.monitoring.alerting.channels.proxy import proxy_for
 from nodegate.monitoring.alerting.notices import Document, for_slack, payload

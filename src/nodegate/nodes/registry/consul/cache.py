@@ -9,10 +9,10 @@ from typing import Any, Self
 
 from pydantic import TypeAdapter
 
-from nodegate.common.model import Instant
-from nodegate.common.ports import Entry
+from nodegate.model import Instant
 from nodegate.nodes.catalog import CatalogKey, Instance
-from nodegate.nodes.registry.consul.marker import StoreIdentity
+from nodegate.ports import Entry
+from nodegate.store.consul.marker import StoreIdentity
 
 _INSTANCES = TypeAdapter(tuple[Instance, ...])
 

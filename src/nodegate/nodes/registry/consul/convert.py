@@ -9,17 +9,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from nodegate.common.addresses import host_port
-from nodegate.common.model import Intent, Node, Source
-from nodegate.common.routes import Route, RouteActions
-from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
-from nodegate.common.settings.labels import FIELD_PREFIX
+from nodegate.base.net.addresses import host_port
+from nodegate.kinds import adapters
+from nodegate.model import Intent, Node, Source
+from nodegate.model.routes import Route, RouteActions
 from nodegate.nodes.catalog import Instance
 from nodegate.nodes.fabio.instance import META_PREFIX, as_name, provider_meta
-from nodegate.nodes.kinds import adapters
+from nodegate.nodes.records.node import Records
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, assemble
 from nodegate.nodes.registry.consul.services import DIGEST_META_KEY, definition
-from nodegate.nodes.registry.records.node import Records
+from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings
+from nodegate.settings.labels import FIELD_PREFIX
 
 _KEYS = {"TLSSkipVerify": "tls_skip_verify", "CheckID": "id", "TCP": "tcp", "HTTP": "http", "ID": "id"}
 

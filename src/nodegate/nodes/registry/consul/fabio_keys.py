@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nodegate.common.errors import Refused
-from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.consul.kv import KeyValues
+from nodegate.errors import Refused
+from nodegate.store.consul.client import ConsulClient
+from nodegate.store.consul.keys import KeyValues
 
 COMMANDS_KEY = "fabio/config"
 """Fabio reads route commands from this key and all below it (`registry.consul.kvpath`)."""

@@ -13,14 +13,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from nodegate.common.memo import Memo
-from nodegate.common.model import Intent, Node, Source
-from nodegate.common.settings import FabioSettings
+from nodegate.base.memo import Memo
+from nodegate.model import Intent, Node, Source
 from nodegate.nodes.catalog import CRITICAL, CatalogKey, Instance
 from nodegate.nodes.fabio.instance import instance_health, is_relevant
 from nodegate.nodes.fabio.nodes import CatalogNodes, ConversionCache, convert_instances
-from nodegate.nodes.registry.records.node import Records, StoredNode
-from nodegate.nodes.registry.recovery.store import NODES_PREFIX
+from nodegate.nodes.records.node import Records, StoredNode
+from nodegate.settings import FabioSettings
+from nodegate.store.recovery.store import NODES_PREFIX
 
 RECORD_META_KEY = "nodegate-record"
 """The meta key that marks a Consul service as registered by nodegate for one of its stored nodes. Its value is the

@@ -14,12 +14,10 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from nodegate.common.addresses import has_final_slash
-from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused
-from nodegate.common.model import Instant, Intent, Node, NodeHealth, Snapshot, Source
-from nodegate.common.settings import RegistrySettings, Settings
-from nodegate.nodes.consul.client import ConsulClient, quote_segment
-from nodegate.nodes.kinds import adapters
+from nodegate.base.net.addresses import has_final_slash
+from nodegate.errors import Conflict, Malformed, NodegateError, NotFound, Refused
+from nodegate.kinds import adapters
+from nodegate.model import Instant, Intent, Node, NodeHealth, Snapshot, Source
 from nodegate.nodes.registry.consul.fabio_keys import ignored_key_warnings
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
@@ -33,6 +31,8 @@ from nodegate.nodes.registry.consul.services import (
     health_status,
     service_id,
 )
+from nodegate.settings import RegistrySettings, Settings
+from nodegate.store.consul.client import ConsulClient, quote_segment
 
 log = logging.getLogger("nodegate.registry")
 

@@ -11,25 +11,25 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused
-from nodegate.common.model import Instant, Intent, Inventory, Node, Seconds, Source, Status
-from nodegate.common.ports import Clock, Entry, Listing, Registry, version_of
-from nodegate.common.settings import FabioSettings, RegistrySettings
+from nodegate.errors import Conflict, Malformed, NodegateError, NotFound, Refused
+from nodegate.model import Instant, Intent, Inventory, Node, Seconds, Source, Status
 from nodegate.nodes.catalog import Catalog, CatalogKey
 from nodegate.nodes.consul.budget import CpuBudget
-from nodegate.nodes.consul.client import ConsulClient, gather_or_cancel
 from nodegate.nodes.consul.damper import Absence, Damper
 from nodegate.nodes.consul.watch import CatalogWatch, has_failed
+from nodegate.nodes.records.node import conflict_message, read_record
+from nodegate.nodes.records.pools import LAST_NODE_GRACE_SECONDS, StatusOf, still_needed
 from nodegate.nodes.registry.consul.cache import CachedInventory
-from nodegate.nodes.registry.consul.marker import DataChange
 from nodegate.nodes.registry.consul.nodes import EXTERNAL_SERVICE_ERROR, AssemblyCache, assemble, is_node
-from nodegate.nodes.registry.consul.store import ConsulStore
-from nodegate.nodes.registry.embedded.losses import joined, loss_of
-from nodegate.nodes.registry.records.node import conflict_message, read_record
-from nodegate.nodes.registry.records.pools import LAST_NODE_GRACE_SECONDS, StatusOf, still_needed
-from nodegate.nodes.registry.recovery.losses import describe_loss
-from nodegate.nodes.registry.recovery.store import MARKER_KEY, NODES_PREFIX
 from nodegate.nodes.registry.shared import SharedRegistry
+from nodegate.ports import Clock, Entry, Listing, Registry, version_of
+from nodegate.settings import FabioSettings, RegistrySettings
+from nodegate.store.consul.client import ConsulClient, gather_or_cancel
+from nodegate.store.consul.marker import DataChange
+from nodegate.store.consul.store import ConsulStore
+from nodegate.store.losses import joined, loss_of
+from nodegate.store.recovery.losses import describe_loss
+from nodegate.store.recovery.store import MARKER_KEY, NODES_PREFIX
 
 log = logging.getLogger("nodegate.registry")
 

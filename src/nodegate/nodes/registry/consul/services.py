@@ -9,20 +9,20 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-from nodegate.common.addresses import (
+from nodegate.base.net.addresses import (
     host_port,
     split_host_port,
     url_port,
     with_query,
     without_final_slash,
 )
-from nodegate.common.model import OWNER_LABEL, PROBATION_LABEL, Node, NodeHealth, Ownership, Status
-from nodegate.common.ports import Adapter
-from nodegate.common.settings import ProbeSettings, RegistrySettings, Settings
-from nodegate.common.settings.labels import FIELD_PREFIX
+from nodegate.kinds import single_question
+from nodegate.model import OWNER_LABEL, PROBATION_LABEL, Node, NodeHealth, Ownership, Status
 from nodegate.nodes.fabio.instance import META_PREFIX, OPTION_PATH
-from nodegate.nodes.kinds import single_question
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, check_id
+from nodegate.ports import Adapter
+from nodegate.settings import ProbeSettings, RegistrySettings, Settings
+from nodegate.settings.labels import FIELD_PREFIX
 
 DIGEST_META_KEY = "nodegate-digest"
 """Meta key with a digest of the registration, to detect changes."""

@@ -14,12 +14,12 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from nodegate.common.errors import Conflict, NotFound, Unavailable
-from nodegate.common.model import Inventory, Node
-from nodegate.common.ports import Clock
-from nodegate.nodes.registry.embedded.losses import is_worth_keeping, loss_of
+from nodegate.errors import Conflict, NotFound, Unavailable
+from nodegate.model import Inventory, Node
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry, backup_of
-from nodegate.nodes.registry.saver import Saver
+from nodegate.ports import Clock
+from nodegate.store.losses import is_worth_keeping, loss_of
+from nodegate.store.saver import Saver
 
 log = logging.getLogger("nodegate.registry")
 

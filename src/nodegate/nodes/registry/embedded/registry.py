@@ -15,13 +15,9 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from nodegate.common.errors import Conflict, NotFound, Unavailable
-from nodegate.common.memo import Memo
-from nodegate.common.model import Inventory, Node
-from nodegate.common.ports import Clock, Registry
-from nodegate.common.systemfile import reserve
-from nodegate.common.systemfile.private import Fingerprint, fingerprint
-from nodegate.common.systemfile.sqlite import (
+from nodegate.base.files import reserve
+from nodegate.base.files.private import Fingerprint, fingerprint
+from nodegate.base.files.sqlite import (
     DatabaseSpec,
     NewerSchema,
     SqliteFile,
@@ -30,8 +26,12 @@ from nodegate.common.systemfile.sqlite import (
     create_schema,
     open_database,
 )
-from nodegate.common.systemfile.sqlite_journal import has_commits, wal_of
-from nodegate.nodes.registry.records.node import StoredNode, conflict_message, read_records, write_record
+from nodegate.base.files.sqlite_journal import has_commits, wal_of
+from nodegate.base.memo import Memo
+from nodegate.errors import Conflict, NotFound, Unavailable
+from nodegate.model import Inventory, Node
+from nodegate.nodes.records.node import StoredNode, conflict_message, read_records, write_record
+from nodegate.ports import Clock, Registry
 
 SCHEMA = 1
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from nodegate.common.spelling import folded
+from nodegate.base.text.spelling import folded
 from nodegate.nodes.sources.workload import Port, node_at, node_labels_of
 
 

@@ -9,12 +9,12 @@ from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from typing import Any
 
-from nodegate.common.errors import Malformed
-from nodegate.common.redaction import without_login
-from nodegate.common.settings import SourceSettings
-from nodegate.nodes.kubernetes import Api, connect
+from nodegate.base.text.redaction import without_login
+from nodegate.errors import Malformed
 from nodegate.nodes.sources.kubernetes.slices import nodes_of
 from nodegate.nodes.sources.workload import LABEL_PREFIX, checked_port
+from nodegate.settings import SourceSettings
+from nodegate.store.kubernetes.api import Api, connect
 
 WATCH_SECONDS = 40
 """Seconds after which a Kubernetes watch is ended and all EndpointSlices are listed again. This limits how long a hung

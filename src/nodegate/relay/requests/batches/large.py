@@ -13,10 +13,10 @@ from http import HTTPStatus
 
 from msgspec.structs import replace
 
-from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.decision import PENDING_BLOCK, BatchCall
 from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED, RULE
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
+from nodegate.model.node_errors import ErrorClass
 from nodegate.relay.jsonrpc import OVER_BUDGET, batch_ids
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.batches.splitting import Batches, Paid

@@ -14,7 +14,7 @@ from enum import Enum, auto
 from itertools import groupby
 from operator import attrgetter
 
-from nodegate.common.offload import offload
+from nodegate.base.process.offload import offload
 from nodegate.haproxy.contract.decision import NO_ID, BatchCall, Decision, Route
 from nodegate.haproxy.contract.headers import CACHED_CALLS
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES, MAX_WHOLE_CALLS

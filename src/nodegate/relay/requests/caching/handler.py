@@ -9,9 +9,9 @@ from collections.abc import Awaitable
 from contextlib import ExitStack
 from http import HTTPStatus
 
-from nodegate.common.model.clients import CREDENTIAL_WORDS
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model.clients import CREDENTIAL_WORDS
 from nodegate.relay.cache import backlog, logs
 from nodegate.relay.cache.admission import Admission
 from nodegate.relay.cache.anchors import Anchors

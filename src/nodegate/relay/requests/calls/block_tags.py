@@ -11,11 +11,11 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from nodegate.common.model import BlockRef
-from nodegate.common.model.lanes import backend_name
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.haproxy.contract.referrals import RecordQuery
+from nodegate.model import BlockRef
+from nodegate.model.lanes import backend_name
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import Call, json_field
 from nodegate.relay.requests.messages.bodies import HttpResponse, failure

@@ -12,11 +12,11 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import NamedTuple
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model import BlockRef, Heights
-from nodegate.common.model.node_errors import Classification, ErrorClass
-from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
+from nodegate.errors import Malformed
 from nodegate.haproxy.contract.decision import Decision
+from nodegate.model import BlockRef, Heights
+from nodegate.model.node_errors import Classification, ErrorClass
+from nodegate.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
 from nodegate.relay.block_ids import LATEST, PENDING
 from nodegate.relay.jsonrpc import (
     Call,

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.haproxy.contract.url_calls import method_of, refusal_for, to_json_rpc
 from nodegate.relay.jsonrpc import is_error
 from nodegate.relay.requests.messages.parsed import ParsedRequest

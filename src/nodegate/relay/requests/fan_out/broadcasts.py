@@ -10,10 +10,10 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from nodegate.common.model.node_errors import ErrorClass
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.decision import NO_ID, Decision, TrustNeed
 from nodegate.haproxy.contract.headers import RESENT, TRUSTED_ONLY
+from nodegate.model.node_errors import ErrorClass
+from nodegate.model.trust import Trust
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import OVER_BUDGET, result_of
 from nodegate.relay.members import Members, MembersFile

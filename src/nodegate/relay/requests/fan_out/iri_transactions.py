@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from nodegate.common.model.lanes import HISTORY_LANE
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.headers import PICK, SOURCE
+from nodegate.model.lanes import HISTORY_LANE
+from nodegate.model.trust import Trust
 from nodegate.relay.jsonrpc import json_field, json_object, parsed_size, to_bytes
 from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import OverBudget

@@ -11,14 +11,14 @@ from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
-from nodegate.common.model import BlockRef
-from nodegate.common.model.holdings import STATE_INDEX, nodes_that_have
-from nodegate.common.model.lanes import HEAVY_LANE, RECEIPTS_LANE
-from nodegate.common.model.refusals import SERVER_ERROR
+from nodegate.chains.evm.lookups import TRANSACTION_LOOKUPS, is_miss
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
-from nodegate.nodes.kinds.differences import Differences, differences_of
-from nodegate.nodes.kinds.evm.lookups import TRANSACTION_LOOKUPS, is_miss
+from nodegate.kinds.differences import Differences, differences_of
+from nodegate.model import BlockRef
+from nodegate.model.holdings import STATE_INDEX, nodes_that_have
+from nodegate.model.lanes import HEAVY_LANE, RECEIPTS_LANE
+from nodegate.model.refusals import SERVER_ERROR
 from nodegate.relay.announcements import announce_block, sessions_of
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.fan_out import fan_out

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from nodegate.common.model import BlockRef
-from nodegate.nodes.kinds.differences import Comparison, Differences, Level, digest_of
-from nodegate.nodes.registry.records.strictjson import strict_json
+from nodegate.kinds.differences import Comparison, Differences, Level, digest_of
+from nodegate.model import BlockRef
+from nodegate.nodes.records.strictjson import strict_json
 from nodegate.relay.block_ids import LATEST, PENDING, parse_block
 from nodegate.relay.jsonrpc import Call
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Self
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.relay.block_ids import LATEST, PENDING, range_bound
 from nodegate.relay.jsonrpc import Call
 

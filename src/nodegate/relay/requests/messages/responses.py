@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from multidict import CIMultiDict
 
-from nodegate.common.model.refusals import INTERNAL_ERROR
+from nodegate.model.refusals import INTERNAL_ERROR
 from nodegate.relay.jsonrpc import (
     OVER_BUDGET,
     Buffer,

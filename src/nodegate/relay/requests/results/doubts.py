@@ -13,7 +13,7 @@ import copy
 import time
 from collections.abc import Callable
 
-from nodegate.common.model.holdings import Data
+from nodegate.model.holdings import Data
 from nodegate.relay.jsonrpc import encode_call, is_error
 from nodegate.relay.requests.results.gaps import Gaps, Query, argument
 from nodegate.relay.requests.results.items import result_items, types_without_entry

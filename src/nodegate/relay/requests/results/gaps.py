@@ -12,9 +12,12 @@ from enum import IntEnum, auto
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
-from nodegate.common.model import ALL_BLOCKS, Heights
-from nodegate.common.model.call_stats import CallOutcome, RetryReason
-from nodegate.common.model.holdings import (
+from nodegate.base.text.phrases import phrase_pattern
+from nodegate.haproxy.contract.referrals import NOT_FOUND
+from nodegate.haproxy.contract.result_rules import Argument, ResultRules
+from nodegate.model import ALL_BLOCKS, Heights
+from nodegate.model.call_stats import CallOutcome, RetryReason
+from nodegate.model.holdings import (
     HISTORY,
     STATE_INDEX,
     Availability,
@@ -24,10 +27,7 @@ from nodegate.common.model.holdings import (
     Need,
     availability,
 )
-from nodegate.common.model.node_errors import Classification, ErrorClass
-from nodegate.common.phrases import phrase_pattern
-from nodegate.haproxy.contract.referrals import NOT_FOUND
-from nodegate.haproxy.contract.result_rules import Argument, ResultRules
+from nodegate.model.node_errors import Classification, ErrorClass
 from nodegate.relay.requests.results.items import Item, result_items
 
 NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"

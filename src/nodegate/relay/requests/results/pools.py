@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from nodegate.common.model import Heights
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.haproxy.contract.result_rules import ResultRules
+from nodegate.model import Heights
 from nodegate.relay.guards import Guards
 from nodegate.relay.members import MembersFile
 from nodegate.relay.requests.results.doubts import Doubts

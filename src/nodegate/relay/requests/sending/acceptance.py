@@ -8,10 +8,10 @@ from http import HTTPStatus
 
 from msgspec import Struct
 
-from nodegate.common.model.call_stats import CallOutcome, RetryReason
-from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, parse_attempts, parse_responder
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, RULE, TRIED
+from nodegate.model.call_stats import CallOutcome, RetryReason
+from nodegate.model.node_errors import Classification, ErrorClass
 
 MAX_SENDS = 6
 """The most attempts that the relay makes for one request. The pool's setting `retries` usually ends them sooner.

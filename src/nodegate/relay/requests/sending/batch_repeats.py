@@ -19,12 +19,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 from multidict import CIMultiDict
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Attempt
 from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, AllowedCall, Decision
 from nodegate.haproxy.contract.headers import RULE, SOURCE
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES, MAX_PART_CALLS
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.http.produced import Produced
 from nodegate.relay.jsonrpc import batch_ids, call_texts, id_key, json_field
 from nodegate.relay.memory.budget import Reservation

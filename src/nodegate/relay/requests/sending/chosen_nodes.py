@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from nodegate.common.model.lanes import backend_name
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import PICK
 from nodegate.haproxy.contract.referrals import RecordQuery
+from nodegate.model.lanes import backend_name
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.requests.messages.bodies import HttpResponse

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from nodegate.common.model import BlockRef
-from nodegate.common.offload import offload
+from nodegate.base.process.offload import offload
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import FLOOR
-from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.kinds.fields import optional_hash, optional_quantity
+from nodegate.model import BlockRef
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import encode_call, json_field, parsed_size
 from nodegate.relay.requests.messages.bodies import HttpResponse

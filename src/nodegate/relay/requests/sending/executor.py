@@ -13,13 +13,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import CHARGED, DECISION, PICK, RESENT, RULE, TRIED, UNREACHED, WAITED
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.guard import receipts
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.billing import Bill, billed_only
 from nodegate.relay.http.client import Client
 from nodegate.relay.memory.budget import Reservation

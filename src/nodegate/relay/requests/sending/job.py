@@ -10,7 +10,7 @@ from functools import cached_property
 
 from msgspec import Struct
 
-from nodegate.common.errors import Malformed
+from nodegate.errors import Malformed
 from nodegate.haproxy.contract.attempts import Advice, Attempt, format_advice, format_attempts
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import DECISION, TRIED

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.holdings import Data, Need
-from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.contract.attempts import parse_attempts
 from nodegate.haproxy.contract.headers import TRIED
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.holdings import Data, Need
+from nodegate.model.lanes import HISTORY_LANE
 from nodegate.relay.requests.messages.bodies import MAX_HELD_BYTES, HttpResponse
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.results.gaps import Gaps, Query

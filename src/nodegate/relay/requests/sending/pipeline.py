@@ -13,14 +13,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from nodegate.common.model.call_stats import RetryReason
-from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_attempts
 from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, FILL, PICK, RESENT, RULE, TRIED
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES
 from nodegate.haproxy.contract.result_rules import FillRule
 from nodegate.haproxy.guard import receipts
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model.call_stats import RetryReason
+from nodegate.model.lanes import HISTORY_LANE
 from nodegate.relay.billing import Bill
 from nodegate.relay.jsonrpc import join_batch
 from nodegate.relay.memory.budget import OverBudget

@@ -5,7 +5,7 @@ node gets it, and finally V. If T has not responded after seven seconds, V gets 
 client gets the first result.
 
 Each attempt passes through HAProxy with the usual checks and retries, and `routing/preference.py` steers it. The
-outcomes are counted for the daemon, which puts a failing node *in doubt* (`core/health/preferences.py`)."""
+outcomes are counted for the daemon, which puts a failing node *in doubt* (`planner/preferences.py`)."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ import zlib
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
-from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Attempt, Preference
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import PREFERENCE
 from nodegate.haproxy.contract.referrals import Flag
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.requests.sending.acceptance import Verdict
 from nodegate.relay.requests.sending.job import NO_ADVICE, tried_header
 from nodegate.relay.tasks import cancel_all

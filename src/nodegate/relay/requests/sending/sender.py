@@ -10,7 +10,6 @@ from functools import lru_cache, partial
 
 from multidict import CIMultiDict
 
-from nodegate.common.model import Heights, Retention
 from nodegate.haproxy.contract.decision import Decision, TrustNeed
 from nodegate.haproxy.contract.headers import (
     CHARGED,
@@ -28,6 +27,7 @@ from nodegate.haproxy.contract.headers import (
     WAITED,
 )
 from nodegate.haproxy.guard.library import Guard
+from nodegate.model import Heights, Retention
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from nodegate.common.offload import offload
+from nodegate.base.process.offload import offload
 from nodegate.haproxy.contract.decision import BatchCall, Decision
 from nodegate.haproxy.contract.headers import CLIENT, DECISION
 from nodegate.haproxy.contract.paths import Paths

@@ -7,10 +7,10 @@ import zlib
 from collections.abc import Awaitable, Mapping
 from http import HTTPStatus
 
-from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Decision, Refusal
 from nodegate.haproxy.contract.headers import CLIENT_NETWORK, PICK
+from nodegate.model.refusals import SERVER_ERROR
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse
 from nodegate.relay.requests.messages.parsed import admitted

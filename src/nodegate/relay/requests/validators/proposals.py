@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from nodegate.common.errors import Unavailable
+from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.headers import ANSWERED
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.requests.messages.bodies import HttpResponse

@@ -8,8 +8,8 @@ import logging
 from collections.abc import Sequence
 from http import HTTPStatus
 
-from nodegate.common.errors import Malformed, Unavailable
-from nodegate.common.offload import offload
+from nodegate.base.process.offload import offload
+from nodegate.errors import Malformed, Unavailable
 from nodegate.haproxy.contract.errors import REGISTRATION_ERRORS
 from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response

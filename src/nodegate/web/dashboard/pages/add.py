@@ -6,20 +6,20 @@ from dataclasses import replace
 
 from nicegui import ui
 
-from nodegate.common.addresses import ipv4_part, local_host_port, split_host_port, url_host_port
-from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
-from nodegate.common.model import Failure, Intent, Node, Ownership, Reading
-from nodegate.common.model.companions import LABEL
-from nodegate.common.redaction import shown_url
-from nodegate.common.settings import ProbeSettings, default_id
-from nodegate.context import GatewayContext
-from nodegate.core.health import assess
-from nodegate.core.health.rules import criteria_of
-from nodegate.nodes.kinds import adapter_of
-from nodegate.nodes.kinds.detect import candidates, description, is_node
+from nodegate.base.net.addresses import ipv4_part, local_host_port, split_host_port, url_host_port
+from nodegate.base.text.redaction import shown_url
+from nodegate.components import GatewayContext
+from nodegate.errors import BadDocument, NodegateError, Refused, Unavailable
+from nodegate.health import assess
+from nodegate.health.rules import criteria_of
+from nodegate.kinds import adapter_of
+from nodegate.kinds.detect import candidates, description, is_node
+from nodegate.model import Failure, Intent, Node, Ownership, Reading
+from nodegate.model.companions import LABEL
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.second_api import find_grpc
-from nodegate.nodes.registry.records.pools import endpoint_key, ids_by_endpoint
+from nodegate.nodes.records.pools import endpoint_key, ids_by_endpoint
+from nodegate.settings import ProbeSettings, default_id
 from nodegate.web.api import intents
 from nodegate.web.dashboard.actions import ACTOR, APPLY_TIMEOUT, ActionResult, perform
 from nodegate.web.dashboard.dialogs import ownership_select

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from nodegate.core.access_line import parse_instant
-from nodegate.core.views.events import AlertRow, SilenceRow
-from nodegate.core.views.formats import plural, span
+from nodegate.base.text.formats import plural, span
+from nodegate.model.access_line import parse_instant
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.views.events import AlertRow, SilenceRow
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.dialogs import ask_silence
 from nodegate.web.dashboard.elements import card, error_line, note, subject_page

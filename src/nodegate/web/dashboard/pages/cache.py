@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nodegate.core.views.cache import format_size
+from nodegate.views.cache import format_size
 from nodegate.web.dashboard.elements import card, error_line, note
 from nodegate.web.dashboard.formats import percent
 from nodegate.web.dashboard.frame import Frame

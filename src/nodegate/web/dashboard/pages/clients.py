@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from nodegate.core.views.models import OpenCounts
-from nodegate.core.views.policy import BanRow, ClientRow
-from nodegate.core.views.requests import RecentUse
 from nodegate.haproxy.runtime.tables import Tables
+from nodegate.views.models import OpenCounts
+from nodegate.views.policy import BanRow, ClientRow
+from nodegate.views.requests import RecentUse
 from nodegate.web.api.clients import Open, Recent, clients_document
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.dialogs import ask_ban

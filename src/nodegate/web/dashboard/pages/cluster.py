@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nodegate.common.addresses import host_port
-from nodegate.core.views.cluster import GatewayRow
+from nodegate.base.net.addresses import host_port
+from nodegate.views.cluster import GatewayRow
 from nodegate.web.dashboard.elements import card, error_line, tag
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid

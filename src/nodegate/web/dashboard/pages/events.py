@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nodegate.common.errors import NodegateError
-from nodegate.common.model.actor import ActorType
+from nodegate.errors import NodegateError
+from nodegate.model.actor import ActorType
 from nodegate.monitoring.alerting.store import ANY_ACTOR
 from nodegate.web.dashboard.elements import card, note, subject_page
 from nodegate.web.dashboard.frame import Frame

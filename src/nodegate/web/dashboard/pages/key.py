@@ -8,14 +8,14 @@ from typing import cast
 
 from nicegui import ui
 
-from nodegate.common.errors import NodegateError, NotFound
-from nodegate.common.ports import system_clock
-from nodegate.core.access import Right
-from nodegate.core.access_line import parse_instant
-from nodegate.core.key_limits import limit_facts
-from nodegate.core.views.api_keys import KeyRow, Quota
-from nodegate.core.views.key_activity import ActivityStep, KeyActivityDocument, Period
+from nodegate.errors import NodegateError, NotFound
+from nodegate.keys.limits import limit_facts
+from nodegate.keys.views.activity import ActivityStep, KeyActivityDocument, Period
+from nodegate.keys.views.keys import KeyRow, Quota
+from nodegate.model.access import Right
+from nodegate.model.access_line import parse_instant
 from nodegate.monitoring.history import Point
+from nodegate.ports import system_clock
 from nodegate.web.api.key_activity import key_activity
 from nodegate.web.api.keys import keys_of
 from nodegate.web.dashboard.charts import step_chart

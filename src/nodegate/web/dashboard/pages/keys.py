@@ -6,10 +6,10 @@ from functools import partial
 
 from nicegui import ui
 
-from nodegate.common.errors import NodegateError
-from nodegate.core.access import Right
-from nodegate.core.key_limits import LISTS
-from nodegate.core.views.api_keys import KeyRow
+from nodegate.errors import NodegateError
+from nodegate.keys.limits import LISTS
+from nodegate.keys.views.keys import KeyRow
+from nodegate.model.access import Right
 from nodegate.web.api.keys import keys_of
 from nodegate.web.dashboard.elements import button, card, error_line, key_page
 from nodegate.web.dashboard.formats import quota_tone

@@ -10,13 +10,13 @@ from typing import Any
 from nicegui import ui
 from nicegui.elements.mixins.text_element import TextElement
 
-from nodegate.common.addresses import host_port
-from nodegate.common.model import Instant, Intent
-from nodegate.common.settings.labels import format_labels
-from nodegate.core.views.formats import named_chain, owner_text, ownership_text
-from nodegate.core.views.models import NodeDetail
-from nodegate.core.views.nodes import node_detail, record_of
+from nodegate.base.net.addresses import host_port
+from nodegate.base.text.formats import named_chain, owner_text, ownership_text
+from nodegate.model import Instant, Intent
 from nodegate.monitoring.history import HEIGHT, LATENCY, Point
+from nodegate.settings.labels import format_labels
+from nodegate.views.models import NodeDetail
+from nodegate.views.nodes import node_detail, record_of
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.charts import UPDATES_PER_REDRAW, chart
 from nodegate.web.dashboard.dialogs import ask_change, ask_confirmation

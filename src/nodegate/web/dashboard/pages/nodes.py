@@ -7,9 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from nodegate.common.model import Instant, Intent
-from nodegate.common.settings.labels import format_labels
+from nodegate.model import Instant, Intent
 from nodegate.monitoring.history import HEIGHT, LATENCY
+from nodegate.settings.labels import format_labels
 from nodegate.web.dashboard.dialogs import ask_change
 from nodegate.web.dashboard.elements import ROOT, card, link, node_page
 from nodegate.web.dashboard.formats import height_age, spark, window

@@ -8,13 +8,13 @@ from functools import partial
 from nicegui import ui
 from nicegui.element import Element
 
-from nodegate.common.model import Instant
-from nodegate.core.views.formats import iso, plural, retry_cause
-from nodegate.core.views.models import StatusDocument
+from nodegate.base.text.formats import iso, plural, retry_cause
+from nodegate.model import Instant
 from nodegate.monitoring import history as past
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.alerting.remedies import REMEDIES
 from nodegate.monitoring.telemetry.events import Event, Severity
+from nodegate.views.models import StatusDocument
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.charts import chart, points_between, sparkline
 from nodegate.web.dashboard.dialogs import ask_confirmation

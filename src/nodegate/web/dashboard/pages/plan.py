@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nodegate.core.views.nodes import plan_document
+from nodegate.views.nodes import plan_document
 from nodegate.web.dashboard.elements import card, note
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.grid import Column, Grid

@@ -9,18 +9,18 @@ from urllib.parse import urlencode
 
 from nicegui import ui
 
-from nodegate.common.errors import NodegateError
-from nodegate.core.policy.active import of_kind
-from nodegate.core.policy.difference import format_client_limits, is_open
-from nodegate.core.policy.key_requirement import with_key_required
-from nodegate.core.policy.limits import remedy, with_values
-from nodegate.core.policy.reasons import RULES
-from nodegate.core.policy.values import UNLISTED, Policy, Price, Rate
-from nodegate.core.views.formats import plural
-from nodegate.core.views.policy import PolicyPreview
+from nodegate.base.text.formats import plural
+from nodegate.errors import NodegateError
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.library import refresh_keys
 from nodegate.haproxy.runtime.tables import MethodCount, RuleCount
+from nodegate.policy.active import of_kind
+from nodegate.policy.difference import format_client_limits, is_open
+from nodegate.policy.key_requirement import with_key_required
+from nodegate.policy.limits import remedy, with_values
+from nodegate.policy.reasons import RULES
+from nodegate.policy.values import UNLISTED, Policy, Price, Rate
+from nodegate.views.policy import PolicyPreview
 from nodegate.web.api.policy import dry_run_request, ordinary_request, preview
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.dialogs import ask_confirmation

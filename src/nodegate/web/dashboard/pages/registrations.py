@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from nodegate.core.access import Right
-from nodegate.core.views.formats import span
-from nodegate.core.views.registrations import MailsView, RegistrationRow, page_elsewhere, without_owners
+from nodegate.base.text.formats import span
+from nodegate.model.access import Right
+from nodegate.views.registrations import MailsView, RegistrationRow, page_elsewhere, without_owners
 from nodegate.web.dashboard.dialogs import ask_reject
 from nodegate.web.dashboard.elements import card, error_line, tag
 from nodegate.web.dashboard.frame import Frame

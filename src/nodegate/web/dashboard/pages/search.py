@@ -7,14 +7,14 @@ from functools import partial
 
 from nicegui import ui
 
-from nodegate.common.errors import NodegateError
-from nodegate.core.access import Right
-from nodegate.core.policy.difference import is_open
-from nodegate.core.views.nodes import node_detail
-from nodegate.core.views.policy import ClientRow
-from nodegate.core.views.requests import KEY_PREFIX, normalise_client
-from nodegate.core.views.why import Explanation
+from nodegate.errors import NodegateError
 from nodegate.haproxy.runtime.tables import Tables, client_id
+from nodegate.model.access import Right
+from nodegate.policy.difference import is_open
+from nodegate.views.nodes import node_detail
+from nodegate.views.policy import ClientRow
+from nodegate.views.requests import KEY_PREFIX, normalise_client
+from nodegate.views.why import Explanation
 from nodegate.web.api.clients import MAX_TOP, Open, Recent, clients_document
 from nodegate.web.api.keys import keys_of
 from nodegate.web.api.requests import show_request

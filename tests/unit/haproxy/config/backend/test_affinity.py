@@ -2,11 +2,11 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.model import Traffic
-from nodegate.common.model.lanes import LaneConfig
-from nodegate.common.settings import PoolSettings
 from nodegate.haproxy.config.backend.affinity import affinity_lines, has_affinity
-from nodegate.nodes.kinds import adapters
+from nodegate.kinds import adapters
+from nodegate.model import Traffic
+from nodegate.model.lanes import LaneConfig
+from nodegate.settings import PoolSettings
 
 
 @pytest.mark.parametrize(("kind", "expected"), [("iri", True), ("evm", True), ("http", False)])

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from nodegate.common.model import Traffic
 from nodegate.haproxy.config.backend.error_responses import default_errors, http_errors, style_of
 from nodegate.haproxy.contract.errors import Style, body
+from nodegate.model import Traffic
 
 
 @pytest.mark.parametrize(

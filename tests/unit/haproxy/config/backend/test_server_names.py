@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.model import Traffic
-from nodegate.common.settings import Settings, default_id
 from nodegate.haproxy.config.backend import server_names
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model import Traffic
+from nodegate.settings import Settings, default_id
 
 PATHS = Paths(directory=Path("/state/haproxy"))
 BODY = Traffic(method_key="method")

@@ -7,8 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed, Unsafe
-from nodegate.common.model import Server, ServerState
+from nodegate.errors import Malformed, Unsafe
 from nodegate.haproxy.config.backend.servers import (
     CaBundle,
     Transport,
@@ -18,6 +17,7 @@ from nodegate.haproxy.config.backend.servers import (
     server_line,
     server_options,
 )
+from nodegate.model import Server, ServerState
 
 PRIVATE = Transport(ca_bundle=CaBundle(file="/own.pem", private=True))
 PUBLIC = Transport(ca_bundle=CaBundle(file="/etc/ca.pem", private=False))

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nodegate.common.model import Instant, Observation, Reading, Seconds
-from nodegate.common.model.trust import Trust
 from nodegate.haproxy.config.caching.epochs import Epoch, current_epoch
+from nodegate.model import Instant, Observation, Reading, Seconds
+from nodegate.model.trust import Trust
 
 NOW = 1000.0
 VOLUNTEERS = Trust(owners={"a": "anna", "b": "ben"})

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nodegate.common.model import FleetHealth, Instant, NodeHealth, PoolView, Seconds, Status
-from nodegate.common.model.consensus import BlockRef, Consensus
 from nodegate.haproxy.config.caching.generations import Cacheable, Generations, PoolSnapshot, cacheable_of
+from nodegate.model import FleetHealth, Instant, NodeHealth, PoolView, Seconds, Status
+from nodegate.model.consensus import BlockRef, Consensus
 from support.daemon.daemon_double import an_iri
 
 START = Generations(since=1)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from nodegate.common.model.lanes import LaneConfig
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.firewall import counters, refusals, rules, tokens
@@ -14,6 +13,7 @@ from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.language.syntax import Backend, Words, to_text
 from nodegate.haproxy.config.retries import history
+from nodegate.model.lanes import LaneConfig
 from support.dataplane.guarded import gateway, guarded, policy
 
 IRI = policy("iri")

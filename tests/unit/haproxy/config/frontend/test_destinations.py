@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.settings import Settings
 
 
 def test_lanes_of_the_only_pool_are_looked_for_by_name_those_that_take_the_most_first() -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from nodegate.common.settings import Settings
 from nodegate.haproxy.config.frontend import acme
 from nodegate.haproxy.config.frontend.registration import BACKEND, backends, frontend_lines, matches
 from nodegate.haproxy.protocol.reports import parse_servers
+from nodegate.settings import Settings
 
 
 def portal(**table: object) -> Settings:

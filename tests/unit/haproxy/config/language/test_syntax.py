@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Unsafe
+from nodegate.errors import Unsafe
 from nodegate.haproxy.config.language.syntax import (
     MAX_WORDS,
     Backend,

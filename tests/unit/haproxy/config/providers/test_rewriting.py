@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.common.model import Answer, Seconds, Traffic
-from nodegate.common.model.runtime_maps import transport_name
-from nodegate.common.settings import Settings
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.providers.quotas import calls_of, request_lines
 from nodegate.haproxy.config.providers.rewriting import BACKEND, backends
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds.probe_errors import is_throttled
+from nodegate.kinds.probe_errors import is_throttled
+from nodegate.model import Answer, Seconds, Traffic
+from nodegate.model.runtime_maps import transport_name
+from nodegate.settings import Settings
 
 
 @pytest.mark.parametrize("http2", [False, True])

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nodegate.common.model import Traffic
-from nodegate.common.settings import Settings
-from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Config, to_text
 from nodegate.haproxy.config.relay.grpc import relay_lines
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Traffic
+from nodegate.policy.compiler.pools import compile_policy
+from nodegate.settings import Settings
 
 PATHS = Paths(directory=Path("/state/haproxy"))
 

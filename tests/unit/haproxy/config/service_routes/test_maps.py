@@ -9,8 +9,6 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.routes import PlacedRoute, Redirect, RouteActions, Variant
-from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -27,6 +25,8 @@ from nodegate.haproxy.config.service_routes.maps import (
     services_of,
 )
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.model.routes import PlacedRoute, Redirect, RouteActions, Variant
+from nodegate.settings import Settings
 from support.dataplane.fabio_lookup import lookup
 
 

@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from nodegate.common.model import Instant
-from nodegate.common.ports import Entry
+from nodegate.model import Instant
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.registry.consul.cache import CachedInventory
-from nodegate.nodes.registry.consul.marker import StoreIdentity
+from nodegate.ports import Entry
+from nodegate.store.consul.marker import StoreIdentity
 
 CHECK = Check(id="c", name="c", status="passing", service_id="a")
 MEMORY = CachedInventory(

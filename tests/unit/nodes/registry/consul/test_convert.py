@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from nodegate.common.model import Intent, Node, Ownership, Provider, Source
-from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
+from nodegate.model import Intent, Node, Ownership, Provider, Source
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.registry.consul.convert import import_services, service_definitions
+from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings
 from support.dataplane.fabio_rig import instance
 
 COMMANDS = """\

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 import pytest
 
 from contract.registry_contract import FixedClock
-from nodegate.common.model import Instant, Intent, Node, Status
-from nodegate.common.settings import FabioSettings, RegistrySettings
-from nodegate.nodes.consul.client import ConsulClient
+from nodegate.model import Instant, Intent, Node, Status
+from nodegate.nodes.records.pools import LAST_NODE_GRACE_SECONDS
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
-from nodegate.nodes.registry.records.pools import LAST_NODE_GRACE_SECONDS
+from nodegate.settings import FabioSettings, RegistrySettings
+from nodegate.store.consul.client import ConsulClient
 from support.cluster.consul import ConsulAgent
 
 SERVICES = {

@@ -10,14 +10,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed
-from nodegate.common.memo import Memo
-from nodegate.common.model import Intent, Node, Source
-from nodegate.common.settings import FabioSettings
+from nodegate.base.memo import Memo
+from nodegate.errors import Malformed
+from nodegate.model import Intent, Node, Source
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.nodes import CatalogNodes
+from nodegate.nodes.records.node import Records, StoredNode, read_records, read_stored, write_record
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, AssemblyCache, assemble, check_id
-from nodegate.nodes.registry.records.node import Records, StoredNode, read_records, read_stored, write_record
+from nodegate.settings import FabioSettings
 
 OWN = Node(id="own", url="http://10.0.0.1:1", kind="iri", version=7)
 PASSING = Check(id="c", name="c", status="passing", service_id="their")

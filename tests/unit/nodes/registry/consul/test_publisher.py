@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import (
+from nodegate.model import (
     FleetHealth,
     Instant,
     Inventory,
@@ -22,12 +22,12 @@ from nodegate.common.model import (
     Source,
     Status,
 )
-from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
-from nodegate.nodes.consul.client import ConsulClient
+from nodegate.nodes.records.node import StoredNode
 from nodegate.nodes.registry.consul.publisher import Publisher, sync_interval
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
-from nodegate.nodes.registry.records.node import StoredNode
-from nodegate.nodes.registry.recovery.store import NODES_PREFIX
+from nodegate.settings import FabioSettings, RegistrySettings, Settings
+from nodegate.store.consul.client import ConsulClient
+from nodegate.store.recovery.store import NODES_PREFIX
 from support import until
 from support.cluster.consul import ConsulAgent, consul_binary
 

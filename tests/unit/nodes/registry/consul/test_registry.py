@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.errors import Conflict, Malformed, Refused, Unavailable
-from nodegate.common.model import (
+from nodegate.daemon.clock import SteadyClock
+from nodegate.errors import Conflict, Malformed, Refused, Unavailable
+from nodegate.model import (
     FleetHealth,
     Intent,
     Inventory,
@@ -24,13 +25,12 @@ from nodegate.common.model import (
     Source,
     Status,
 )
-from nodegate.common.settings import FabioSettings, RegistrySettings, Settings
-from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.nodes.consul.client import ConsulClient
-from nodegate.nodes.consul.kv import KeyValues
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
-from nodegate.nodes.registry.recovery.store import MARKER_KEY, NODES_PREFIX
+from nodegate.settings import FabioSettings, RegistrySettings, Settings
+from nodegate.store.consul.client import ConsulClient
+from nodegate.store.consul.keys import KeyValues
+from nodegate.store.recovery.store import MARKER_KEY, NODES_PREFIX
 from support import free_port, until
 from support.cluster.consul import ConsulAgent, consul_binary
 
@@ -356,7 +356,7 @@ async def test_a_record_that_cannot_be_understood_is_a_fault_and_hides_no_other(
 
 
 def snapshot_with(*nodes: Node, status: Status = Status.UP) -> Callable[[], Snapshot]:
-    from nodegate.common.model import Instant
+    from nodegate.model import Instant
 
     verdicts = {node.id: NodeHealth(node_id=node.id, status=status, since=Instant(0.0)) for node in nodes}
     inventory = Inventory(nodes=nodes, index=1, read_at=Instant(0.0))

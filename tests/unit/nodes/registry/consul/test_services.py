@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant, Node, NodeHealth, Status
-from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings, Settings
+from nodegate.chains.rebased_grpc import RebasedGrpc
+from nodegate.kinds import adapters
+from nodegate.model import Instant, Node, NodeHealth, Status
 from nodegate.nodes.catalog import Check, Instance
-from nodegate.nodes.kinds import adapters
-from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
+from nodegate.nodes.records.node import Records, StoredNode
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, assemble
 from nodegate.nodes.registry.consul.services import (
     DIGEST_META_KEY,
@@ -21,7 +21,7 @@ from nodegate.nodes.registry.consul.services import (
     health_check,
     health_status,
 )
-from nodegate.nodes.registry.records.node import Records, StoredNode
+from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings, Settings
 
 NODE = Node(
     id="n1", url="https://10.0.0.1:14265/api", kind="iri", pool="main", weight=50, options={"pow": True}

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from contract.registry_contract import FixedClock, a_node
-from nodegate.common.errors import Conflict, NotFound, Unavailable
-from nodegate.common.model import Intent, Inventory, Node, Source
+from nodegate.errors import Conflict, NotFound, Unavailable
+from nodegate.model import Intent, Inventory, Node, Source
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry, backup_of
 from support import until

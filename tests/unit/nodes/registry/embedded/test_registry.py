@@ -24,9 +24,9 @@ from hypothesis import strategies as st
 
 from contract import registry_process
 from contract.registry_contract import FixedClock, a_node
-from nodegate.common.errors import Conflict, Unavailable
-from nodegate.common.model import Node
-from nodegate.common.systemfile.sqlite_journal import has_commits
+from nodegate.base.files.sqlite_journal import has_commits
+from nodegate.errors import Conflict, Unavailable
+from nodegate.model import Node
 from nodegate.nodes.registry.embedded import registry as embedded
 from nodegate.nodes.registry.embedded.registry import SCHEMA, SqliteRegistry
 from support import TEST_TIMEOUT, until

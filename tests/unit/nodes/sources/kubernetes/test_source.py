@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from nodegate.common.errors import NodegateError, Unavailable
-from nodegate.common.settings import SourceSettings
-from nodegate.nodes import kubernetes as client
+from nodegate.errors import NodegateError, Unavailable
 from nodegate.nodes.sources.kubernetes import source as module
 from nodegate.nodes.sources.kubernetes.source import KubernetesSource
+from nodegate.settings import SourceSettings
+from nodegate.store.kubernetes import api as client
 from support import free_port
 from support.cluster.listings import KUBERNETES, KubernetesApi, kubernetes_api
 

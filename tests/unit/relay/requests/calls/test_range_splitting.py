@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.errors import Malformed
-from nodegate.common.model.node_errors import ErrorClass
+from nodegate.errors import Malformed
+from nodegate.model.node_errors import ErrorClass
 from nodegate.relay.jsonrpc import Call, items_of
 from nodegate.relay.requests.calls.range_splitting import (
     Range,

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.nodes.kinds.differences import differences_of
+from nodegate.kinds.differences import differences_of
 from nodegate.relay.jsonrpc import Call, parse_call
 from nodegate.relay.requests.fan_out.votes import at_block, reads_latest, vote_of
 

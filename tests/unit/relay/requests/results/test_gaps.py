@@ -11,12 +11,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from contract.rebased_networks import ARCHIVE, RECORDING
-from nodegate.common.model import Heights, Retention
-from nodegate.common.model.call_stats import CallOutcome, RetryReason
-from nodegate.common.model.holdings import Claim, Holdings
-from nodegate.common.model.node_errors import Classification
-from nodegate.enforcement.program import result_rules
-from nodegate.nodes.kinds.policies import load_policy
+from nodegate.kinds.policies import load_policy
+from nodegate.model import Heights, Retention
+from nodegate.model.call_stats import CallOutcome, RetryReason
+from nodegate.model.holdings import Claim, Holdings
+from nodegate.model.node_errors import Classification
+from nodegate.policy.compiler.program import result_rules
 from nodegate.relay.requests.results import transactions
 from nodegate.relay.requests.results.doubts import KEEP_SECONDS, Doubts
 from nodegate.relay.requests.results.gaps import FAILURE, Gaps, Query, ResponseKind

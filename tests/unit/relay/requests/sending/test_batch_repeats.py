@@ -9,7 +9,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodegate.common.model.call_stats import RetryReason
+from nodegate.model.call_stats import RetryReason
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.messages.bodies import CHUNK_BYTES, HttpResponse, plain_chunks
 from nodegate.relay.requests.sending.batch_repeats import BatchCalls

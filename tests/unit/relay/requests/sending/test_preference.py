@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model.call_stats import CallOutcome, RetryReason
-from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.haproxy.contract.attempts import parse_attempts
 from nodegate.haproxy.contract.decision import AccountLimits, AllowedCall, CallSummary, Decision, Outcome
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, PREFERENCE, RULE, TRIED
+from nodegate.model.call_stats import CallOutcome, RetryReason
+from nodegate.model.node_errors import Classification, ErrorClass
 from nodegate.relay.requests.sending.acceptance import NO_ERROR, Verdict, verdict_on
 from nodegate.relay.requests.sending.preference import PreferredCall, Sent
 

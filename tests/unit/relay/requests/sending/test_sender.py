@@ -6,7 +6,6 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 from multidict import CIMultiDict
 
-from nodegate.common.model import Heights, Retention
 from nodegate.haproxy.contract.headers import (
     CHARGED,
     CLIENT,
@@ -18,6 +17,7 @@ from nodegate.haproxy.contract.headers import (
     ROUTE,
 )
 from nodegate.haproxy.protocol.wire import encode_heights
+from nodegate.model import Heights, Retention
 from nodegate.relay.requests.sending.sender import call_headers, heights_of
 
 

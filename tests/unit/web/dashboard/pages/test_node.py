@@ -4,8 +4,8 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.common.model import Instant, Seconds, Status
-from nodegate.core.views.nodes import node_detail
+from nodegate.model import Instant, Seconds, Status
+from nodegate.views.nodes import node_detail
 from nodegate.web.dashboard.formats import UTC_ZONE
 from nodegate.web.dashboard.pages.node import _facts
 from support.daemon.daemon_double import T0, DaemonDouble, a_verdict, an_iri

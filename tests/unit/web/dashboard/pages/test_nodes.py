@@ -4,7 +4,7 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.common.model import Intent, Status
+from nodegate.model import Intent, Status
 from nodegate.web.dashboard.pages.nodes import _is_chosen
 
 

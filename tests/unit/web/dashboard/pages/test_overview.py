@@ -4,7 +4,7 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.common.model import Instant
+from nodegate.model import Instant
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.history import REFUSALS, History
 from nodegate.web.dashboard.pages.overview import MAX_PARTS, _breakdown, problem_page

@@ -4,8 +4,8 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.core.policy.values import Method, Policy
 from nodegate.haproxy.runtime.tables import MethodCount
+from nodegate.policy.values import Method, Policy
 from nodegate.web.dashboard.pages.policy import _facts, _methods
 
 

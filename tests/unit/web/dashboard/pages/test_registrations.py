@@ -4,7 +4,7 @@ import pytest
 
 pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
-from nodegate.core.views.registrations import MailsView
+from nodegate.views.registrations import MailsView
 from nodegate.web.dashboard.pages.registrations import _mails
 
 

@@ -1,0 +1,1 @@
+"""Addresses, connections, listening sockets and occasional HTTP requests."""

@@ -1,0 +1,1 @@
+"""Formats, patterns, spelling and redaction. Pure."""

@@ -1,1 +1,0 @@
-"""The bottom layer: data model, interfaces, settings, errors and file access."""

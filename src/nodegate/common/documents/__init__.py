@@ -1,8 +1,0 @@
-"""TOML documents with a line number for each key, so that error messages point into the file."""
-
-from __future__ import annotations
-
-from nodegate.common.documents.document import Document, dotted, faults_of, load, parse, validate
-from nodegate.common.documents.lines import KeyPath
-
-__all__ = ["Document", "KeyPath", "dotted", "faults_of", "load", "parse", "validate"]

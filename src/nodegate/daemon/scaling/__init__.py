@@ -1,0 +1,1 @@
+"""Carries out the autoscaler's decisions, which `planner.scaling` makes."""

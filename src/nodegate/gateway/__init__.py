@@ -1,1 +1,0 @@
-"""The running gateway: the daemon, clustering, and the wiring that connects them."""

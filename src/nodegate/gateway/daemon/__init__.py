@@ -1,1 +1,0 @@
-"""The daemon: the reconciliation loop, and the tasks that feed it."""

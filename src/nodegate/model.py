@@ -1,3 +1,0 @@
-"""The data model for plug-ins."""
-
-from nodegate.common.model import *  # noqa: F403

@@ -1,0 +1,1 @@
+"""How a gateway offers itself to somebody else's pool."""

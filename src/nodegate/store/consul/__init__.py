@@ -1,0 +1,1 @@
+"""Consul as a key-value store."""

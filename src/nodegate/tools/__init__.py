@@ -1,1 +1,0 @@
-"""Tools around the gateway: host tools, simulated nodes, test clouds and config generators for other programs."""

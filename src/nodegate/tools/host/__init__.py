@@ -1,1 +1,0 @@
-"""Host tools: audit, provisioning, traffic capture, socket monitoring and IOTA neighbour management."""
