@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakKeyDictionary
 
+from nodegate.base.chains import chain_folders
 from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.errors import BadDocument
 
@@ -26,9 +27,6 @@ FOLDER = "kinds"
 FOLDER_VARIABLE = "NODEGATE_KINDS"
 
 Value = TypeVar("Value")
-
-CHAINS = Path(__file__).parents[1] / "chains"
-"""The folder with one subfolder for each built-in kind."""
 
 _PROBE_KEY = re.compile(r"""^[ \t]*(?:\[[ \t]*["']?probe\b|["']?probe["']?[ \t]*[.=])""", re.MULTILINE)
 _CONFIG_TABLES = frozenset({"gateway", "nodes", "pools", "registry", "sources"})
@@ -122,7 +120,7 @@ def read_kind_files(folder: Path | None) -> KindFiles:
 def built_in_kind_files() -> Mapping[str, Path]:
     """The paths of the shipped TOML files that define node kinds, by kind. Files without a table `probe` are left out:
     they hold only the policy of a kind that is written in Python."""
-    paths = sorted(path for path in CHAINS.glob("*/*.toml") if path.stem == path.parent.name)
+    paths = (folder / f"{folder.name}.toml" for folder in chain_folders().values())
     return {path.stem: path for path in paths if b"[probe]" in path.read_bytes().splitlines()}
 
 

@@ -10,7 +10,6 @@ from enum import StrEnum
 from typing import Any
 from urllib.parse import quote, unquote
 
-from nodegate.chains import rebased_grpc
 from nodegate.compare.calls import Call
 from nodegate.compare.outcomes import MAX_QUOTED_CHARS, Outcome
 from nodegate.errors import Malformed
@@ -59,7 +58,7 @@ class Protocol:
         """The request for one call, or for a batch."""
         method, params = calls[0].method, calls[0].params
         if self.traffic.grpc:
-            request = replace(rebased_grpc.request(method, _encoded(params)), with_headers=True)
+            request = replace(protobuf.grpc_request(method, _encoded(params)), with_headers=True)
             if transport is Transport.GRPC_WEB:
                 return replace(request, headers={"content-type": "application/grpc-web+proto"}, http2=False)
             return request

@@ -1,20 +1,23 @@
-"""The schema of `data/audits.toml`, which lists for each kind the calls to third parties' nodes that can be audited.
+"""The table `audits` of a kind's `facts.toml`, which lists the calls to third parties' nodes that can be audited.
 
 An audit repeats a call on another node, the witness, and compares the items in the results, such as receipts or logs.
+
+A difference suspends a volunteer. So list only arguments that all node software reads alike, and only fields that the
+chain determines. `eth_call` and traces are absent: a client can make their results depend on a node's gas cap.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 from functools import cache
 from hashlib import blake2b
-from importlib import import_module, resources
+from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-import msgspec
 from msgspec import Struct
+
+from nodegate.base.chains import facts_of
 
 _ABBREVIATIONS = {
     # Some nodes read a hash with many leading zeros as a number, or as "latest".
@@ -170,19 +173,14 @@ def names_of(kind: str) -> frozenset[str]:
     return frozenset(name for path in paths for name in path.split(".")).union(*audits.fields.values())
 
 
+@cache
 def audits_of(kind: str) -> KindAudits:
-    return _by_kind().get(kind, KindAudits())
+    return facts_of(kind, "audits", KindAudits, KindAudits())
 
 
 def codec_of(kind: str) -> ModuleType | None:
     name = audits_of(kind).codec
     return import_module(f"nodegate.chains.{name}") if name else None
-
-
-@cache
-def _by_kind() -> Mapping[str, KindAudits]:
-    content = (resources.files(__package__) / "data/audits.toml").read_bytes()
-    return msgspec.toml.decode(content, type=dict[str, KindAudits])
 
 
 @cache

@@ -1,27 +1,30 @@
 """Canary calls: cheap calls with which the daemon tests a node. Their arguments are fixed, so no client can influence
 them.
 
-`data/canaries.toml` lists some of them. For any other cheap read, including those of kind files, the simplest valid
-call is derived from the policy.
+The table `canaries` of a kind's `facts.toml` lists some of them, by the method's name in the policy. For any other
+cheap read, including those of kind files, the simplest valid call is derived from the policy.
+
+In a listed call, {height} is the node's head, and {indexed} a block a little below it, in hex. {slot}, {later_slot} and
+{epoch} follow the network's head. {address} is 20 zero bytes, and {hash} 32; {digits} is the latter without 0x, and
+{base64} in that encoding. {no_signature} is the BLS point at infinity.
 """
 
 from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass
 from functools import cache
-from importlib import resources
 from typing import Any
 
 import msgspec
 
+from nodegate.base.chains import facts_of
 from nodegate.base.text.placeholders import Inputs, fill
-from nodegate.chains import iri, rebased_grpc
-from nodegate.chains.beacon import SLOTS_PER_EPOCH
-from nodegate.kinds import adapter_of
+from nodegate.kinds import adapter_of, single_question
 from nodegate.kinds.jsonrpc import HEADERS
+from nodegate.kinds.protobuf import grpc_request
 from nodegate.model import Node, Question, Seconds
 from nodegate.policy.simplest import is_cheap_read, simplest_params, simplest_path
 from nodegate.policy.values import Policy
@@ -53,7 +56,11 @@ Call = str | list[Any] | dict[str, Any]
 
 class _Listed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     succeeding: dict[str, Call] = {}
+    """Every working node serves these, however much it has pruned. The most general come first."""
     answered: dict[str, Call] = {}
+    """A node may return "not found", so only a timeout counts. A cheap read needs an entry only if the policy's `args`
+    and `path` do not describe a call that a node would look up."""
+    slots_per_epoch: int = 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,7 +99,7 @@ def canary(node: Node, policy: Policy, method: str, height: int, tip: int) -> Ca
     rules = policy.methods.get(method, policy.unlisted)
     call = listed.succeeding.get(method, listed.answered.get(method))
     if call is not None:
-        call = fill(call, _inputs(height, tip))
+        call = fill(call, _inputs(height, tip, listed.slots_per_epoch))
     elif policy.form == "rest":
         call = simplest_path(rules)
     else:
@@ -100,31 +107,26 @@ def canary(node: Node, policy: Policy, method: str, height: int, tip: int) -> Ca
     if isinstance(call, str):
         request = _rest_request(node, call, is_post="get" not in map(str.lower, rules.http))
     elif policy.form == "command":
-        request = iri.command(node, method, call if isinstance(call, dict) else {})
+        request = _command(node, method, call if isinstance(call, dict) else {})
     else:
         request = _rpc_request(policy, method, call)
     timeout = Seconds(min(rules.timeout, MAX_TIMEOUT))
     return Canary(method=method, request=request, timeout=timeout, must_succeed=method in listed.succeeding)
 
 
-def _listed(kind: str) -> _Listed:
-    return _by_kind().get(kind, _Listed())
-
-
 @cache
-def _by_kind() -> Mapping[str, _Listed]:
-    content = (resources.files(__package__) / "data/canaries.toml").read_bytes()
-    return msgspec.toml.decode(content, type=dict[str, _Listed])
+def _listed(kind: str) -> _Listed:
+    return facts_of(kind, "canaries", _Listed, _Listed())
 
 
-def _inputs(height: int, tip: int) -> Inputs:
+def _inputs(height: int, tip: int, slots_per_epoch: int) -> Inputs:
     return {
         **_CONSTANTS,
         "height": height,
         "indexed": hex(max(0, height - INDEXED_DEPTH)) if height else "latest",
         "slot": tip,
         "later_slot": tip + 2,
-        "epoch": tip // SLOTS_PER_EPOCH,
+        "epoch": tip // slots_per_epoch,
     }
 
 
@@ -136,9 +138,16 @@ def _rpc_request(policy: Policy, method: str, params: Call) -> Question:
     return Question(headers=HEADERS, body=body.encode(), partial=True)
 
 
+def _command(node: Node, name: str, arguments: dict[str, Any]) -> Question:
+    # A node of such an API refuses a command without the headers that its probe has, such as the API's version.
+    probe = single_question(adapter_of(node.kind), node)
+    body = json.dumps({"command": name, **arguments})
+    return Question(headers=probe.headers if probe else HEADERS, body=body.encode())
+
+
 def _rest_request(node: Node, path: str, *, is_post: bool) -> Question:
     if adapter_of(node.kind).traffic.grpc:
-        return rebased_grpc.request(path, b"")
+        return grpc_request(path, b"")
     if is_post:
         return Question(path=path, headers=HEADERS, body=b"[]", partial=True)
     return Question(method="GET", path=path, headers={"Accept": "application/json"}, partial=True)

@@ -1,22 +1,24 @@
 """Decides whether two nodes' results agree, allowing for the known differences between correct nodes, which
-`data/differences.toml` lists."""
+the tables `differences` of a kind's `facts.toml` list.
+
+The cache, audits, quorum reads, subscriptions and spot checks all use them. A field that one node lacks needs no entry:
+that never proves a node wrong."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Set
 from dataclasses import dataclass
 from enum import IntEnum, auto
 from functools import cache, lru_cache
 from hashlib import sha256
-from importlib import resources
 from itertools import count, repeat
 from typing import Any, NamedTuple
 
-import msgspec
 from msgspec import Struct
 
+from nodegate.base.chains import facts_of
 from nodegate.base.text.placeholders import dig
 
 _DECIMAL = re.compile("-?[0-9]{1,40}")
@@ -73,7 +75,7 @@ class Differences(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class _Entry(Differences, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One entry of `data/differences.toml`. It applies to all chains and methods of its kind, unless it lists some."""
+    """One table `differences`. It applies to all chains and methods of its kind, unless it lists some."""
 
     what: str
     sources: tuple[str, ...]
@@ -85,7 +87,7 @@ class _Entry(Differences, frozen=True, kw_only=True, forbid_unknown_fields=True)
 def differences_of(kind: str, chain: str = "", method: str = "") -> Differences:
     """Return the known ways in which correct nodes of this kind may differ in their results, for a chain and method."""
     merged: dict[str, Any] = {}
-    for entry in _entries().get(kind, ()):
+    for entry in _entries(kind):
         if (entry.chains and chain not in entry.chains) or (entry.methods and method not in entry.methods):
             continue
         for key in Differences.__struct_fields__:
@@ -95,9 +97,8 @@ def differences_of(kind: str, chain: str = "", method: str = "") -> Differences:
 
 
 @cache
-def _entries() -> Mapping[str, tuple[_Entry, ...]]:
-    content = (resources.files(__package__) / "data/differences.toml").read_bytes()
-    return msgspec.toml.decode(content, type=dict[str, tuple[_Entry, ...]])
+def _entries(kind: str) -> tuple[_Entry, ...]:
+    return facts_of(kind, "differences", tuple[_Entry, ...], ())
 
 
 class Level(IntEnum):

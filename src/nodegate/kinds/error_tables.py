@@ -1,4 +1,4 @@
-"""The shipped error tables, which are in the folder `errors`, and how they combine with a policy's own entries."""
+"""The shipped error tables, which are in files `errors.toml`, and how they combine with a policy's own entries."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from functools import cache
 from importlib import resources
 from typing import Any
 
+from nodegate.base.chains import JSON_RPC_DEFAULT, chain_file
 from nodegate.base.documents import Document
 from nodegate.errors import Fault
 from nodegate.haproxy.guard.library import Guard
@@ -19,18 +20,12 @@ from nodegate.policy.values import Policy
 
 ERRORS = "errors"
 
-COMMON = "common"
-"""The table that applies to all JSON-RPC kinds."""
-
-DEFAULT = "evm"
-"""The table of the kind `evm`, which also applies to other JSON-RPC kinds whose policy has none."""
-
 
 def with_shipped_errors(base: Document, own: Document | None) -> Document:
     """Return a kind's default policy `base` with the built-in rules that classify nodes' JSON-RPC errors. A policy for
     another protocol is returned unchanged. `own` is the operator's policy file, if any."""
     layers = [each.data for each in (base, own) if each is not None]
-    entries = base.data.get(ERRORS, _table(DEFAULT))
+    entries = base.data.get(ERRORS, chain_file(JSON_RPC_DEFAULT, "errors.toml")[ERRORS])
     if not any(each.get("form") == "jsonrpc" for each in layers) or not isinstance(entries, list):
         return base
     lines = base.lines
@@ -38,7 +33,7 @@ def with_shipped_errors(base: Document, own: Document | None) -> Document:
     # messages would point to the wrong lines.
     if own is not None and ERRORS in own.data:
         lines = {key: line for key, line in lines.items() if key[:1] != (ERRORS,)}
-    return replace(base, data={**base.data, ERRORS: [*entries, *_table(COMMON)]}, lines=lines)
+    return replace(base, data={**base.data, ERRORS: [*entries, *_common_table()]}, lines=lines)
 
 
 def merged_errors(base: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
@@ -77,7 +72,7 @@ def sample_faults(policy: Policy, own: Document) -> list[Fault]:
 def coded_errors() -> tuple[CodedError, ...]:
     """Return the built-in error rules that apply to all JSON-RPC kinds and match by error code. Each says whether the
     error means that a provider is throttling."""
-    entries = map(ErrorRule.model_validate, _table(COMMON))
+    entries = map(ErrorRule.model_validate, _common_table())
     return tuple(
         CodedError(codes=entry.code, messages=entry.message, is_throttling=entry.class_ in ACCOUNT_LIMITS)
         for entry in entries
@@ -86,6 +81,7 @@ def coded_errors() -> tuple[CodedError, ...]:
 
 
 @cache
-def _table(name: str) -> list[Any]:
-    file = resources.files("nodegate.kinds") / ERRORS / f"{name}.toml"
+def _common_table() -> list[Any]:
+    """The table that applies to all JSON-RPC kinds."""
+    file = resources.files(__package__) / "errors.toml"
     return list(tomllib.loads(file.read_text(encoding="utf-8"))[ERRORS])

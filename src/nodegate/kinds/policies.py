@@ -7,6 +7,7 @@ from functools import lru_cache
 from importlib import resources
 from pathlib import Path
 
+from nodegate.base.chains import JSON_RPC_DEFAULT
 from nodegate.base.documents import Document, load, parse, validate
 from nodegate.base.kind_files import KindFiles, active_kind_files, cached_per_files
 from nodegate.base.plugins import package_of
@@ -91,7 +92,7 @@ def _with_default_chain(base: Document, own: Document | None) -> Document:
     layers = [each.data for each in (base, own) if each is not None]
     if any("chain" in each for each in layers) or not any(each.get("form") == "jsonrpc" for each in layers):
         return base
-    return replace(base, data={**base.data, "chain": default_document("evm").data["chain"]})
+    return replace(base, data={**base.data, "chain": default_document(JSON_RPC_DEFAULT).data["chain"]})
 
 
 def _layered(kind: str, base: Document, own: Document) -> Layered:

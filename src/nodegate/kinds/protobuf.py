@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from nodegate.errors import Malformed
+from nodegate.model import Question
 
 GRPC_PREFIX_BYTES = 5
 """gRPC sends a compression flag and four bytes of length before each message."""
@@ -111,3 +112,7 @@ def _read_varint(message: bytes, offset: int) -> tuple[int, int]:
         if byte < 0x80:
             return number & 0xFFFF_FFFF_FFFF_FFFF, offset + shift // 7 + 1
     raise Malformed("the message ends in the middle of a number")
+
+
+def grpc_request(path: str, message: bytes) -> Question:
+    return Question(path=path, headers=GRPC_HEADERS, body=framed(message), http2=True)

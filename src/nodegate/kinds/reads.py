@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from nodegate.base.kind_files import CHAINS
+from nodegate.base.chains import chain_file
 from nodegate.health.formats import parse_version
 
 Params = str | list[Any] | dict[str, Any]
@@ -63,8 +63,7 @@ class Reads(Struct, frozen=True, forbid_unknown_fields=True):
 @cache
 def reads_of(kind: str) -> Reads:
     """The reads of a built-in kind. Any other kind has none."""
-    file = CHAINS / kind.replace("-", "_") / "reads.toml"
-    return msgspec.toml.decode(file.read_bytes(), type=Reads) if file.is_file() else Reads()
+    return msgspec.convert(chain_file(kind, "reads.toml"), Reads)
 
 
 def comparison_note(kind: str, app: str | None, version: str | None) -> str | None:

@@ -1,151 +1,55 @@
-"""Lists the methods and REST routes that administer a node, such as `admin_addPeer`, and finds those that a policy
-opens to clients. Pure.
+"""Finds the methods and REST routes that administer a node, such as `admin_addPeer`, and that a policy opens to
+clients. Pure.
 
-The lists are taken from each node software's source code and manual. They are used to warn the operator, who may still
-allow these methods.
+They are in the table `controls` of a kind's `facts.toml`, and are used to warn the operator, who may still allow them.
+IOTA Rebased has none: its admin API listens on a port of its own.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import translate
-from functools import lru_cache
-from typing import NamedTuple
+from functools import cache, lru_cache
 
+from msgspec import Struct
+
+from nodegate.base.chains import facts_of
 from nodegate.policy.patterns import PathRule, intersection, parse_path
 from nodegate.policy.values import UNLISTED, Method, Policy
 
-_EVM: Mapping[str, str | None] = {
-    # These harmless reads would match the patterns below. They come first, because the first match counts.
-    "hardhat_metadata anvil_metadata *_getAutomine anvil_getIntervalMining personal_ecRecover": None,
-    "admin_*": "manages or reveals the node's peers, listeners and files",
-    "personal_* account_* wallet_* eth_sendTransaction* eth_sendUnsignedTransaction eth_resend eth_sign*"
-    " parity_*Account* parity_sign* parity_postTransaction": "uses or manages the node's accounts",
-    "miner_* eth_submitWork eth_submitHashrate": "controls block production",
-    "engine_* reth_newPayload reth_forkchoiceUpdated testing_*": "decides which chain the node follows",
-    "clique_propose clique_discard *bft_proposeValidatorVote *bft_discardValidatorVote": (
-        "casts the node's votes on validators"
-    ),
-    "perm_* plugins_* parity_set* parity_*Peer* debug_getConfigValue": (
-        "changes or reveals the node's configuration"
-    ),
-    "anvil_* hardhat_* evm_* ganache_* tenderly_set* tenderly_add* dev_*": (
-        "rewrites the state of a development chain"
-    ),
-    "debug_setHead debug_resetHead debug_deleteChainSlice debug_resync* debug_sync": (
-        "rewinds the node's chain or makes it sync again"
-    ),
-    "debug_chaindbCompact debug_insertReceipts debug_migrateReceipts debug_setTrieFlushInterval": (
-        "changes the node's database"
-    ),
-    "debug_clearTxpool txpool_clear*": "empties the node's transaction pool",
-    "debug_*Profile* debug_*GoTrace debug_*ToFile debug_*FromFile debug_getBadBlocks": (
-        "can read or write files on the node's machine"
-    ),
-    "debug_trace* debug_getRaw* debug_getModifiedAccounts* debug_account* debug_storageRangeAt debug_preimage"
-    " debug_executionWitness* debug_intermediateRoots debug_simulateV1 debug_codeByHash debug_chainConfig"
-    " debug_getBlockAccessList debug_getBlockRlp debug_getHeaderRlp debug_printBlock debug_dumpBlock"
-    " debug_getAccessibleState debug_batchSendRawTransaction": None,
-    # Each node implementation adds its own debug methods, so all are assumed to control the node unless known to be
-    # reads.
-    "debug_*": "can change or reveal the internals of the node's process",
-}
-"""The methods that control an EVM node, as shell patterns, with what they do; None marks harmless ones. It covers
-Geth, Erigon, Nethermind, Besu, Reth, Anvil and Hardhat."""
-
-_IRI: Mapping[str, str | None] = {
-    "addNeighbors removeNeighbors getNeighbors": "manages or reveals the node's neighbours",
-    "interruptAttachingToTangle": "aborts the proof of work of all clients",
-    "setApiRateLimit": "changes the node's rate limit",
-}
-
-_BITCOIN: Mapping[str, str | None] = {
-    "sendrawtransaction signrawtransactionwithkey signmessagewithprivkey": None,
-    "stop logging setmocktime mockscheduler debuglevel getrpcinfo getmemoryinfo": (
-        "stops the node, or changes or reveals the internals of its process"
-    ),
-    "addnode node addconnection addpeeraddress disconnectnode setban clearbanned listbanned setnetworkactive"
-    " getpeerinfo getaddednodeinfo getblockfrompeer sendmsgtopeer": "manages or reveals the node's peers",
-    "invalidateblock reconsiderblock preciousblock": "decides which chain the node follows",
-    "generate* setgenerate prioritisetransaction": "controls block production",
-    "pruneblockchain loadtxoutset dumptxoutset savemempool importmempool": (
-        "changes the node's database, or reads or writes files on its machine"
-    ),
-    "*wallet* send* sign* import* dump* *bumpfee fundrawtransaction abandontransaction lockunspent keypoolrefill"
-    " sethdseed setlabel settxfee gethdkeys getnewaddress getrawchangeaddress getaddressinfo getbalance* getreceivedby*"
-    " gettransaction rescanblockchain list*": "uses or manages the node's wallets",
-}
-"""The methods that control Bitcoin Core or btcd, as shell patterns, with what they do; None marks harmless ones."""
-
-_COMETBFT: Mapping[str, str | None] = {
-    "dial_seeds dial_peers net_info dump_consensus_state": "manages or reveals the node's peers",
-    "unsafe_*": "empties the node's mempool, or writes files on its machine",
-}
-
-_METHODS = {"bitcoin": _BITCOIN, "cometbft": _COMETBFT, "evm": _EVM, "iri": _IRI}
-"""The tables of methods that control a node, by kind. IOTA Rebased has none: its admin API listens on a port of its
-own."""
-
-_UNLISTED_CONTROLS = {"bitcoin": "stop and sendtoaddress", "evm": "debug_setHead, admin_* and personal_*"}
-"""Examples of node control methods to quote in warnings, for the kinds whose shipped policy does not list them all."""
+_WRITES = frozenset({"post", "put", "patch", "delete"})
 
 
-class _Routes(NamedTuple):
-    """A group of REST routes that control a node."""
+class _Methods(Struct, frozen=True, forbid_unknown_fields=True):
+    names: str
+    """Shell patterns, separated by spaces."""
+    effect: str | None = None
+    """What a call does to the node, as a phrase for warnings; None for harmless methods that a later group matches."""
 
+
+class _Routes(Struct, frozen=True, forbid_unknown_fields=True):
     paths: str
-    """The routes' path patterns, separated by spaces."""
-    http: frozenset[str]
-    """The HTTP methods with which the routes control the node."""
+    """Path patterns, separated by spaces."""
     effect: str
-    """What a call does to the node, as a phrase for warnings."""
+    also_get: bool = False
+    """True if GET requests control or reveal the node too."""
     routine: bool = False
     """True if ordinary clients need the routes, so that `restricted = true` is enough protection."""
 
 
-_WRITES = frozenset({"post", "put", "patch", "delete"})
-_ALL = _WRITES | {"get"}
+class _Controls(Struct, frozen=True, forbid_unknown_fields=True):
+    methods: tuple[_Methods, ...] = ()
+    """The first group that matches a method counts."""
+    routes: tuple[_Routes, ...] = ()
+    examples: str = ""
+    """Methods to quote in warnings, if the shipped policy does not list all that control a node."""
 
-_ROUTES: Mapping[str, Sequence[_Routes]] = {
-    "hornet": (
-        _Routes("/api/core/v2/peers/** /api/v1/peers/**", _ALL, "manages or reveals the node's peers"),
-        _Routes("/api/core/v2/control/** /api/v1/control/**", _ALL, "prunes the database or writes snapshots"),
-        _Routes(
-            "/api/core/v2/whiteflag /api/debug/** /api/plugins/debug/**", _ALL, "runs the node's debug operations"
-        ),
-        _Routes(
-            "/api/participation/v1/admin/** /api/plugins/participation/admin/** /api/plugins/spammer/**", _ALL,
-            "manages the node's plug-ins",
-        ),
-    ),
-    "beacon": (
-        _Routes(
-            "/eth/v1/validator/prepare_beacon_proposer /eth/v1/validator/register_validator"
-            " /eth/v1/validator/beacon_committee_subscriptions /eth/v1/validator/sync_committee_subscriptions", _WRITES,
-            "sets validators' fee recipients or the node's subnets", routine=True,
-        ),
-        _Routes(
-            "/eth/v1/keystores /eth/v1/remotekeys /eth/v1/validator/{pubkey:0x[0-9a-fA-F]+}/**", _ALL,
-            "manages validators' keys, fee recipients and exits",
-        ),
-        _Routes(
-            "/lighthouse/database/** /lighthouse/compaction /lighthouse/finalize /lighthouse/custody/**", _WRITES,
-            "changes the node's database",
-        ),
-        _Routes(
-            "/lighthouse/add_peer /lighthouse/remove_peer /teku/v1/admin/add_peer /prysm/node/trusted_peers/**"
-            " /prysm/v1/node/trusted_peers/**", _WRITES, "manages the node's peers",
-        ),
-        _Routes(
-            "/teku/v1/admin/** /nimbus/v1/chronicles/settings /nimbus/v1/graffiti /eth/v1/lodestar/**", _WRITES,
-            "changes the settings or internals of the node's process",
-        ),
-    ),
-}  # fmt: skip
-"""The REST routes that control a node, by kind. For beacon nodes, they include the keymanager API, and routes
-specific to Lighthouse, Teku, Nimbus, Prysm and Lodestar."""
+
+@cache
+def _controls(kind: str) -> _Controls:
+    return facts_of(kind, "controls", _Controls, _Controls())
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +71,7 @@ def exposures(policy: Policy) -> tuple[Exposure, ...]:
         for name, method in policy.methods.items()
         if not method.deny and not needs_named_key(policy, name) and (effect := control_of(policy, name))
     ]
-    if examples := _UNLISTED_CONTROLS.get(policy.kind):
+    if examples := _controls(policy.kind).examples:
         effect = f"lets through methods that control the node, such as {examples}"
         if policy.default == "allow" and not policy.unlisted.deny and not _keys_name_methods(policy):
             found.append(Exposure(("default",), effect))
@@ -229,10 +133,10 @@ def _keys_name_methods(policy: Policy) -> bool:
 # The result is cached because validating and compiling a policy each look up all its methods.
 @lru_cache(maxsize=1024)
 def _control_by_name(kind: str, name: str) -> str | None:
-    for patterns, effect in _METHODS.get(kind, {}).items():
+    for group in _controls(kind).methods:
         # Some nodes ignore the case of a method's name.
-        if _any_of(patterns).fullmatch(name.lower()):
-            return effect
+        if _any_of(group.names).fullmatch(name.lower()):
+            return group.effect
     return None
 
 
@@ -248,13 +152,14 @@ def _controls_by_path(policy: Policy, name: str) -> Iterator[str]:
     method = policy.methods[name]
     order = sorted(policy.methods, key=lambda each: not _path(policy.methods[each]).literal)
     earlier = [policy.methods[each] for each in order[: order.index(name)]]
-    for routes in _ROUTES.get(policy.kind, ()):
+    for routes in _controls(policy.kind).routes:
+        http = _WRITES | {"get"} if routes.also_get else _WRITES
         for text in routes.paths.split():
             matched = intersection(_path(method), parse_path(text))
             if matched is None or (routes.routine and method.restricted):
                 continue
             taken = (each.http for each in earlier if intersection(_path(each), matched) == matched)
-            if routes.http.intersection(method.http).difference(*taken):
+            if http.intersection(method.http).difference(*taken):
                 yield routes.effect
 
 

@@ -22,8 +22,7 @@ from nodegate.chains.beacon import blobs, checks, history
 from nodegate.errors import Malformed
 from nodegate.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
 from nodegate.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse_object, part, quantity
-from nodegate.kinds.responses import responses_of
-from nodegate.model import Answer, Criteria, Node, Question, Reading, Seconds, Traffic
+from nodegate.model import Answer, Criteria, Node, Question, Reading, Responses, Seconds, Traffic
 from nodegate.model.lanes import OLD_BLOCKS
 from nodegate.ports import Conventions
 
@@ -44,11 +43,22 @@ _SOFTWARE = re.compile(r"([^/]+)/v?([0-9][^/ ]*)")
 """Matches the name and version in strings such as `Lighthouse/v8.0.1-e42406d/x86_64-linux` and `Prysm/v6.0.4 (linux
 amd64)`."""
 
+_RESPONSES = Responses(
+    # 202: a block was broadcast, but failed validation. 206: the health check of a node that is syncing.
+    statuses=(200, 202, 204, 206),
+    content_types=(
+        "application/json",
+        "application/octet-stream",
+        "text/event-stream",
+    ),  # the binary one is SSZ
+    headers=("eth-*",),  # the fork, and the value of a produced block
+)
+
 
 class Beacon(KindAdapter):
     kind = "beacon"
     # Sessions are sticky, because a validator tells its node in advance what it will need, and must return there.
-    traffic = Traffic(responses=responses_of("beacon"), affinity=True, beacon_errors=True)
+    traffic = Traffic(responses=_RESPONSES, affinity=True, beacon_errors=True)
     criteria = Criteria(unit="slot", max_lag=2, min_peers=1, max_latency=Seconds(2.0))
 
     conventions = Conventions(

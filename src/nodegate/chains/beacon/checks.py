@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from nodegate.chains.beacon.history import HEADERS
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.checks.documents import dig, document_of, get
+from nodegate.kinds.documents import dig, document_of, get
 from nodegate.kinds.fields import optional_hash, optional_quantity
 from nodegate.model import NO_BLOCK, BlockRef, BlockReport, Node
 

@@ -8,7 +8,7 @@ from nodegate.chains.evm.checks import balance_call, is_offered, sample_of, send
 from nodegate.chains.evm.headers import block_call, header_call
 from nodegate.chains.evm.history import is_conclusive
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.checks.documents import dig
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_hash, optional_quantity, parse_balance
 from nodegate.kinds.jsonrpc import Call, Reply
 from nodegate.model import LOG_WINDOW_BLOCKS, Balances, BlockRef, LogAbsence, LogWitness, Node

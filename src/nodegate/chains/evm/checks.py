@@ -15,8 +15,8 @@ from nodegate.base.text.formats import plural
 from nodegate.chains.evm.headers import block_call, header_call
 from nodegate.chains.evm.proofs import header_matches
 from nodegate.kinds.adapter import Conversation, is_on
-from nodegate.kinds.checks.documents import dig
 from nodegate.kinds.differences import Comparison, Differences, Level, differences_of
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_hash, optional_quantity, parse_balance
 from nodegate.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 from nodegate.model import (

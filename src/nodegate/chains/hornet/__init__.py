@@ -27,9 +27,7 @@ from nodegate.kinds.adapter import (
     is_on,
     must_be,
 )
-from nodegate.kinds.checks.documents import dig, document_of, get
-from nodegate.kinds.checks.iota import final_blocks
-from nodegate.kinds.responses import responses_of
+from nodegate.kinds.documents import dig, document_of, final_blocks, get
 from nodegate.model import (
     Answer,
     BlockReport,
@@ -38,6 +36,7 @@ from nodegate.model import (
     Node,
     Question,
     Reading,
+    Responses,
     Seconds,
     Traffic,
 )
@@ -59,12 +58,19 @@ ABSENT_STATUSES: Final = frozenset({401, 403, 404})
 POW: Final = "pow"
 """HORNET's name for remote proof of work in `features`; the case varies."""
 
+_RESPONSES = Responses(
+    statuses=(200, 201, 204),  # 201: a block was submitted, and Location has its id
+    # HORNET 2 has a binary type of its own; HORNET 1 has the generic one.
+    content_types=("application/json", "application/vnd.iota.serializer-v1", "application/octet-stream"),
+    headers=("location",),
+)
+
 
 class Hornet(KindAdapter):
     kind = "hornet"
     # Sessions are sticky, because a block that a client has submitted reaches other nodes only a moment later. The API
     # is REST, so no body field names a method.
-    traffic = Traffic(responses=responses_of("hornet"), affinity=True)
+    traffic = Traffic(responses=_RESPONSES, affinity=True)
     # A lag of two milestones is allowed, because HORNET still serves tips and accepts blocks then. There is no minimum
     # of peers: only a node's operator may list them, and a node without any reports itself unhealthy.
     criteria = Criteria(unit="milestone", max_lag=2, max_latency=Seconds(2.0))

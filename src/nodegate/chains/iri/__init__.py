@@ -29,9 +29,7 @@ from nodegate.kinds.adapter import (
     must_be,
     whole_number,
 )
-from nodegate.kinds.checks.documents import dig, document_of
-from nodegate.kinds.checks.iota import final_blocks
-from nodegate.kinds.responses import responses_of
+from nodegate.kinds.documents import dig, document_of, final_blocks
 from nodegate.model import (
     Answer,
     BlockReport,
@@ -39,6 +37,7 @@ from nodegate.model import (
     Node,
     Question,
     Reading,
+    Responses,
     Scalar,
     Seconds,
     Traffic,
@@ -61,6 +60,17 @@ INCONCLUSIVE_STATUSES = frozenset({0, 429, 502, 503, 504})
 # getTransactionsToApprove, getInclusionStates and getBalances fail with "The subtangle has not been updated yet".
 _AT_SNAPSHOT = "has processed no milestone since its snapshot: it refuses getTransactionsToApprove and all that needs one"
 
+_RESPONSES = Responses(
+    # From IRI's API.java. 1.8.6 has the first message for getInclusionStates, checkConsistency and
+    # getTransactionsToApprove. Older releases, such as 1.4.1.6 and 1.5.5, also have the second. The others are failures
+    # of the tip selection, which depends on the node's own ledger. One that has timed out is left out, because it could
+    # stall the next node too.
+    unready=(
+        "The subtangle has not been updated yet", "The subtangle is not solid",
+        "LedgerException", "SnapshotException", "inconsistent tips pair selected",
+    ),
+)  # fmt: skip
+
 
 def _is_header(value: Scalar) -> bool:
     return isinstance(value, str) and 0 < len(value) <= 32 and value.isascii() and value.isprintable()
@@ -71,7 +81,7 @@ class Iri(KindAdapter):
     # Commands that are safe to retry normally come from the default policy. That policy denies getNeighbors, so it is
     # listed here.
     traffic = Traffic(
-        responses=responses_of("iri"),
+        responses=_RESPONSES,
         affinity=True,
         method_key="command",
         idempotent=frozenset({"getNeighbors"}),
@@ -149,8 +159,8 @@ class Iri(KindAdapter):
         return ProbeResult(reading)
 
 
-def command(node: Node, name: str, arguments: Mapping[str, Any] | None = None) -> Question:
-    return _question(_api_version(node), {"command": name, **(arguments or {})})
+def command(node: Node, name: str) -> Question:
+    return _question(_api_version(node), {"command": name})
 
 
 def _api_version(node: Node) -> str:

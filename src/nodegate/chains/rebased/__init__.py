@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.chains.rebased import epochs, history
+from nodegate.chains.rebased.checkpoints import checkpoints
 from nodegate.chains.rebased.history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
 from nodegate.errors import Malformed
 from nodegate.kinds.adapter import (
@@ -26,12 +27,10 @@ from nodegate.kinds.adapter import (
     is_on,
     must_be,
 )
-from nodegate.kinds.checks import iota
-from nodegate.kinds.checks.documents import dig
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import MAX_STRING_LENGTH, describe_value, optional_quantity
 from nodegate.kinds.jsonrpc import Call, parse_single, single
-from nodegate.kinds.responses import responses_of
-from nodegate.model import Criteria, Instant, Node, Question, Reading, Scalar, Seconds, Traffic
+from nodegate.model import Criteria, Instant, Node, Question, Reading, Responses, Scalar, Seconds, Traffic
 from nodegate.ports import Conventions
 
 CHAIN_NAMES: Final = {"6364aad5": "IOTA mainnet", "2304aa97": "IOTA testnet"}
@@ -66,10 +65,12 @@ _CHAIN: Final = Call(method="iota_getChainIdentifier")
 _DISCOVER: Final = Call(method="rpc.discover")
 _CHECKPOINTS_METHOD: Final = re.compile(r"iotax?_getCheckpoints(?:V[0-9]{1,3})?")
 
+_RESPONSES = Responses(headers=("x-iota-*",))
+
 
 class Rebased(KindAdapter):
     kind = "rebased"
-    traffic = Traffic(responses=responses_of("rebased"), affinity=True, counts_hops=True, method_key="method")
+    traffic = Traffic(responses=_RESPONSES, affinity=True, counts_hops=True, method_key="method")
     # There are about five checkpoints a second, also when nobody sends anything.
     criteria = Criteria(
         unit="checkpoint",
@@ -95,7 +96,7 @@ class Rebased(KindAdapter):
         "metrics_port": must_be("a port", lambda value: type(value) is int and 0 < value < 65536),
     }
 
-    blocks = staticmethod(iota.checkpoints)
+    blocks = staticmethod(checkpoints)
     data_checks = "nodegate.chains.rebased.data_checks:RebasedChecks"
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from nodegate.chains.rebased.calls import error_of
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.checks.documents import dig
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_hash, optional_quantity
 from nodegate.kinds.jsonrpc import Call, parse_single, single
 from nodegate.model import Answer

@@ -12,7 +12,7 @@ from typing import Final
 
 from nodegate.chains.rebased.calls import system_state
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.checks.documents import dig
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_quantity
 from nodegate.model import Instant, Scalar
 

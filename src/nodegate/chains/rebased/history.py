@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from nodegate.chains.rebased import state_index
 from nodegate.chains.rebased.calls import Outcome, ask
 from nodegate.kinds.adapter import MAX_REPEATS, Conversation, noting_timeouts
-from nodegate.kinds.checks.documents import dig
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_quantity
 from nodegate.kinds.jsonrpc import Call
 from nodegate.model import HISTORY_FEATURE, INDEXES_FEATURE, Reading, Scalar

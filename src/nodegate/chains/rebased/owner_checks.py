@@ -13,7 +13,7 @@ from typing import Any, Final
 from nodegate.chains.rebased import check_reads as reads
 from nodegate.chains.rebased.check_reads import Age, call, items, listing_of, object_of, results
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.checks.documents import dig
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_hash
 from nodegate.model import Reading
 

@@ -10,7 +10,7 @@ from typing import Final
 from nodegate.chains.rebased import check_reads as reads
 from nodegate.chains.rebased.check_reads import call, items, listing_of, object_of, objects_of, results
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.checks.documents import dig
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_quantity
 from nodegate.model import INDEXES_FEATURE, Reading
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from nodegate.chains.rebased.calls import ask, system_state
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.checks.documents import dig
+from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_quantity
 from nodegate.kinds.jsonrpc import Call
 from nodegate.model import Scalar

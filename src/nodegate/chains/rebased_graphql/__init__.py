@@ -4,28 +4,43 @@ data."""
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
 from nodegate.chains.rebased import CHAIN_NAMES, PEERS
+from nodegate.chains.rebased.checkpoints import checkpoints_report
 from nodegate.errors import Malformed
 from nodegate.kinds import fields
 from nodegate.kinds.adapter import Conversation, KindAdapter, ProbeResult
-from nodegate.kinds.checks import iota
-from nodegate.kinds.checks.documents import dig
-from nodegate.kinds.responses import responses_of
-from nodegate.model import Answer, Criteria, Instant, Node, Question, Reading, Seconds, Traffic
+from nodegate.kinds.documents import dig, document_of
+from nodegate.kinds.jsonrpc import HEADERS
+from nodegate.model import (
+    Answer,
+    BlockReport,
+    Criteria,
+    Instant,
+    Node,
+    Question,
+    Reading,
+    Responses,
+    Seconds,
+    Traffic,
+)
 from nodegate.ports import Conventions
 
 _QUERY: Final = "{chainIdentifier checkpoint{sequenceNumber timestamp epoch{epochId}} checkpoints(first:1){nodes{sequenceNumber}}}"
 """The probe's query. It asks for the oldest checkpoint instead of `availableRange`, which is only the short window of
 consistent reads, however much history the indexer keeps."""
 
+_RESPONSES = Responses(
+    content_types=("application/json", "application/graphql-response+json"), headers=("x-iota-*",)
+)
+
 
 class RebasedGraphql(KindAdapter):
     kind = "rebased-graphql"
-    traffic = Traffic(responses=responses_of("rebased-graphql"), affinity=True)
+    traffic = Traffic(responses=_RESPONSES, affinity=True)
     # An indexer writes a checkpoint a few seconds after it was made.
     criteria = Criteria(
         unit="checkpoint",
@@ -44,7 +59,13 @@ class RebasedGraphql(KindAdapter):
         peers=PEERS,
     )
 
-    blocks = staticmethod(iota.graphql_checkpoints)
+    def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
+        fields = " ".join(f"c{each}:checkpoint(id:{{sequenceNumber:{each}}}){{digest}}" for each in heights)
+        (response,) = yield (Question(headers=HEADERS, body=json.dumps({"query": f"{{{fields}}}"}).encode()),)
+        document = document_of(response)
+        return checkpoints_report(
+            (height, dig(document, "data", f"c{height}", "digest")) for height in heights
+        )
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         body = json.dumps({"query": _QUERY}).encode()

@@ -14,8 +14,7 @@ from nodegate.kinds import protobuf
 from nodegate.kinds.adapter import Conversation, KindAdapter, ProbeResult
 from nodegate.kinds.fields import MAX_STRING_LENGTH, quote
 from nodegate.kinds.protobuf import GRPC_HEADERS, GRPC_PREFIX_BYTES
-from nodegate.kinds.responses import responses_of
-from nodegate.model import Answer, Criteria, Instant, Node, Question, Reading, Seconds, Traffic
+from nodegate.model import Answer, Criteria, Instant, Node, Reading, Responses, Seconds, Traffic
 from nodegate.ports import Conventions
 
 # The protobuf field numbers in a `GetServiceInfo` response. `_MASK` has the names by which the request selects them.
@@ -31,11 +30,20 @@ _MASK: Final = (
     "lowest_available_checkpoint_objects", "server",
 )  # fmt: skip
 
+_RESPONSES = Responses(
+    statuses=(200,),
+    content_types=("application/grpc", "application/grpc+proto"),
+    # A response without messages has its status in the headers. The node's own name its chain and its checkpoints.
+    headers=(
+        "grpc-status", "grpc-message", "grpc-status-details-bin", "grpc-encoding", "grpc-accept-encoding", "x-iota-*",
+    ),
+)  # fmt: skip
+
 
 class RebasedGrpc(KindAdapter):
     kind = "rebased-grpc"
     traffic = Traffic(
-        responses=responses_of("rebased-grpc"),
+        responses=_RESPONSES,
         affinity=True,
         http2=True,
         grpc=True,
@@ -67,7 +75,7 @@ class RebasedGrpc(KindAdapter):
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         mask = b"".join(protobuf.field(1, name.encode()) for name in _MASK)
-        (response,) = yield (request(SERVICE_INFO, protobuf.field(1, mask)),)
+        (response,) = yield (protobuf.grpc_request(SERVICE_INFO, protobuf.field(1, mask)),)
         info = protobuf.fields(_message(response))
         epoch = info.get(_EPOCH)
         lowest, objects = (
@@ -86,10 +94,6 @@ class RebasedGrpc(KindAdapter):
             version=version.partition("-")[0] or None,
         )
         return ProbeResult(reading)
-
-
-def request(path: str, message: bytes) -> Question:
-    return Question(path=path, headers=GRPC_HEADERS, body=protobuf.framed(message), http2=True)
 
 
 def _message(response: Answer) -> bytes:

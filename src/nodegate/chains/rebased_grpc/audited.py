@@ -1,7 +1,7 @@
 """Converts gRPC messages to JSON, so that audits can compare two nodes' responses, and builds the audits' gRPC
 requests. Pure.
 
-The rules in `data/audits.toml` refer to the JSON field names defined here. Long values are replaced by their hashes.
+The rules in `facts.toml` refer to the JSON field names defined here. Long values are replaced by their hashes.
 """
 
 from __future__ import annotations

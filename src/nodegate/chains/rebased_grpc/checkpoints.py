@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
+from nodegate.chains.rebased.checkpoints import checkpoints_report
 from nodegate.chains.rebased_grpc.requests import LEDGER
 from nodegate.errors import Malformed
 from nodegate.kinds import protobuf
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.checks.iota import checkpoints_report
 from nodegate.kinds.protobuf import GRPC_HEADERS, GRPC_PREFIX_BYTES
 from nodegate.model import BlockReport, Node, Question
 

@@ -86,7 +86,7 @@ keep as much."""
 
 
 def checks_of(claim: Claim, pool: AuditedPool, suspect: Coverage, witness: Coverage) -> list[Check]:
-    """Return the checks from `audits.toml` that can be run on an audited result, given the blocks and state that the
+    """Return the kind's audit rules that can be run on an audited result, given the blocks and state that the
     audited node (`suspect`) and the node that repeats the call (`witness`) have."""
     checks = (Check(claim, items, suspect, witness) for items in items_of(claim, pool))
     return [check for check in checks if check.is_possible]
@@ -113,7 +113,7 @@ def examine(claim: Claim, checks: list[Check], choice: float) -> Examination:
 
 
 class Check:
-    """Checks an audited node's result against another node's, by one rule of `audits.toml`."""
+    """Checks an audited node's result against another node's, by one audit rule."""
 
     def __init__(self, claim: Claim, items: Items, suspect: Coverage, witness: Coverage) -> None:
         self._claim = claim

@@ -1,6 +1,6 @@
 """Extracts the items that an audit compares, such as logs, from a call's results. Pure.
 
-The rules are in `kinds/data/audits.toml`."""
+The rules are in `kinds.audits`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _ZERO_HASH = "0x" + "0" * 64
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Items:
     """Extracts the items to compare, such as logs or receipts, from nodes' results for one call, as one entry of
-    `audits.toml` prescribes."""
+    the kind's rules prescribe."""
 
     rule: Rule
     comparison: Comparison
@@ -95,7 +95,7 @@ class Items:
 
 
 def items_of(claim: Claim, pool: AuditedPool) -> list[Items]:
-    """Return an extractor of the items to compare, such as logs, for each entry of `audits.toml` that applies to the
+    """Return an extractor of the items to compare, such as logs, for each of the kind's rules that applies to the
     audited call."""
     call = claim.call
     audits = audits_of(pool.kind)

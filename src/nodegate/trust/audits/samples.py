@@ -68,7 +68,7 @@ class Claim:
 
     @property
     def call(self) -> str:
-        """The call as the string that the patterns in `audits.toml` are matched against: its REST path, or its method
+        """The call as the string that the patterns of audit rules are matched against: its REST path, or its method
         and JSON arguments."""
         query = self.query
         return query.target or f"{query.method} {compact(query.params)}"

@@ -10,7 +10,7 @@ from typing import Any
 from nodegate.base.text.placeholders import dig
 from nodegate.components import GatewayContext
 from nodegate.kinds.audits import Lookup, Marker, audits_of
-from nodegate.kinds.checks.documents import document_of
+from nodegate.kinds.documents import document_of
 from nodegate.kinds.jsonrpc import Call, parse_single, single
 from nodegate.model import Answer, Intent, Node, Question
 from nodegate.nodes.probe.exchange import Deadline, Exchanger

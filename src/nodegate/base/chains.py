@@ -1,0 +1,58 @@
+"""Finds what the folders in `nodegate.chains` hold, so that no other code has to name a chain.
+
+Each key of a folder's `facts.toml` is explained by the module that reads it:
+
+- `anchor`: `relay.cache.anchors`
+- `audits`, `canaries`, `differences`: the modules of these names in `kinds`
+- `controls`: `policy.controls`
+- `node_specific`: `policy.quorum`
+"""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+
+T = TypeVar("T")
+
+JSON_RPC_DEFAULT = "evm"
+"""The kind whose errors, block requests and known differences apply to a JSON-RPC API that states none of its own."""
+
+_PACKAGE = Path(__file__).parents[1]
+
+
+@cache
+def chain_folders() -> Mapping[str, Path]:
+    """The folder of each built-in kind."""
+    policies = (path for path in _PACKAGE.glob("chains/*/*.toml") if path.stem == path.parent.name)
+    return {path.stem.replace("_", "-"): path.parent for path in sorted(policies)}
+
+
+@cache
+def chain_file(kind: str, name: str) -> Mapping[str, Any]:
+    """The content of a TOML file in a kind's folder; empty if the kind is not built in, or has no such file."""
+    folder = chain_folders().get(kind)
+    if folder is None or not (folder / name).exists():
+        return {}
+    return tomllib.loads((folder / name).read_text(encoding="utf-8"))
+
+
+def facts_of(kind: str, key: str, schema: type[T], default: T) -> T:
+    """The value of one key of a kind's `facts.toml`. The caller should cache it."""
+    facts = chain_file(kind, "facts.toml")
+    return msgspec.convert(facts[key], schema) if key in facts else default
+
+
+@cache
+def parts(name: str) -> tuple[Any, ...]:
+    """The classes `Part` of all modules `name` in the chains' folders and in `trust`, such as their parts of the relay."""
+    folders = (*chain_folders().values(), _PACKAGE / "trust")
+    modules = (folder / name for folder in folders)
+    found = (path for path in modules if path.with_suffix(".py").exists() or (path / "__init__.py").exists())
+    return tuple(import_module(".".join(path.relative_to(_PACKAGE.parent).parts)).Part for path in found)
